@@ -47,7 +47,8 @@ def split_service(text: str, *, key: str) -> tuple[str, str]:
     if "%" in host:
         raise ValueError(f"{key} {text!r} has a zone, expected an address that is not link-local")
     if _is_number(host) and host != "0":
-        raise ValueError(f"{key} {text!r} is a number, expected HOST or HOST:PORT")
+        hint = f": the host is missing, as in '127.0.0.1:{text}'" if is_port(text) else ""
+        raise ValueError(f"{key} {text!r} is a number, expected HOST or HOST:PORT{hint}")
     if "\0" in host:
         raise ValueError(f"{key} {text!r} contains a NUL character")
     return host, port

@@ -7,7 +7,7 @@ do that. Members that this node has met are sought in the core, by `serfd.serf.s
 import logging
 import math
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from ipaddress import ip_address
 from random import Random
@@ -18,6 +18,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
+from serfd.address import GOSSIP_PORT
 from serfd.agent.agent import Agent
 from serfd.agent.own_address import bind_address
 from serfd.agent.seed_command import printed_addresses
@@ -27,6 +28,7 @@ from serfd.errors import CommandError, ConfigError, JoinFailed, UnavailableError
 from serfd.events import Event, Member, MemberEvent, Status, UserEvent
 from serfd.limits import Backoff
 from serfd.net.interfaces import check_interface, multicast_interface
+from serfd.net.resolve import split_target
 from serfd.net.wakeup import Wakeup
 
 if TYPE_CHECKING:
@@ -49,6 +51,9 @@ _START_JOIN, _RETRY_JOIN = "start_join", "retry_join"
 _NO_PROVIDERS = (
     "Consul's provider=... is not supported: let the cloud's command-line tool print the "
     'addresses, with retry_join = ["exec=COMMAND"]'
+)
+_USE_RETRY_JOIN = (
+    "To start anyway and keep trying, use retry_join (--retry-join) instead of start_join (--join)"
 )
 
 _log = logging.getLogger("serfd.agent")
@@ -116,7 +121,10 @@ class ClusterJoin:
     async def at_start(self) -> None:
         """Join start_join, then ask by mDNS. Raises JoinFailed if no start_join address answers."""
         if self._config.start_join:
-            await self._join(_START_JOIN, self._config.start_join)
+            try:
+                await self._join(_START_JOIN, self._config.start_join)
+            except JoinFailed as error:
+                raise JoinFailed(f"{str(error).rstrip()}. {_USE_RETRY_JOIN}") from None
         if self._mdns is not None:
             self._mdns.poll()
 
@@ -420,6 +428,17 @@ def _is_alive(member: Member) -> bool:
 
 def _address(member: Member) -> Address:
     return Address(member.ip, member.port)
+
+
+def malformed_targets(config: Config) -> Iterator[str]:
+    """Yield a warning for each entry of a join list that can never be resolved."""
+    for setting, targets in (_START_JOIN, config.start_join), (_RETRY_JOIN, config.retry_join):
+        for target in targets:
+            try:
+                if not target.startswith(_EXEC) and not _is_provider(target):
+                    split_target(target, default_port=GOSSIP_PORT)
+            except ValueError as error:
+                yield f"{setting}: {error}"
 
 
 def _check_targets(targets: Sequence[str]) -> None:

@@ -66,6 +66,9 @@ def split_address(address: str) -> tuple[str, str]:
     """
     if not address:
         raise _bad_address("missing address")
+    # The resolver would read 7374 as the address 0.0.28.206.
+    if address.isascii() and address.isdigit() and len(address) <= 5 and int(address):
+        raise _bad_address(f"address {address}: the host is missing")
     host, _, port = address.rpartition(":") if ":" in address else (address, "", "")
     if port[-1:] == "]":
         host, port = address, ""

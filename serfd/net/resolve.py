@@ -49,21 +49,9 @@ async def resolve(
 
     Raises ValueError if `text` is invalid or the name does not resolve (spec/gossip 11.1).
     """
-    if text.startswith(("exec=", "provider=")):
-        raise ValueError('to ask a program, put retry_join = ["exec=COMMAND"] in the configuration')
-    name, slash, rest = text.partition("/")
-    if slash and not name:
-        raise ValueError("empty node name provided")
-    if "/" in rest or re.fullmatch(r"\d+]?(:\d+)?", rest):
-        raise ValueError(f"address {text!r} is a network or a URL, expected HOST or HOST:PORT")
-    where = rest if slash else text
-    host, port = split_address(where, default_port=default_port, key="address")
-    if not host:
-        raise ValueError(f"address {text!r} has no host")
+    host, port = split_target(text, default_port=default_port)
     if not host.startswith("_"):
         return [Address(found, port) for found in await _addresses_of(reactor, host)]
-    if host != where:
-        raise ValueError(f"address {text!r} has a port, but an SRV record has its own")
     found: dict[Address, None] = {}
     for target, port in await _targets_of(reactor, host, servers or _system_servers()):
         try:
@@ -75,6 +63,26 @@ async def resolve(
     if not found:
         raise ValueError(f"lookup {host}: none of its targets has an address")
     return list(found)[:ADDRESSES_MAX]
+
+
+def split_target(text: str, *, default_port: int) -> tuple[str, int]:
+    """Return the host and the port of what `resolve` takes. Raises ValueError if it is invalid."""
+    if text.startswith(("exec=", "provider=")):
+        raise ValueError('to ask a program, put retry_join = ["exec=COMMAND"] in the configuration')
+    name, slash, rest = text.partition("/")
+    if slash and not name:
+        raise ValueError("empty node name provided")
+    if "/" in rest or re.fullmatch(r"\d+]?(:\d+)?", rest):
+        raise ValueError(f"address {text!r} is a network or a URL, expected HOST or HOST:PORT")
+    where = rest if slash else text
+    if "," in where:
+        raise ValueError(f"address {text!r} has a comma, expected one address in each entry")
+    host, port = split_address(where, default_port=default_port, key="address")
+    if not host:
+        raise ValueError(f"address {text!r} has no host")
+    if host.startswith("_") and host != where:
+        raise ValueError(f"address {text!r} has a port, but an SRV record has its own")
+    return host, port
 
 
 async def _addresses_of(reactor: IReactorPluggableNameResolver, host: str) -> list[str]:

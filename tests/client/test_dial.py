@@ -123,3 +123,9 @@ def test_connecting_has_a_time_limit():
     with listening, waiting, pytest.raises(CannotConnect) as caught:
         Connection(f"127.0.0.1:{port}", timeout=0.05)
     assert caught.value.reason == f"dial tcp 127.0.0.1:{port}: i/o timeout"
+
+
+def test_a_port_without_a_host_is_not_taken_for_an_address():
+    with pytest.raises(CannotConnect, match="address 7374: the host is missing"):
+        split_address("7374")
+    assert split_address("0") == ("0", "7373")

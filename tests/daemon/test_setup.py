@@ -5,6 +5,7 @@ import socket
 
 import pytest
 
+from serfd.config.load import convert
 from serfd.config.settings import Config
 from serfd.daemon import setup
 from serfd.effects import Address
@@ -48,3 +49,29 @@ def test_with_a_json_log_the_banner_is_one_line_of_the_log(
     assert capsys.readouterr().out == ""
     assert len(caplog.messages) == 1
     assert "RPC addr: 'unix:/run/rpc.sock'; Encrypted: false;" in caplog.messages[0]
+
+
+@pytest.mark.parametrize("setting", ["start_join", "retry_join"])
+@pytest.mark.parametrize(
+    ("target", "why"),
+    [
+        ("http://10.0.0.7:7946", "is a network or a URL"),
+        ("10.0.0.0/24", "is a network or a URL"),
+        ("a:1,b:2", "has a comma"),
+        ("a,b", "has a comma"),
+        ("7946", "the host is missing"),
+    ],
+)
+def test_a_join_target_that_can_never_work_is_warned_of(
+    caplog: pytest.LogCaptureFixture, setting: str, target: str, why: str
+) -> None:
+    setup.warn_of_settings(convert({setting: ["10.0.0.8", target]}, Config))
+    [warning] = caplog.messages
+    assert warning.startswith(f"{setting}: address {target!r} ")
+    assert why in warning
+
+
+def test_no_form_of_a_join_target_is_warned_of(caplog: pytest.LogCaptureFixture) -> None:
+    targets = ["a", "a:1", "fd00::1", "[::1]:1", "a,b/c:1", "_s._tcp.a", "exec=cut -d, -f1 /a/b"]
+    setup.warn_of_settings(Config(retry_join=[*targets, "provider=aws secret=a/b/c"]))
+    assert caplog.messages == []
