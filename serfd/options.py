@@ -163,20 +163,25 @@ def parse(argv: Sequence[str], options: Sequence[Option], *, options_first: bool
 
 
 def usage(
-    line: str, about: str, options: Sequence[Option], *, example: str = "", notes: str = ""
+    line: str,
+    about: str,
+    options: Sequence[Option] | dict[str, Sequence[Option]],
+    *,
+    example: str = "",
+    notes: str = "",
 ) -> str:
-    """Return a help text: usage line, description, example, options and notes."""
+    """Return a help text: usage line, description, example, options and notes.
+
+    `options` is one list, or groups by their headings.
+    """
     parts = [f"Usage: {line}", about]
     if example:
         parts.append("Example:\n" + _indent(example))
-    if options:
-        heads = [f"-{option.name} {option.value}".rstrip() for option in options]
-        width = max(map(len, heads))
-        rows = [
-            f"{head:<{width}}  {explain(option)}"
-            for head, option in zip(heads, options, strict=True)
-        ]
-        parts.append("Options:\n" + _indent("\n".join(rows)))
+    groups = options if isinstance(options, dict) else {"Options": options}
+    width = max((len(_head(option)) for group in groups.values() for option in group), default=0)
+    for heading, group in groups.items():
+        if rows := [f"{_head(option):<{width}}  {explain(option)}" for option in group]:
+            parts.append(f"{heading}:\n" + _indent("\n".join(rows)))
     if notes:
         parts.append(notes)
     return "\n\n".join(parts) + "\n"
@@ -190,6 +195,10 @@ def explain(option: Option) -> str:
     if option.default:
         more.append(f"default: {option.default}")
     return option.help + (f" ({'; '.join(more)})" if more else "")
+
+
+def _head(option: Option) -> str:
+    return f"-{option.name} {option.value}".rstrip()
 
 
 def _bool(name: str, text: str) -> bool:

@@ -56,12 +56,20 @@ def _dispatch(argv: list[str]) -> int:
         sys.stdout.write(command.help() if command else general_usage(by_task=sys.stdout.isatty()))
         return 0
     if command is None:
-        usage = general_usage(by_task=sys.stderr.isatty())
-        complain((f"{unknown_command(name)}\n\n" if name else "") + usage)
+        complain(_no_such_command(name, at_terminal=sys.stderr.isatty()))
         return EXIT_USAGE
     if rest[0] != name:
         return complain(f"Invalid flags before the subcommand: {rest[0]}. See: serfctl --help")
     return _run(command, [*options, *rest[1:]])
+
+
+def _no_such_command(name: str, *, at_terminal: bool) -> str:
+    """Return the error for an unknown or missing command. Programs get the list, as from Serf."""
+    if not name:
+        return general_usage(by_task=at_terminal)
+    if at_terminal:  # the list would push the hint off the screen
+        return f"{unknown_command(name)}\n`serfctl help` lists the commands."
+    return f"{unknown_command(name)}\n\n{general_usage()}"
 
 
 def _leading_options(argv: list[str]) -> tuple[list[str], list[str]]:

@@ -38,76 +38,112 @@ if TYPE_CHECKING:
     from serfd.daemon.service import Service
     from serfd.net.sockets import RpcSocket
 
-OPTIONS = (
-    Option("config", "FILE", "read this configuration file", many=True),
-    Option("config-file", "FILE", "the same, by Serf's name", many=True, into="config"),
-    Option(
-        "config-dir",
-        "DIR",
-        "read all .toml and .json files in it, sorted",
-        many=True,
-        into="config",
+_GROUPS: dict[str, Sequence[Option]] = {
+    "Common options": (
+        Option("config", "FILE", "read this configuration file", many=True),
+        Option(
+            "config-dir",
+            "DIR",
+            "read all .toml and .json files in it, sorted",
+            many=True,
+            into="config",
+        ),
+        Option("check", "", "check the configuration and the plugins, and exit", flag=True),
+        Option(
+            "node", "NAME", "this node's name, unique in the cluster", default="the host's name"
+        ),
+        Option(
+            "bind", "ADDR", "listen on this address for gossip, UDP and TCP", default="0.0.0.0:7946"
+        ),
+        Option(
+            "rpc-addr",
+            "ADDR",
+            "listen on this address for serfctl; or unix:PATH",
+            default="127.0.0.1:7373",
+        ),
+        Option(
+            "retry-join", "ADDR", "join this address in the background, until it answers", many=True
+        ),
+        Option("join", "ADDR", "join this address at start", many=True),
+        Option("tag", "KEY=VALUE", "a tag of this node", many=True),
+        Option("drop-in-dir", "DIR", "run every plugin in this directory"),
+        Option("log-level", "LEVEL", "TRACE, DEBUG, INFO, WARN or ERR", default="INFO"),
     ),
-    Option("check", "", "check the configuration and the plugins, and exit", flag=True),
-    Option("node", "NAME", "this node's name, unique in the cluster", default="the host's name"),
-    Option(
-        "bind", "ADDR", "listen on this address for gossip, UDP and TCP", default="0.0.0.0:7946"
+    "Finding the cluster": (
+        Option(
+            "retry-interval", "DURATION", "time between two attempts of retry-join", default="30s"
+        ),
+        Option("retry-max", "N", "exit after this many failed attempts", default="0, never"),
+        Option("snapshot", "FILE", "record members in this file, to rejoin after a restart"),
+        Option("rejoin", "", "with -snapshot: rejoin even after a leave", flag=True),
+        Option("replay", "", "when joining, deliver the cluster's recent user events", flag=True),
+        Option(
+            "discover",
+            "NAME",
+            "find nodes with this name in the local network by mDNS, and join them",
+        ),
+        Option("mdns-iface", "NAME", "with -discover: use this network interface", default="iface"),
+        Option("mdns-disable-ipv4", "", "with -discover: do not use IPv4", flag=True),
+        Option("mdns-disable-ipv6", "", "with -discover: do not use IPv6", flag=True),
     ),
-    Option(
-        "advertise", "ADDR", "announce this address to other members", default="the bind address"
+    "Network and encryption": (
+        Option(
+            "advertise",
+            "ADDR",
+            "announce this address to other members",
+            default="the bind address",
+        ),
+        Option("iface", "NAME", "with bind 0.0.0.0: listen on this network interface"),
+        Option(
+            "encrypt", "KEY", "base64 key that all members share; safer in the configuration file"
+        ),
+        Option("keyring-file", "FILE", "JSON file with a list of base64 keys"),
+        Option("profile", "NAME", "timings for the network: lan, wan or local", default="lan"),
+        Option("protocol", "N", "Serf protocol version, 2 to 5", default="5"),
+        Option(
+            "disable-compression", "", "send gossip and state exchanges uncompressed", flag=True
+        ),
+        Option(
+            "broadcast-timeout",
+            "DURATION",
+            "wait this long for a leave or a change of tags to be broadcast",
+            default="5s",
+        ),
     ),
-    Option("iface", "NAME", "with bind 0.0.0.0: listen on this network interface"),
-    Option(
-        "rpc-addr",
-        "ADDR",
-        "listen on this address for serfctl; or unix:PATH",
-        default="127.0.0.1:7373",
+    "Tags, scripts and the log": (
+        Option(
+            "tags-file", "FILE", "keep the tags in this file, so that changes survive a restart"
+        ),
+        Option("event-handler", "FILTER=SCRIPT", "run a script on events", many=True),
+        Option("log-stream", "NAME", "stdout or stderr", default="stderr; of `serfd agent` stdout"),
+        Option("syslog", "", "send the log to the local syslog too", flag=True),
     ),
-    Option("join", "ADDR", "join this address at start", many=True),
-    Option(
-        "retry-join", "ADDR", "join this address in the background, until it answers", many=True
+    "Other names, from Serf": (
+        Option("config-file", "FILE", "the same as -config", many=True, into="config"),
+        Option("role", "NAME", "set the tag `role`; deprecated: use -tag role=NAME"),
     ),
-    Option("retry-interval", "DURATION", "time between two attempts of retry-join", default="30s"),
-    Option("retry-max", "N", "exit after this many failed attempts", default="0, never"),
-    Option(
-        "discover", "NAME", "find nodes with this name in the local network by mDNS, and join them"
+    "Printing instead of starting": (
+        Option(
+            "example-config", "", "print a configuration with every setting, and exit", flag=True
+        ),
+        Option(
+            "print-config",
+            "",
+            "print the effective settings and their sources, and exit",
+            flag=True,
+        ),
+        Option("print-unit", "", "print a unit for systemd, and exit", flag=True),
+        Option(
+            "print-drain-unit", "", "print the unit that drains at shutdown, and exit", flag=True
+        ),
+        Option("version", "", "print the version and exit", flag=True),
+        Option("v", "", "the same", flag=True),
+        Option("help", "", "print this help and exit", flag=True),
+        Option("h", "", "the same", flag=True),
     ),
-    Option("mdns-iface", "NAME", "with -discover: use this network interface", default="iface"),
-    Option("mdns-disable-ipv4", "", "with -discover: do not use IPv4", flag=True),
-    Option("mdns-disable-ipv6", "", "with -discover: do not use IPv6", flag=True),
-    Option("replay", "", "when joining, deliver the cluster's recent user events", flag=True),
-    Option("tag", "KEY=VALUE", "a tag of this node", many=True),
-    Option("tags-file", "FILE", "keep the tags in this file, so that changes survive a restart"),
-    Option("role", "NAME", "set the tag `role`; deprecated: use -tag role=NAME"),
-    Option("profile", "NAME", "timings for the network: lan, wan or local", default="lan"),
-    Option("protocol", "N", "Serf protocol version, 2 to 5", default="5"),
-    Option("encrypt", "KEY", "base64 key that all members share; safer in the configuration file"),
-    Option("keyring-file", "FILE", "JSON file with a list of base64 keys"),
-    Option("disable-compression", "", "send gossip and state exchanges uncompressed", flag=True),
-    Option("drop-in-dir", "DIR", "run every plugin in this directory"),
-    Option("event-handler", "FILTER=SCRIPT", "run a script on events", many=True),
-    Option(
-        "broadcast-timeout",
-        "DURATION",
-        "wait this long for a leave or a change of tags to be broadcast",
-        default="5s",
-    ),
-    Option("snapshot", "FILE", "record members in this file, to rejoin after a restart"),
-    Option("rejoin", "", "with -snapshot: rejoin even after a leave", flag=True),
-    Option("log-level", "LEVEL", "TRACE, DEBUG, INFO, WARN or ERR", default="INFO"),
-    Option("log-stream", "NAME", "stdout or stderr", default="stderr; of `serfd agent` stdout"),
-    Option("syslog", "", "send the log to the local syslog too", flag=True),
-    Option("example-config", "", "print a configuration with every setting, and exit", flag=True),
-    Option(
-        "print-config", "", "print the effective settings and their sources, and exit", flag=True
-    ),
-    Option("print-unit", "", "print a unit for systemd, and exit", flag=True),
-    Option("print-drain-unit", "", "print the unit that drains at shutdown, and exit", flag=True),
-    Option("version", "", "print the version and exit", flag=True),
-    Option("v", "", "the same", flag=True),
-    Option("help", "", "print this help and exit", flag=True),
-    Option("h", "", "the same", flag=True),
-)
+}
+"""The options, under the headings of the help."""
+OPTIONS = tuple(option for group in _GROUPS.values() for option in group)
 
 _KEYS = {
     "node": "node_name",
@@ -138,7 +174,7 @@ HELP = options.usage(
     "A cluster agent: joins machines into a cluster, speaks Serf's gossip and RPC, and runs "
     "plugins.\nOptions take precedence over configuration files. Serf's spelling -node=NAME works "
     "too, and\nso do its JSON files and `serfd agent -node=NAME`.",
-    OPTIONS,
+    _GROUPS,
     example="serfd --node web1 --bind 10.0.0.7:7946 --join 10.0.0.8",
     notes="serfd --example-config prints all settings; many have no option. SIGHUP reads the files "
     "again.",
@@ -185,7 +221,7 @@ def _run(argv: Sequence[str], title: str) -> int:
     if answer is not None:
         return _print(answer)
     if given.arguments and not as_serf:
-        raise OptionError(f"unexpected argument {given.arguments[0]!r}")
+        raise OptionError(_unexpected(given.arguments[0]))
 
     def read() -> Config:
         return read_config(given, as_serf=as_serf)
@@ -212,6 +248,18 @@ def _run(argv: Sequence[str], title: str) -> int:
         config = _checked(tables, as_serf=as_serf)
         service = _import_service()(config, read, files=files)
         return service.run(rpc, ignored=given.arguments)
+
+
+def _unexpected(argument: str) -> str:
+    """Return the error for an argument, with the option that it lacks if it names a file."""
+    from shlex import quote
+
+    error = f"unexpected argument {argument!r}"
+    if os.path.isdir(argument):
+        return f"{error}\nDid you mean --config-dir {quote(argument)}?"
+    if argument.endswith((".toml", ".json")) or os.path.isfile(argument):
+        return f"{error}\nDid you mean --config {quote(argument)}?"
+    return error
 
 
 def _check(read: Callable[[], Config], files: Sequence[str]) -> str:

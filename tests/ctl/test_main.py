@@ -374,3 +374,9 @@ def test_it_starts_without_slow_imports():
             [sys.executable, "-S", "-c", code], capture_output=True, text=True, check=True
         )
     assert done.stdout.endswith("n3  127.0.0.1:17003  alive\n\n")
+
+
+def test_at_a_terminal_a_mistyped_command_gets_its_hint_without_the_list(run, monkeypatch):
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    said = "Unknown command: membres\nDid you mean members?\n`serfctl help` lists the commands.\n"
+    assert run("membres") == (127, "", said)
