@@ -46,7 +46,7 @@ def init(given: Parsed) -> str:
         existing = _existing_settings(folder)
         settings = _settings(given, folder, existing)
         effective = existing | settings
-        address = _reachable_at(effective)
+        address, same_port = _reachable_at(effective), _options_for_port(str(effective["bind"]))
         lines = [f"{key} = {value_text(value)}\n" for key, value in settings.items()]
         texts = {config_file: "".join(lines)}
         if not given.text("key-file"):
@@ -54,8 +54,8 @@ def init(given: Parsed) -> str:
         _write(texts, state_dir=settings.get("state_dir"), drop_in_dir=settings.get("drop_in_dir"))
     except (ConfigError, ValueError) as error:
         raise Failure(f"{error}; nothing was written") from None
-    joins = [word for seed in dict.fromkeys([*seeds, address]) for word in ("-join", seed)]
-    further = shlex.join(["serfctl", "init", *joins, "-key-file", KEY_FILE])
+    joins = [word for seed in _distinct([*seeds, address]) for word in ("-join", seed)]
+    further = shlex.join(["serfctl", "init", *joins, *same_port, "-key-file", KEY_FILE])
     start, drain = _start_command(folder), _drain_command()
     if as_json:
         commands = {"start": start, "drain": drain, "join": further}
@@ -193,6 +193,33 @@ def _reachable_at(settings: Mapping[str, Any]) -> str:
                 probe.bind((host, 0))
         except (OSError, TypeError):
             raise ConfigError(f"bind: {host!r} is not an address of this host") from None
+    return _with_port(host, port)
+
+
+def _options_for_port(bind: str) -> list[str]:
+    """Return the options with which a further machine listens on the same port as this one."""
+    host, port = _split(bind, "bind")
+    if port == GOSSIP_PORT:
+        return []
+    if host not in ("", "0.0.0.0", "::") and "/" not in host:
+        # The further machine has another address, probably in the same network.
+        networks = (
+            it.address.network for it in interfaces.candidates() if str(it.address.ip) == host
+        )
+        anywhere = "::" if ":" in host else ""
+        host = next((str(each) for each in networks if each.num_addresses > 1), anywhere)
+    return ["-bind", _with_port(host, port)]
+
+
+def _distinct(seeds: Sequence[str]) -> list[str]:
+    """Return each seed once, in its first spelling: `10.0.0.7` is `10.0.0.7:7946`."""
+    first: dict[object, str] = {}
+    for seed in seeds:
+        first.setdefault(seed if seed.startswith("exec=") else _split(seed.lower(), "-join"), seed)
+    return list(first.values())
+
+
+def _with_port(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 

@@ -106,3 +106,29 @@ def test_files_that_are_in_the_plugins_folder_already_do_not_begin_to_run(run, t
     (tmp_path / "plugins.d/retired.py").touch()
     assert run("init", f"-dir={tmp_path}")[0] == 0
     assert load([tmp_path]).drop_in_dir == ""
+
+
+@pytest.mark.parametrize(
+    ("bind", "further"),
+    [
+        ("10.9.0.0/24:8000", "10.9.0.0/24:8000"),
+        (f"{HOST}:8000", "10.9.0.0/24:8000"),
+        (":8000", ":8000"),
+        (f"{HOST}:7946", "10.9.0.0/24"),
+    ],
+)
+def test_a_further_machine_gets_the_same_port(run, tmp_path, monkeypatch, bind, further):
+    monkeypatch.chdir(tmp_path)
+    _, out, _ = run("init", "-dir=.", f"-bind={bind}", "-format=json")
+    assert run(*shlex.split(json.loads(out)["join"])[1:], "-dir=b")[0] == 0
+    assert load([tmp_path / "b"]).bind == further
+
+
+def test_the_printed_command_names_no_seed_twice(run, tmp_path):
+    (tmp_path / "key").write_text("MDEyMzQ1Njc4OWFiY2RlZg==")
+    seeds = [HOST, "10.9.0.8:7946", "10.9.0.8", "10.9.0.8:8000"]
+    options = [f"-dir={tmp_path}", f"-key-file={tmp_path}/key", "-format=json"]
+    _, out, _ = run("init", *options, *(f"-join={seed}" for seed in seeds))
+    assert json.loads(out)["join"] == (
+        f"serfctl init -join {HOST} -join 10.9.0.8:7946 -join 10.9.0.8:8000 -key-file cluster.key"
+    )
