@@ -36,10 +36,8 @@ IN_THE_README = {
     "share delivered of a burst of 1,000 events": "1,000 events into 10: delivered, mean",
     "startup": "start, until it is answered",
     "memory, without a key or plugins": "bare agent, resident memory",
-    "an HTTP check": "CPU of an HTTP check",
-    "a registration beside 100 others": "CPU of a registration beside 100 others",
 }
-"""The rows of the README's tables, each with the row of the page that it repeats."""
+"""The rows of the README's table, each with the row of the page that it repeats."""
 
 LINE, LABELS, BARS = 18, 470, 420
 """Height of a row of the plot, width of its labels and of its bars, in pixels."""
@@ -55,7 +53,7 @@ def write(heading: str, other: str, rows: Sequence["Row"]) -> None:
 
 
 def write_copies() -> None:
-    """Make the plot and the README's tables agree with the page."""
+    """Make the plot and the README's table agree with the page."""
     page = PAGE.read_text()
     PLOT.write_text(plot(page))
     README.write_text(readme(README.read_text(), page))

@@ -78,6 +78,10 @@ class Machine:
             )
         return ended.stdout
 
+    def prefix(self) -> list[str]:
+        """Return the beginning of a command that runs on the machine, until its next boot."""
+        return ["nsenter", "--target", self._process_1() or "none", "--all", *SHELL]
+
     def fails(self, script: str, *, limit: float = LIMIT) -> str:
         """Run a shell script that must fail, and return what it printed."""
         ended = self._run(script, limit=limit)
@@ -152,9 +156,8 @@ class Machine:
         self, script: str, text: str = "", *, limit: float = LIMIT
     ) -> "subprocess.CompletedProcess[str]":
         """Run a shell script with this input; while the machine is not running, it fails."""
-        enter = ("nsenter", "--target", self._process_1() or "none", "--all")
         return subprocess.run(
-            [*enter, *SHELL, "timeout", f"{limit:g}", "sh", "-ec", script],
+            [*self.prefix(), "timeout", f"{limit:g}", "sh", "-ec", script],
             input=text, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False,
         )  # fmt: skip
 
