@@ -30,7 +30,7 @@ def test_a_new_plugin_has_two_files_and_the_next_steps_are_printed(run, tmp_path
 def test_the_tests_of_a_new_plugin_pass(run, tmp_path, name):
     run("plugin", "new", "-dir", str(tmp_path), name)
     done = pytest_of(tmp_path)
-    assert "3 passed" in done.stdout, done.stdout
+    assert (done.returncode, "3 passed" in done.stdout) == (0, True), done.stdout
 
 
 @pytest.mark.slow

@@ -100,7 +100,7 @@ def test_the_guides_plugins_pass_the_guides_tests(tmp_path):
     (tmp_path / "test_plugins.py").write_text(tests)
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
-    assert "2 passed" in done.stdout, done.stdout + done.stderr
+    assert (done.returncode, "2 passed" in done.stdout) == (0, True), done.stdout + done.stderr
 
 
 def test_the_guides_configuration_runs_the_guides_plugins(serf_cluster, tmp_path):

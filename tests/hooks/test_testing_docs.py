@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from serfd.testing import SerfCluster
-from tests.system.processes import SERFCTL
 
 ROOT = Path(__file__).parents[2]
 DOCS = (ROOT / "docs/guides/testing-plugins.md").read_text()
@@ -17,7 +16,6 @@ EXAMPLES = re.findall(r"^```python\n(.*?)^```$", DOCS, re.DOTALL | re.MULTILINE)
 
 @pytest.mark.slow
 def test_the_examples_pass(tmp_path):
-    subprocess.run([SERFCTL, "plugin", "new", "casualties"], cwd=tmp_path, check=True)
     for number, example in enumerate(EXAMPLES):
         (tmp_path / f"test_example_{number}.py").write_text(example)
     done = subprocess.run(
@@ -27,7 +25,8 @@ def test_the_examples_pass(tmp_path):
         text=True,
         check=False,
     )
-    count = 3 + sum(example.count("def test_") for example in EXAMPLES)
+    count = sum(example.count("def test_") for example in EXAMPLES)
+    assert done.returncode == 0, done.stdout + done.stderr
     assert f"{count} passed" in done.stdout, done.stdout + done.stderr
 
 

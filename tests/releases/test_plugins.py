@@ -73,6 +73,7 @@ def test_the_tests_of_the_manual_pass(release, examples, example, tmp_path):
         cwd=tmp_path, capture_output=True, text=True,
         env=os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
     )  # fmt: skip
+    assert done.returncode == 0, done.stdout + done.stderr
     assert f"\n{code.count('def test_')} passed" in done.stdout, done.stdout + done.stderr
 
 

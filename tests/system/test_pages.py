@@ -244,7 +244,7 @@ def test_production(reader: Reader) -> None:
 
 def test_writing_plugins(reader: Reader) -> None:
     page = "guides/plugins.md"
-    pool, journal, *_ = (block.text for block in blocks(page) if block.language == "python")
+    journal, pool, *_ = (block.text for block in blocks(page) if block.language == "python")
     tables, web1, *_ = (block.text for block in blocks(page) if block.language == "toml")
     _, start = (block.text for block in blocks(page) if block.language == "sh")
     # Nothing listens at this address, so the pool is out of step, which is only a warning.
