@@ -131,7 +131,7 @@ class Reader:
         return shell, screen
 
     def see(self, transcript: str) -> None:
-        """Repeat each command of a transcript until its output is as shown.
+        """Repeat each command of a transcript until it succeeds, and its output is as shown.
 
         The lines may come in another order, with other times, ids and measured values.
         """
@@ -166,7 +166,7 @@ class Reader:
             self._shell, input=command, capture_output=True, text=True, env=self.env, timeout=LIMIT
         )
         # Programs may show their progress on stderr, which a reader sees only for a moment.
-        return done.stdout + (done.stderr if done.returncode else "")
+        return with_status(done.stdout + (done.stderr if done.returncode else ""), done.returncode)
 
 
 def blocks(page: str) -> list[Block]:
@@ -174,6 +174,12 @@ def blocks(page: str) -> list[Block]:
     text = (DOCS / page).read_text(encoding="utf-8")
     parts = re.split(r"^```(\w*)\n(.*?)^```$", text, flags=re.MULTILINE | re.DOTALL)
     return [Block(*parts[i : i + 3]) for i in range(0, len(parts) - 1, 3)]
+
+
+def with_status(output: str, status: int) -> str:
+    """Return an output with a line for a failure, so that it differs from what a page shows."""
+    has_counted_none = (output, status) == ("0\n", 1)  # as `grep -c` ends
+    return f"{output}\nexit status {status}\n" if status and not has_counted_none else output
 
 
 def comparable(output: str) -> list[str]:

@@ -8,7 +8,7 @@ from itertools import dropwhile
 import pytest
 
 from serfd import __version__
-from tests.system.pages import ADDED, COMMAND, SAVED, blocks, comparable
+from tests.system.pages import ADDED, COMMAND, SAVED, blocks, comparable, with_status
 from tests.system.processes import LIMIT, until_is
 from tests.systemd.machines import PROGRAMS, Machine
 from tests.systemd.test_plugins import documented
@@ -94,7 +94,10 @@ def follow(page: str, hosts: Hosts, *, start: str = "", end: str = "\0") -> None
 
 
 def shown(host: Machine, command: str) -> list[str]:
-    return lines(host.run(f"{command} || true"))
+    output, _, status = host.run(f'status=0; {command} || status=$?; printf "/$status"').rpartition(
+        "/"
+    )
+    return lines(with_status(output, int(status)))
 
 
 def lines(output: str) -> list[str]:
