@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, TypeAlias, get_args
 import msgspec
 from msgspec import Struct
 
-from serfd.config import msgspec_errors
+from serfd.config import msgspec_errors, unknown_keys
 from serfd.config.durations import Seconds, parse_duration
 from serfd.config.settings import ABOVE_TABLES, Config
 from serfd.errors import ConfigError
@@ -272,12 +272,12 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
             raise ConfigError(
                 f"plugin {name!r}: a setting cannot be named {key!r}, serfd uses that key itself"
             )
-    for key in table:
-        if key not in known:
-            raise ConfigError(
-                f"plugin {name!r}: unknown key {key!r} in {section}"
-                f"{_key_hint(key, (*known, *HOST_KEYS, *PROCESS_KEYS))}"
-            )
+    if unknown := [key for key in table if key not in known]:
+        allowed = (*known, *HOST_KEYS, *PROCESS_KEYS)
+        error = unknown_keys.all_of(
+            unknown, lambda key: f"unknown key {key!r} in {section}{_key_hint(key, allowed)}"
+        )
+        raise ConfigError(f"plugin {name!r}: {error}")
     try:
         _check_defaults(kind)
         return msgspec.convert(table, kind, dec_hook=_seconds)

@@ -33,6 +33,11 @@ def test_settings_are_typed_and_have_defaults(plugins):
             "plugin 'webhook': unknown key 'fail_after' in [plugins.webhook]. Settings belong "
             "above the first [table] of the file",
         ),
+        (
+            {"ulr": "x", "zzz": 1},
+            "plugin 'webhook': unknown key 'ulr' in [plugins.webhook]; did you mean 'url'? "
+            "Unknown key 'zzz' in [plugins.webhook]",
+        ),
         ({}, "plugin 'webhook': missing key 'url' in [plugins.webhook]"),
         (
             {"url": 7},
