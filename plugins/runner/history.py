@@ -17,7 +17,7 @@ OUTPUT_MAX: Final = 262_144
 """The most bytes that are kept from the end of a program's stdout, and likewise of its stderr."""
 
 
-class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
+class EndedRun(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A run that has ended, as `GET /v1/runner/runs/ID` shows it."""
 
     id: str
@@ -41,7 +41,7 @@ class KeptRuns:
         self._problem = ProblemSlot(agent.report_problem)
         self._disk = DiskDeadline(agent.reactor, self._report_hanging)
 
-    async def keep(self, record: Record) -> None:
+    async def keep(self, record: EndedRun) -> None:
         """Store the record of a run, or log why that has failed."""
         try:
             await self._disk.run(self._agent.in_thread, self._files.write, record)
@@ -64,7 +64,7 @@ class History:
         self._directory = directory
         self._writing = Lock()
 
-    def write(self, record: Record) -> None:
+    def write(self, record: EndedRun) -> None:
         """Write a run's record to its file, and delete the oldest records beyond the limits.
 
         Raises OSError.

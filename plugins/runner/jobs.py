@@ -3,12 +3,23 @@
 import re
 from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
+from hashlib import sha256
+from pathlib import Path
 from typing import Annotated
 from zoneinfo import ZoneInfo
 
 from msgspec import structs
 
-from serfd.hooks import Meta, OwnedSettings, Seconds, Struct, install_command, matcher, quorum_size
+from serfd.hooks import (
+    Agent,
+    Meta,
+    OwnedSettings,
+    Seconds,
+    Struct,
+    install_command,
+    matcher,
+    quorum_size,
+)
 
 from .messages import Refused
 
@@ -230,6 +241,11 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     def version_of(self, values: Mapping[str, str]) -> str:
         """Return the version that a request with these arguments deploys; it may be shown."""
         return _filled(self.version, values)
+
+
+def job_file(agent: Agent, name: str, suffix: str) -> Path:
+    """Return the path of one of a job's files. A job's name need not be a valid file name."""
+    return agent.state_dir / f"job-{sha256(name.encode()).hexdigest()[:16]}.{suffix}"
 
 
 def _filled(word: str, values: Mapping[str, str]) -> str:

@@ -11,11 +11,10 @@ import msgspec
 
 from serfd.hooks import Agent, Timer
 
-from .history import KeptRuns, Record
+from .history import EndedRun, KeptRuns
 from .outcomes import Outcomes
+from .timing import LOOK_INTERVAL
 
-LOOK_INTERVAL: Final = 2.0
-"""Seconds between two looks at the program. Its result gets as long to reach the disk."""
 LOST: Final = "its result is lost, because serfd or the machine has stopped while it ran"
 
 
@@ -24,7 +23,7 @@ class LostRun:
 
     def __init__(
         self, agent: Agent, name: str, outcomes: Outcomes, runs: KeptRuns,
-        *, is_running: Callable[[], bool], ended: Callable[[float, Record | None], None],
+        *, is_running: Callable[[], bool], ended: Callable[[float, EndedRun | None], None],
     ) -> None:  # fmt: skip
         """`ended(date, record)` gets the run's date, and its record or None if that is lost."""
         self._agent, self._name, self._outcomes, self._runs = agent, name, outcomes, runs
@@ -41,7 +40,7 @@ class LostRun:
             return
         try:
             stored = await self._runs.read(self._run)
-            record = msgspec.json.decode(stored, type=Record) if stored else None
+            record = msgspec.json.decode(stored, type=EndedRun) if stored else None
         except (OSError, msgspec.MsgspecError):
             record = None
         self._timer.cancel()
@@ -50,7 +49,7 @@ class LostRun:
         self._ended(self._date, record)
         self._outcomes.ended(self._name, self._run)
         if record is None:
-            lost = Record(
+            lost = EndedRun(
                 id=self._run, job=self._name, exit=None, seconds=0.0, stdout="",
                 stderr=f"serfd: {LOST}\n", is_lost=True,
             )  # fmt: skip

@@ -14,6 +14,8 @@ from twisted.internet.defer import Deferred
 
 from serfd.hooks import Meta, StateFile, Struct
 
+from .timing import AGE_MAX, REMEMBERED
+
 RUN: Final = "run"
 """The name of the queries and user events that ask for a run."""
 DONE: Final = "run-done"
@@ -21,11 +23,6 @@ DONE: Final = "run-done"
 `at_once` or `drain`."""
 PROGRESS: Final = "run-progress"
 """The name of the user events that tell how far a rolling deploy has come."""
-AGE_MAX: Final = 60
-"""Seconds by which the time of a signed request and this node's clock may differ."""
-REMEMBERED: Final = 2 * AGE_MAX
-"""Seconds for which the id of a signed request is kept at least, to refuse a replay. A request from
-a clock that is `AGE_MAX` ahead stays valid for this long."""
 LATEST_KEPT: Final = 256
 """How many ids of the latest signed requests are kept however old they are, because setting the
 clock back would let those requests be replayed."""
@@ -35,8 +32,9 @@ whose id was forgotten early could be replayed."""
 _SIGNATURE_SIZE: Final = 64
 
 Id = Annotated[str, Meta(pattern=r"^[0-9a-f]{16}\Z")]
-Answer = Callable[[Mapping[str, Any]], None]
-"""A function that sends the outcome of a request to run a job to whoever made the request."""
+Date = Annotated[float, Meta(ge=0, lt=2**36)]
+"""Seconds since 1970."""
+EventState = Literal["working", "done", "skipped", "failed"]
 
 
 class Refused(Exception):
@@ -78,7 +76,7 @@ class Progress(Struct, frozen=True, kw_only=True, omit_defaults=True):
     node: str = ""
     step: int = 0
     """The sequence number of this message among the member's, as gossip may reorder them."""
-    state: Literal["working", "done", "skipped", "failed"] = "working"
+    state: EventState = "working"
     text: str = ""
     is_drained: bool = False
     members: tuple[str, ...] = ()

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from serfd.hooks import Agent, NodeProblem, ProblemSet, StateFile, Struct
 
-from .deploys.records import Date
 from .jobs import Job
+from .messages import Date
 
 
 class Outcome(Struct, frozen=True, kw_only=True, omit_defaults=True):

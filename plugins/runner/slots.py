@@ -11,8 +11,8 @@ from twisted.internet.defer import Deferred
 
 from serfd.hooks import Agent, BoundedMap, Member, Timer, Wakeup
 
-from .deploys.steps import MARGIN
 from .jobs import Job
+from .timing import MARGIN
 
 REPORTS_MAX = 64
 """The most runs for which other members' reports are kept. A report that a member has finished may
@@ -122,9 +122,16 @@ class Slots:
         return slot
 
     def forget(self, run: str) -> None:
-        """Drop this member's slot in a finished run, and the other members' reports on it."""
+        """Drop this member's slot in a run in which it has finished."""
         del self._slots[run]
-        self._reports.pop(run, None)  # a clock that is set back brings the same id again
+
+    def drop_reports(self, run: str) -> None:
+        """Forget who has finished a run, since a clock that is set back brings its id again."""
+        self._reports.pop(run, None)
+
+    def report_of(self, run: str, node: str) -> bool | None:
+        """Return whether a member has reported a success in a run; None without a report."""
+        return self._reports.get(run, {}).get(node)
 
     def reported(self, run: str, node: str, *, ok: bool) -> None:
         """Note that a member has finished a run of a job; `ok` says whether it has succeeded."""

@@ -10,12 +10,8 @@ from typing import Final
 
 from serfd.hooks import Agent, Status, Timer, Trust
 
-from .deploys.turn import REQUEST_TIME_MAX
+from .timing import VIEW_WAIT
 
-VIEW_WAIT: Final = REQUEST_TIME_MAX / 2
-"""The most seconds for which a request to run a job waits until this member has a complete list of
-members, and the lease of a job with `once`. The other members of a deploy must not give up on this
-one meanwhile."""
 WAITING_MAX: Final = 64
 """The most calls that are held back; further ones are made at once."""
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import hmac
 import json
 from hashlib import sha256
 
+from serfd.ctl.job_secret import opened, sealed
 from serfd.ctl.output import member_name, payload_text
 from serfd.text import escape_line
 
@@ -43,9 +43,7 @@ class Deploy:
     def naming(self, author: str) -> bytes:
         """Return the payload of the event that tells the members who has asked for the deploy."""
         body = json.dumps({"id": self._id, "author": author[:64]}, ensure_ascii=False)
-        sent = body.encode(errors="replace")
-        signature = hmac.new(self._secret.encode(), sent, "sha256").hexdigest().encode()
-        return signature + b" " + sent if self._secret else sent
+        return sealed(body.encode(errors="replace"), self._secret)
 
     def members(self, *, otherwise: set[str]) -> set[str]:
         """Return the members whose results are expected."""
@@ -84,12 +82,7 @@ class Deploy:
         return f"\nIn maintenance: instances on {names}; serfctl status there says why"
 
     def _progressed(self, text: str) -> list[tuple[str, str, str]]:
-        signature, body = ("", text) if text.startswith("{") else text.split(" ", 1)
-        if self._secret:
-            right = hmac.new(self._secret.encode(), body.encode(), "sha256").hexdigest()
-            if not hmac.compare_digest(signature, right):
-                return []
-        progress = json.loads(body)
+        progress = json.loads(opened(text.encode(), self._secret))
         if progress["id"] != self._id:
             return []
         if "total" in progress:

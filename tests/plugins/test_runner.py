@@ -14,7 +14,7 @@ import pytest
 from twisted.internet.defer import Deferred, succeed
 
 from plugins.runner import Plugin
-from plugins.runner.history import OUTPUT_MAX, RUNS_MAX, History, Record
+from plugins.runner.history import OUTPUT_MAX, RUNS_MAX, EndedRun, History
 from plugins.runner.jobs import Job
 from plugins.runner.messages import AGE_MAX, IDS_MAX, LATEST_KEPT, Refused
 from serfd.ctl.commands.run import request
@@ -251,18 +251,18 @@ def test_old_output_is_deleted(tmp_path):
     history = History(tmp_path / "runs")
     names = [f"{number:016x}" for number in range(RUNS_MAX + 2)]
     for age, name in enumerate(reversed(names)):
-        record = Record(id=name, job="a", exit=0, seconds=1.0, stdout=name, stderr="")
+        record = EndedRun(id=name, job="a", exit=0, seconds=1.0, stdout=name, stderr="")
         history.write(record)
         file = tmp_path / "runs" / f"{name}.json"
         written = file.stat().st_mtime - age - 10
         os.utime(file, (written, written))
-    history.write(Record(id="f" * 16, job="a", exit=0, seconds=1.0, stdout="", stderr=""))
+    history.write(EndedRun(id="f" * 16, job="a", exit=0, seconds=1.0, stdout="", stderr=""))
     kept = {file.stem for file in (tmp_path / "runs").iterdir()}
     assert len(kept) == RUNS_MAX
     assert kept == {"f" * 16, *names[-(RUNS_MAX - 1) :]}
     for file in (tmp_path / "runs").iterdir():
         os.utime(file, (0, 0))
-    history.write(Record(id="e" * 16, job="a", exit=0, seconds=1.0, stdout="", stderr=""))
+    history.write(EndedRun(id="e" * 16, job="a", exit=0, seconds=1.0, stdout="", stderr=""))
     assert [file.stem for file in (tmp_path / "runs").iterdir()] == ["e" * 16]
     assert [file.name for file in tmp_path.iterdir()] == ["runs"]
 
@@ -272,7 +272,7 @@ def test_output_from_before_the_clock_was_set_back_does_not_displace_new_output(
     for number in range(RUNS_MAX):
         (file := tmp_path / f"{number:016x}.json").touch()
         os.utime(file, (ahead, ahead))
-    history.write(Record(id="f" * 16, job="a", exit=0, seconds=1.0, stdout="", stderr=""))
+    history.write(EndedRun(id="f" * 16, job="a", exit=0, seconds=1.0, stdout="", stderr=""))
     assert history.read("f" * 16)
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from plugins.runner.deploys.exchange import EXCHANGE_INTERVAL
+from plugins.runner.timing import SUCCESS_INTERVAL
 from serfd.ctl.commands.run import request
 from tests.plugins.test_runner import JOB_TIME, Runner
 
@@ -151,7 +151,7 @@ def test_with_once_only_a_later_success_on_another_member_ends_the_problem(jobs,
     assert (second != first._agent.name, causes(cluster, second)) == (True, [FAILED])
     set_status(cluster, 0)
     leave_the_job_to_others(cluster, second)
-    run_until(cluster, 320 + JOB_TIME + EXCHANGE_INTERVAL + 5)
+    run_until(cluster, 320 + JOB_TIME + SUCCESS_INTERVAL + 5)
     assert causes(cluster, second) == []
     assert history(cluster, second) == [FAILED, f"job 'work' has succeeded on {holder(cluster)}"]
 

@@ -13,9 +13,9 @@ from plugins.runner.deploys.exchange import EXCHANGE_INTERVAL, Exchange
 from plugins.runner.deploys.ledger import LATEST_KEPT
 from plugins.runner.deploys.records import EXPECTED, Entry, Record
 from plugins.runner.deploys.steps import Step
-from plugins.runner.deploys.turn import REQUEST_TIME_MAX
 from plugins.runner.deploys.withdrawals import Withdrawals
 from plugins.runner.jobs import Job
+from plugins.runner.timing import HOLD_TIME
 from serfd.ctl.commands.deploys import deploys_text
 from serfd.ctl.commands.run import request
 from serfd.ctl.deploy_progress import Deploy
@@ -448,8 +448,8 @@ def test_a_member_that_hears_nobody_ends_its_hold_in_time(site, monkeypatch):
         Withdrawals, "release", lambda it, hold: ends.append(it._agent.uptime) or release(it, hold)
     )
     site.cluster.restart("n4")
-    site.cluster.run(2 * REQUEST_TIME_MAX)
-    assert ends == [pytest.approx(REQUEST_TIME_MAX, abs=1)]
+    site.cluster.run(2 * HOLD_TIME)
+    assert ends == [pytest.approx(HOLD_TIME, abs=1)]
 
 
 @pytest.mark.slow

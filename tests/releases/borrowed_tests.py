@@ -28,7 +28,9 @@ HARM = re.compile(r"\bharm: \S")
 """Only a result that harmed a user counts as wrong. Users rely on all others."""
 SHOW_PRODUCT = "import serfd.package_files as it; print(it.__file__); print(it.bundled_plugins())"
 
-RENAMED = {}
+RENAMED = {
+    "plugins.runner.history.Record": "EndedRun",
+}
 """Today's names of internal classes and functions, by their module and name in the release."""
 
 _import = builtins.__import__
@@ -178,7 +180,8 @@ def find(module, name):
     package, last = module.partition(".")[0], module.rpartition(".")[2]
     definition = re.compile(rf"^(class |def |async def |(\w+, )*){name}(, \w+)* ?[(:=]", re.M)
     homes = [each for each, text in sources(package).items() if definition.search(text)]
-    # Of several homes, that with the old module's name; of several of those, none.
+    # Of several homes, those in the old module's package; then that with the old module's name.
+    homes = [each for each in homes if each.startswith(f"{module.rpartition('.')[0]}.")] or homes
     if len(homes) > 1:
         homes = [each for each in homes if last.endswith(each.rpartition(".")[2])]
     if len(homes) == 1:

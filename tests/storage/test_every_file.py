@@ -209,7 +209,7 @@ SERFS_FILES = {"keyring_file", "tags_file"}
 
 WRITERS = {
     "plugins/containers/__init__.py": ["containers/crashes.json"],
-    "plugins/runner/__init__.py": ["runner/job-*.boot"],
+    "plugins/runner/scheduled/schedule.py": ["runner/job-*.boot"],
     "plugins/runner/history.py": ["runner/runs/*.json"],
     "plugins/runner/deploys/ledger.py": ["runner/deploys"],
     "plugins/runner/messages.py": ["runner/requests.json"],

@@ -5,7 +5,7 @@ call. So the events keep their released form, with fewer states than `Step` has.
 """
 
 from collections.abc import Sequence
-from typing import Final, Literal
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -14,23 +14,16 @@ from serfd.hooks import Agent
 
 from ..messages import DONE, PROGRESS, Done, Gate, Progress
 from .records import Entry
-from .steps import Step
+from .steps import Step, event_state, step_of_event
 
 PROGRESS_MAX: Final = 400
 """Bytes of JSON in an event about a deploy, so that it fits into the default limit with its
 signature."""
 
-_STATES: Final[dict[Step, Literal["done", "skipped", "failed"]]] = {
-    Step.DONE: "done",
-    Step.SKIPPED: "skipped",
-    Step.FAILED: "failed",
-}
-
 
 def entry_of(progress: Progress) -> Entry:
     """Return the entry that an event about one member stands for."""
-    step = Step.RUNNING if progress.state == "working" else Step(progress.state)
-    step = next((each for each in Step if each == progress.at), step)
+    step = step_of_event(progress.state, progress.at)
     is_older = bool(progress.step and not progress.at)
     return Entry(step=step, count=progress.step, text=progress.text, is_older=is_older)
 
@@ -56,7 +49,7 @@ class Announcer:
     def entry(self, run: str, member: str, entry: Entry, *, is_drained: bool) -> None:
         """Announce a member's own entry; a final one also lets the deploy go on, or stops it."""
         progress = Progress(
-            id=run, node=member, step=entry.count, state=_STATES.get(entry.step, "working"),
+            id=run, node=member, step=entry.count, state=event_state(entry.step),
             at=entry.step, text=entry.text, is_drained=is_drained,
         )  # fmt: skip
         self.progress(progress)

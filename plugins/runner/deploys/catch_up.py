@@ -6,20 +6,19 @@ member also runs that deploy's job by itself, once.
 
 from collections.abc import Mapping
 from functools import partial
-from typing import Final, Protocol
-
-from msgspec.structs import replace
+from typing import Final, NamedTuple, Protocol
 
 from serfd.hooks import Agent, NodeProblem, ProblemSlot, Selection, Status, Timer, Topic, Watch
 
 from ..jobs import Job
 from ..messages import Gate, Refused, Start
+from ..timing import ASK_INTERVAL, HOLD_TIME
+from .catch_up_rules import Course, Facts, course, keeps_hold
 from .exchange import Exchange
 from .ledger import Ledger
-from .records import EXPECTED, Record
-from .roll_call import ASK_INTERVAL
+from .older_releases import adopt_older_parts
+from .records import Record
 from .steps import Step
-from .turn import REQUEST_TIME_MAX
 from .withdrawals import Withdrawals
 
 PENDING: Final = Topic("catch-up", str, bool)
@@ -39,6 +38,19 @@ class Deployer(Protocol):
         """Take this member through the steps of a deploy; return why that has failed, or ""."""
 
 
+class _Target(NamedTuple):
+    """The last successful deploy of a service, as it concerns this member."""
+
+    record: Record | None = None
+    job: Job | None = None
+    argv: list[str] | None = None
+    """The command with which this member can catch up."""
+    difference: str = ""
+    """A sentence on how the installed deploy differs from this one; empty if it does not."""
+    remedy: str = ""
+    """Without `argv`, what an operator must do."""
+
+
 class CatchUp:
     """Notices that this member lacks the wanted version of one service, and may install it."""
 
@@ -52,7 +64,7 @@ class CatchUp:
         self._gate, self._withdrawals = gate, withdrawals
         self._problem = ProblemSlot(agent.report_problem)
         self._timer = Timer.in_plugin(agent, self._review)
-        self._patient_until = agent.reactor.seconds() + REQUEST_TIME_MAX
+        self._patient_until = agent.reactor.seconds() + HOLD_TIME
         """The reactor time until which a member that has just started keeps the service withdrawn
         while it has not heard from the others."""
         self._members: Watch | None = None
@@ -87,37 +99,65 @@ class CatchUp:
 
     def _review(self) -> None:
         agent, ledger, service = self._agent, self._ledger, self._service
-        self._adopt_parts_of_an_older_serfd()
-        is_informed = self._exchange.is_settled and bool(agent.trust or agent.is_survivor)
-        wanted = ledger.wanted(service)
-        job = self._jobs.get(wanted.job) if wanted else None
-        argv, remedy = self._command(wanted, job) if wanted else (None, "")
-        cause = self._difference(wanted, converges=argv is not None) if wanted else ""
-        is_decided = is_informed or agent.reactor.seconds() >= self._patient_until
-        if is_decided and not (cause and job and argv and self._do_others_serve(job)):
+        adopt_older_parts(ledger, service, agent.name)
+        target = self._target()
+        facts = self._facts(target)
+        if self._withdrawals.is_held(service) and not keeps_hold(facts):
             self._withdrawals.end_hold(service)
-        if not any(map(self._deployer.is_target, [job] if job else self._jobs.values())):
-            cause = ""
-        installed = ledger.installed(service)
-        has_tried = wanted is not None and installed.id == wanted.id and installed.is_catch_up
-        self.is_pending = self._is_attempting or bool(cause and argv and not has_tried)
-        may_begin = self.is_pending and is_informed and job is not None and self._may_begin(job)
-        if self.is_pending:
-            remedy = "wait: it catches up by itself" + (self._obstacle and f"; {self._obstacle}")
-        elif has_tried:
-            remedy = "its one attempt to catch up has failed: correct the cause, and deploy again"
-        subject = f"version of {service}"
-        problem = NodeProblem("deploy", cause, remedy, subject=subject, may_pass=self.is_pending)
-        self._problem.set(problem if cause else None)
+            facts = self._facts(target)  # its instances may serve now
+        decided = course(facts)
+        self.is_pending = decided.is_pending
+        if decided is Course.SERVE and target.job:
+            self._obstacle = f"fewer than {target.job.healthy_min} other instances are healthy"
+        elif not self.is_pending:
+            self._obstacle, self._failed_in_round = "", -1
+        self._problem.set(self._problem_of(target, decided) if facts.is_target else None)
         is_held = self._withdrawals.is_held(service)
         self._watch_members(is_waiting=self.is_pending or is_held)
-        if is_held and not is_decided and not self._timer.is_set:
+        if is_held and not facts.has_waited and not self._timer.is_set:
             self._timer.set_at(self._patient_until)
-        if not self.is_pending:
-            self._obstacle, self._failed_in_round = "", -1
-        elif wanted and argv and may_begin:
+        if decided is Course.BEGIN and target.record and target.argv:
             self._is_attempting = True
-            _ = agent.as_task(self._attempt(wanted, argv))
+            _ = agent.as_task(self._attempt(target.record, target.argv))
+
+    def _target(self) -> _Target:
+        if (wanted := self._ledger.wanted(self._service)) is None:
+            return _Target()
+        job = self._jobs.get(wanted.job)
+        argv, remedy = self._command(wanted, job)
+        difference = self._difference(wanted, converges=argv is not None)
+        return _Target(wanted, job, argv, difference, remedy)
+
+    def _facts(self, target: _Target) -> Facts:
+        agent, job, installed = self._agent, target.job, self._ledger.installed(self._service)
+        # Only a member that may catch up looks at all others, and at its programs.
+        acting_job = job if target.difference and target.argv else None
+        return Facts(
+            differs=bool(target.difference),
+            can_converge=target.argv is not None,
+            is_target=any(map(self._deployer.is_target, [job] if job else self._jobs.values())),
+            is_informed=self._exchange.is_settled and bool(agent.trust or agent.is_survivor),
+            has_waited=agent.reactor.seconds() >= self._patient_until,
+            has_tried=bool(target.record and target.record.id == installed.id)
+            and installed.is_catch_up,
+            is_attempting=self._is_attempting,
+            others_serve=acting_job is not None and self._do_others_serve(acting_job),
+            serves_minimum=bool(acting_job and acting_job.healthy_min) and self._serves(),
+            is_free=acting_job is not None and self._is_free(),
+        )
+
+    def _problem_of(self, target: _Target, decided: Course) -> NodeProblem | None:
+        if not target.difference:
+            return None
+        remedy = target.remedy
+        if decided.is_pending:
+            remedy = "wait: it catches up by itself" + (self._obstacle and f"; {self._obstacle}")
+        elif decided is Course.GIVE_UP:
+            remedy = "its one attempt to catch up has failed: correct the cause, and deploy again"
+        return NodeProblem(
+            "deploy", target.difference, remedy,
+            subject=f"version of {self._service}", may_pass=decided.is_pending,
+        )  # fmt: skip
 
     def _watch_members(self, *, is_waiting: bool) -> None:
         """Follow the other members only while their instances decide when this one may go on."""
@@ -170,13 +210,11 @@ class CatchUp:
         instances = agent.catalog.instances(others, self._service)
         return sum(each.is_healthy for each in instances) >= max(1, job.healthy_min)
 
-    def _may_begin(self, job: Job) -> bool:
-        agent = self._agent
-        if job.healthy_min and self._serves() and not self._do_others_serve(job):
-            self._obstacle = f"fewer than {job.healthy_min} other instances are healthy"
-            return False
-        is_expected = any(agent.name in it.unfinished for it in self._ledger.of(self._service))
-        is_busy = self._is_attempting or is_expected or self._deployer.is_busy(self._service)
+    def _is_free(self) -> bool:
+        is_expected = any(
+            self._agent.name in it.unfinished for it in self._ledger.of(self._service)
+        )
+        is_busy = is_expected or self._deployer.is_busy(self._service)
         return not is_busy and self._exchange.rounds > self._failed_in_round
 
     async def _attempt(self, wanted: Record, argv: list[str]) -> None:
@@ -209,16 +247,3 @@ class CatchUp:
         before = sorted(name for name in changed if name < agent.name and name in alive)[-places:]
         asked = list(map(partial(agent.ask, topic=PENDING, question=service), before))
         return [await each for each in asked].count(True) >= places
-
-    def _adopt_parts_of_an_older_serfd(self) -> None:
-        """Count as installed the deploys that this member finished under a serfd before 0.6.0.
-
-        Those releases store no records, so only the other members' records name these deploys.
-        """
-        ledger, me = self._ledger, self._agent.name
-        for record in ledger.of(self._service)[::-1]:
-            entry = record.parts.get(me, EXPECTED)
-            if entry.is_older and entry.step is Step.DONE:
-                ledger.note(record.id, me, replace(entry, count=entry.count + 1, is_older=False))
-                if ledger.has_missed(record):
-                    ledger.install(record.id, is_complete=True)

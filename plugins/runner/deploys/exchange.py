@@ -22,12 +22,10 @@ from serfd.hooks import (
 )
 
 from ..messages import Gate, Refused
+from ..timing import EXCHANGE_INTERVAL
 from .ledger import RECORDS_MAX, Ledger
 from .records import Record
 
-EXCHANGE_INTERVAL: Final = 10.0
-"""Seconds between two rounds in which a member asks others for news that it may have missed: the
-records of deploys, or the success of a job with `once`."""
 SOURCES: Final = 3
 """The number of members whose records are fetched after a start, or after members have joined."""
 ASKED_MAX: Final = 16

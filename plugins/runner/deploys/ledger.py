@@ -11,7 +11,8 @@ from msgspec.structs import replace
 from serfd.hooks import Agent, StateFile, Struct
 
 from ..jobs import Job
-from .records import TEXT_MAX, Date, Entry, Record
+from ..messages import Date
+from .records import TEXT_MAX, Entry, Record
 
 LATEST_KEPT: Final = 10
 """The number of latest deploys of each service whose records are kept."""

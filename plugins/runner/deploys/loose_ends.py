@@ -5,45 +5,34 @@ the last one, and nobody may be left to wait.
 """
 
 from collections.abc import Iterable
-from typing import Final
 
 from serfd.hooks import Agent, BoundedMap, Status, Timer
 
-from ..slots import REPORTS_MAX
+from ..slots import REPORTS_MAX, Slots
+from ..timing import INQUIRY_INTERVAL, LOOSE_END_TIME
 from .exchange import Exchange
 from .ledger import Ledger
 from .records import Entry, Record
-from .roll_call import DeployState, RollCall
+from .roll_call import RollCall, Verdict, judge
 from .steps import Step
-from .turn import REQUEST_TIME_MAX
-
-INQUIRY_INTERVAL: Final = REQUEST_TIME_MAX / 2
-"""Seconds between two inquiries about a deploy that has not ended."""
 
 
 class LooseEnds:
     """Asks one unfinished member of each deploy how far it has come."""
 
     def __init__(
-        self, agent: Agent, ledger: Ledger, exchange: Exchange, roll_call: RollCall
+        self, agent: Agent, ledger: Ledger, exchange: Exchange, roll_call: RollCall, slots: Slots
     ) -> None:
         self._agent, self._ledger = agent, ledger
-        self._exchange, self._roll_call = exchange, roll_call
+        self._exchange, self._roll_call, self._slots = exchange, roll_call, slots
         self._doubted_since: BoundedMap[str, float] = BoundedMap(REPORTS_MAX)
         """By a deploy's id, since when no member has been found at work; on the reactor's clock."""
-        self._reports: BoundedMap[str, dict[str, bool]] = BoundedMap(REPORTS_MAX)
-        """By a deploy's id, the results from `run-done`, which are all that serfd 0.3.0 sends."""
         self._timer = Timer.in_plugin(agent, self._inquire)
 
     def plan(self) -> None:
         """Begin to inquire, if a deploy has not ended."""
         if self._unfinished():
             self._timer.set_within(INQUIRY_INTERVAL)
-
-    def reported(self, run: str, member: str, *, ok: bool) -> None:
-        """Keep a member's report of its end, in case that member answers no questions."""
-        if (record := self._ledger.get(run)) is not None and member in record.parts:
-            self._reports.setdefault(run, {})[member] = ok
 
     def _unfinished(self) -> list[Record]:
         ledger = self._ledger
@@ -65,18 +54,24 @@ class LooseEnds:
         if member is None:
             return
         state = (await self._roll_call.ask(run, record.job, [member])).get(member)
-        if state is DeployState.OLD and member in self._reports.get(run, {}):
-            state = DeployState.DONE if self._reports[run][member] else DeployState.FAILED
-        if state in (DeployState.DONE, DeployState.FAILED):
-            await self._exchange.fetch(member, record.service)
-            self._end(run, [member], Step.DONE if state is DeployState.DONE else Step.FAILED, "")
-        elif state in (DeployState.ABSENT, DeployState.UNAWARE):
-            # The members of the deploy give up sooner, and they know better whom it is for.
-            now = agent.reactor.seconds()
-            if now - self._doubted_since.setdefault(run, now) >= 2 * REQUEST_TIME_MAX:
-                self._end(run, [member], Step.FAILED, "it has not taken part")
-        else:
+        if state is None:  # the failure detector decides about a silent member
             self._doubted_since.pop(run, None)
+            return
+        now = agent.reactor.seconds()
+        doubted_for = now - self._doubted_since.setdefault(run, now)
+        report = self._slots.report_of(run, member)  # all that serfd 0.3.0 sends
+        verdict = judge(state, report=report, doubted_for=doubted_for, patience=LOOSE_END_TIME)
+        match verdict:
+            case Verdict.DONE | Verdict.FAILED:
+                self._doubted_since.pop(run, None)
+                await self._exchange.fetch(member, record.service)
+                self._end(run, [member], Step.DONE if verdict is Verdict.DONE else Step.FAILED, "")
+            case Verdict.LOST:
+                self._end(run, [member], Step.FAILED, "it has not taken part")
+            case Verdict.AT_WORK:
+                self._doubted_since.pop(run, None)
+            case Verdict.DOUBTED:
+                pass
 
     def _end(self, run: str, members: Iterable[str], step: Step, text: str) -> None:
         for member in members:

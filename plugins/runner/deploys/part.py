@@ -5,7 +5,7 @@ are replaced meanwhile. If the part fails after the job's program has started, t
 withdrawn, unless it has already returned and still passes its checks.
 """
 
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Coroutine, Sequence
 from math import inf
 from typing import Any, Final
 
@@ -13,24 +13,18 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from serfd.hooks import Agent, CommandError, DrainState, LastInstance, Timer, Withdrawal
 
-from ..jobs import DRAIN_TIME_MAX, Job
-from ..messages import Answer
+from ..jobs import DRAIN_TIME_MAX
 from ..outcomes import Outcomes
+from ..programs import Programs
+from ..run import Run
+from ..timing import ASK_INTERVAL, QUIET_TIME, RETURN_TIME
 from .reporter import Reporter
-from .roll_call import ASK_INTERVAL, DeployState
-from .steps import TRANSITIONS, Step, time_limits
+from .steps import TRANSITIONS, DeployState, Step, roll_call_state, time_limits
 from .turn import OwnTurn, Stopped, Turn
 from .withdrawals import Withdrawals, at_step, named
 
-RETURN_TIME: Final = 5.0
-"""Seconds that gossip may need to tell this member that another one has returned its instances."""
-QUIET_TIME: Final = 2.0
-"""The least time, in seconds, between two events that say what this member's deploy waits for."""
 ERROR_MAX: Final = 400
 """The most bytes that an answer spends on the reason why a deploy has failed."""
-
-RunProgram = Callable[[Answer], Awaitable[bool]]
-"""Runs the job's program, passes its outcome on, and returns whether it has succeeded."""
 
 
 class Part:
@@ -40,15 +34,13 @@ class Part:
     """
 
     def __init__(
-        self, agent: Agent, job: Job, answer: Answer,
+        self, agent: Agent, run: Run,
         *, turn: Turn | OwnTurn, withdrawals: Withdrawals, reporter: Reporter, outcomes: Outcomes,
     ) -> None:  # fmt: skip
-        self.run = run = reporter.record.id
+        self.run = run
         self._agent = agent
-        self._name = name = reporter.record.job
-        self._job = job
+        self._job = job = run.job
         self._service = job.drain.lower()
-        self._answer = answer
         self._turn = turn
         self._withdrawals = withdrawals
         self._reporter = reporter
@@ -56,7 +48,7 @@ class Part:
         self._limits = time_limits(job, len(turn.roster))
         self._began_at = agent.reactor.seconds()
         self._step = Step.WAITING
-        self._withdrawal = withdrawals.new(run, name)
+        self._withdrawal = withdrawals.new(run.id, run.name)
         self._left_before: Sequence[Withdrawal] = withdrawals.of(self._service)
         # A member that serves nothing and needs the job goes first. Otherwise, after a failure on
         # n2, the deploy that brings the fix could never drain n1, which has the only instance.
@@ -89,13 +81,9 @@ class Part:
     @property
     def state(self) -> DeployState:
         """How far this member is in the deploy, as it answers when another member asks."""
-        if self._step.is_final:
-            return DeployState.DONE if self._step is Step.DONE else DeployState.FAILED
-        if self._is_repair:
-            return DeployState.REPAIRING
-        return DeployState.WAITING if self._step is Step.WAITING else DeployState.WORKING
+        return roll_call_state(self._step, is_repair=self._is_repair)
 
-    async def carry_out(self, program: RunProgram) -> None:
+    async def carry_out(self, programs: Programs) -> None:
         """Take this member through the deploy's steps, and report the result even on an error."""
         self._set_deadline()
         self._reporter.write(self._step)
@@ -107,7 +95,8 @@ class Part:
             self._say("running the job")
             if self._job.converge:  # after a crash, the member must know that the job has run
                 await self._unless_aborted(self._reporter.stored())
-            if not await program(self._result.update):
+            self._result = await programs.carry_out(self.run)
+            if self._result.get("exit") != 0:
                 self._end(Step.FAILED)
             elif not self._step.is_final:
                 await self._unless_aborted(self._check_and_return())
@@ -179,7 +168,7 @@ class Part:
     async def _drain(self) -> bool:
         """Drain the service and return True; return False if too few instances would stay."""
         job = self._job
-        self._withdrawal = self._withdrawals.new(self.run, self._name)
+        self._withdrawal = self._withdrawals.new(self.run.id, self.run.name)
         self._left_before = self._withdrawals.of(self._service)
         self._enter(Step.DRAINING)
         try:
@@ -224,26 +213,28 @@ class Part:
         self._turn.close()
         if step is not Step.DONE:
             self._leave_after_failure(last)
-        outcome = {"id": self.run, **self._result}
+        outcome = dict(self._result)
         if why := why.encode()[:ERROR_MAX].decode(errors="ignore"):
             outcome.pop("exit", None)  # serfctl 0.3.0 would take a 0 for success
             outcome["skipped" if step is Step.SKIPPED else "error"] = why
-            agent.logger.warning("Job %r (%s) stops the deploy: %s", self._name, self.run, why)
+            agent.logger.warning(
+                "Job %r (%s) stops the deploy: %s", self.run.name, self.run.id, why
+            )
         text = why or ("done" if step is Step.DONE else "the job has failed")
         if withdrawn := named(self._withdrawals.in_maintenance(self._service)):
             outcome["withdrawn"] = withdrawn[:100]
             text += f"; {withdrawn} stays in maintenance"
         if step is Step.DONE:
             self._reporter.install(is_complete=True)
-            self._outcomes.deploy_succeeded(self._name)
+            self._outcomes.deploy_succeeded(self.run.name)
         elif not self.is_catch_up or last not in (Step.WAITING, Step.DRAINING):
             # A service that stays withdrawn is a problem already. After a failure in RETURNING,
             # this member serves the new version, and the fault lies with a reader.
             is_problem = not (self._withdrawals.of(self._service) or last is Step.RETURNING)
             if self.is_catch_up or (self._job.converge and self._reporter.newer):
                 is_problem = False  # `CatchUp` says so if this member differs
-            self._outcomes.deploy_failed(self._name, self.run, text, is_problem=is_problem)
-        self._answer(outcome)
+            self._outcomes.deploy_failed(self.run.name, self.run.id, text, is_problem=is_problem)
+        self.run.answer(**outcome)
         self._say(text, is_drained=bool(withdrawn))
 
     def _leave_after_failure(self, last: Step) -> None:
@@ -264,7 +255,8 @@ class Part:
 
     def _current(self) -> Withdrawal | None:
         """Return this deploy's withdrawal of the service from the registry; None once ended."""
-        return next((it for it in self._withdrawals.of(self._service) if it.run == self.run), None)
+        own = (it for it in self._withdrawals.of(self._service) if it.run == self.run.id)
+        return next(own, None)
 
     def _passes_checks(self) -> bool:
         agent, instances = self._agent, self._withdrawals.instances(self._service)

@@ -5,23 +5,17 @@ exchanged their records agree. docs/spec/deploys.md has the rules.
 """
 
 from collections.abc import Mapping
-from typing import Annotated, Final, Literal
+from typing import Final
 
 from msgspec.structs import replace
 
-from serfd.hooks import Meta, Struct
+from serfd.hooks import Struct
 
-from ..messages import Id
-from .steps import Step
+from ..messages import Date, Id
+from .steps import Result, Step, prevailing, result_of
 
 TEXT_MAX: Final = 200
 """Characters that a record keeps of a version, of an author, and of what a member has said."""
-
-Date = Annotated[float, Meta(ge=0, lt=2**36)]
-"""Seconds since 1970."""
-Result = Literal["running", "failed", "succeeded"]
-_RESULTS: Final[tuple[Result, ...]] = ("running", "failed", "succeeded")
-"""Of two results of one deploy, the later one in this list holds."""
 
 
 class Entry(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -80,18 +74,20 @@ class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
     def title(self) -> str:
         """The deploy's name in a sentence, such as `deploy 3f… of version 1.2 by ada on n1`."""
         version = f" of version {self.version}" if self.version else ""
-        return f"deploy {self.id}{version}" + (f" by {self.author}" if self.author else "")
+        return f"deploy {self.id}{version}{self.by_author}"
+
+    @property
+    def by_author(self) -> str:
+        """The words ` by AUTHOR` that end a sentence about the deploy; empty without an author."""
+        return f" by {self.author}" if self.author else ""
 
     def with_parts(self, entries: Mapping[str, Entry]) -> "Record":
         """Return the record with those of these entries that are news, and with their result."""
         parts = dict(self.parts)
         for name, entry in entries.items():
             parts[name] = max(parts.get(name, entry), entry, key=_rank)
-        steps = {entry.step for entry in parts.values()}
-        found: Result = "failed" if steps & {Step.FAILED, Step.SKIPPED} else "running"
-        if steps == {Step.DONE}:
-            found = "succeeded"
-        return replace(self, parts=parts, result=max(self.result, found, key=_RESULTS.index))
+        found = result_of({entry.step for entry in parts.values()})
+        return replace(self, parts=parts, result=prevailing(self.result, found))
 
     def with_author(self, author: str) -> "Record":
         """Return the record with this author, unless it has a longer name for the author."""
@@ -110,7 +106,7 @@ class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
             time=min(self.time, other.time),
             version=max(self.version, other.version),
             request=max(self.request, other.request),
-            result=max(self.result, other.result, key=_RESULTS.index),
+            result=prevailing(self.result, other.result),
             left_out=tuple(sorted({*self.left_out, *other.left_out})),
             catch_ups=catch_ups,
         ).with_parts(heard)

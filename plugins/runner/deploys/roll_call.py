@@ -5,33 +5,47 @@ restarted sends none, and only a question tells these apart.
 """
 
 from collections.abc import Callable, Collection
-from enum import Enum
+from enum import Enum, auto
 from functools import partial
 from typing import Final, Literal
 
 from serfd.hooks import Agent, Encoding, NoAnswer, Topic
 
-ASK_INTERVAL: Final = 0.25
-"""Seconds until a question is repeated, and between two rounds of questions."""
-ANSWER_TIME: Final = 2 * ASK_INTERVAL
-"""Seconds that one round waits for answers, so that it can send each question twice."""
+from ..timing import ANSWER_TIME, ASK_INTERVAL
+from .steps import DeployState
 
 
-class DeployState(Enum):
-    """How far a member has come in one deploy. Members send these values to each other."""
+class Verdict(Enum):
+    """What follows from a member's answer to the roll call, or from its silence."""
 
-    WAITING = "waiting"
-    WORKING = "working"
-    REPAIRING = "repairing"
-    """The member goes before the others, because it has no healthy instance and needs the job."""
-    DONE = "done"
-    FAILED = "failed"
-    ABSENT = "absent"
-    """The member takes no part, because it lacks the plugin, the job or an instance."""
-    UNAWARE = "unaware"
-    """The member has the job, but has not heard of this run."""
-    OLD = "old"
-    """The member cannot answer questions: it runs Serf, or serfd up to 0.3.0."""
+    AT_WORK = auto()
+    DONE = auto()
+    FAILED = auto()
+    DOUBTED = auto()
+    """The member does not seem to take part, but it may yet."""
+    LOST = auto()
+    """The member will never report, so its part must be ended for it."""
+
+
+def judge(
+    state: DeployState | None, *, report: bool | None = None, doubted_for: float, patience: float
+) -> Verdict:
+    """Decide whether to go on waiting for a member; its `state` is None if it has not answered.
+
+    `report` is the result in its `run-done`, if that has come. `doubted_for` is the seconds since
+    it was first doubted, and after `patience` seconds it is lost.
+    """
+    match state:
+        case DeployState.WAITING | DeployState.WORKING | DeployState.REPAIRING:
+            return Verdict.AT_WORK
+        case DeployState.DONE:
+            return Verdict.DONE
+        case DeployState.FAILED:
+            return Verdict.FAILED
+        case DeployState.OLD:
+            return Verdict.AT_WORK if report is None else Verdict.DONE if report else Verdict.FAILED
+        case DeployState.ABSENT | DeployState.UNAWARE | None:
+            return Verdict.LOST if doubted_for >= patience else Verdict.DOUBTED
 
 
 _TOPIC: Final = Topic(

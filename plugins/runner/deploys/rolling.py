@@ -1,41 +1,35 @@
 """`Deploys`: chooses the members of a rolling deploy, and starts this member's share, its part."""
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from msgspec.structs import replace
 
 from serfd.hooks import Agent, BoundedMap, Member, Selection, Status, Timer, Trust
 
 from ..jobs import Job
-from ..messages import Answer, Done, Gate, Progress
+from ..messages import Gate, Progress
 from ..outcomes import Outcomes
+from ..programs import Programs
+from ..run import Run, RunState
 from ..slots import REPORTS_MAX, Slots
 from .announcer import Announcer, entry_of
 from .catch_up import PENDING, CatchUp
 from .exchange import Exchange
 from .ledger import Ledger
 from .loose_ends import LooseEnds
-from .part import Part, RunProgram
+from .part import Part
 from .records import EXPECTED, TEXT_MAX, Entry, Record
 from .reporter import Reporter
-from .roll_call import DeployState, RollCall
+from .roll_call import RollCall
 from .showing import Showing
-from .steps import Step
+from .steps import HELD, DeployState, Step, roll_call_state
 from .turn import OwnTurn, Turn
-from .withdrawals import HELD, NODE, Withdrawals, is_left_without_instance, named
+from .withdrawals import NODE, Withdrawals, is_left_without_instance, named
 
 AUTHOR_MAX: Final = 64
 """The most characters that an event carries of the name of whoever has asked for a deploy."""
-
-
-class CarryOut(Protocol):
-    """Runs a job's program, passes its outcome to `answer`, and returns whether it succeeded."""
-
-    def __call__(
-        self, run: str, name: str, job: Job, argv: Sequence[str], answer: Answer, /
-    ) -> Awaitable[bool]: ...
 
 
 class Deploys:
@@ -43,22 +37,17 @@ class Deploys:
 
     def __init__(
         self, agent: Agent, jobs: Mapping[str, Job],
-        *, slots: Slots, gate: Gate, outcomes: Outcomes, ledger: Ledger,
-        carry_out: CarryOut, is_running: Callable[[str], bool],
+        *, slots: Slots, gate: Gate, outcomes: Outcomes, ledger: Ledger, programs: Programs,
     ) -> None:  # fmt: skip
-        """Set up the deploys, and fail those that a crash has interrupted on this member.
-
-        `is_running(job)` returns whether a job's program runs, even one from before a restart.
-        """
+        """Set up the deploys, and fail those that a crash has interrupted on this member."""
         self._agent, self._slots, self._gate, self._outcomes = agent, slots, gate, outcomes
-        self._jobs, self._ledger = jobs, ledger
-        self._carry_out, self._is_running = carry_out, is_running
+        self._jobs, self._ledger, self._programs = jobs, ledger, programs
         self._withdrawals = Withdrawals(agent, jobs)
         self._announcer = Announcer(agent, gate)
         self._roll_call = RollCall(agent, self._state)
         has_versions = any(job.version or job.converge for job in jobs.values())
         self._exchange = Exchange(agent, ledger, gate, self.review, keeps_asking=has_versions)
-        self._loose_ends = LooseEnds(agent, ledger, self._exchange, self._roll_call)
+        self._loose_ends = LooseEnds(agent, ledger, self._exchange, self._roll_call, slots)
         self._parts: dict[str, Part] = {}
         """This member's parts in the deploys that are under way, by service name in lower case."""
         self._authors: BoundedMap[str, str] = BoundedMap(REPORTS_MAX)
@@ -85,34 +74,33 @@ class Deploys:
         agent.on_trust_change(self._report_interrupted)
         agent.watch(lambda it: it.name == agent.name, lambda _: self.review(), trusted=False)
         ledger.changed = self.review
+        programs.earlier_ended = self.review  # it may have kept this member from catching up
 
-    def open(
-        self, run: str, name: str, arguments: Mapping[str, str], request: bytes, author: str
-    ) -> None:
-        """Begin the record of a deploy that this member has accepted the request for."""
-        job, ledger = self._jobs[name], self._ledger
-        if ledger.get(run) is None and (roster := self._roster(job)):
+    def open(self, run: Run) -> None:
+        """Begin the record of a deploy, unless it has one."""
+        job, request, ledger = run.job, run.request, self._ledger
+        if ledger.get(run.id) is None and (roster := self._roster(job)):
             service = job.drain.lower()
             record = Record(
-                id=run, job=name, service=service, time=ledger.next_time(service),
-                version=job.version_of(arguments)[:TEXT_MAX],
-                request=request.decode() if job.converge else "",
+                id=run.id, job=run.name, service=service, time=ledger.next_time(service),
+                version=job.version_of(request.arguments)[:TEXT_MAX],
+                request=request.payload.decode() if job.converge else "",
                 parts=dict.fromkeys(roster, EXPECTED),
                 left_out=tuple(self._roster(job, Status.FAILED)),
             )  # fmt: skip
-            ledger.put(record.with_author(author).with_author(self._authors.get(run, "")))
+            named_author = self._authors.get(run.id, "")
+            ledger.put(record.with_author(request.author).with_author(named_author))
 
-    def heard(self, report: Progress | Done) -> None:
-        """Note what a report says about a deploy: a member's step or end, or who asked for it."""
-        record = self._ledger.get(report.id)
-        if isinstance(report, Done):
-            self._loose_ends.reported(report.id, report.node, ok=report.ok)
-        elif report.author:
+    def heard(self, report: Progress) -> None:
+        """Note what an event says about a deploy: a member's step, or who has asked for it."""
+        if report.author:
             self._authors[report.id] = report.author
-            if record is not None:
+            if (record := self._ledger.get(report.id)) is not None:
                 self._ledger.put(record.with_author(report.author))
         elif self._agent.member(report.node) and (report.step or report.state == "failed"):
             self._ledger.note(report.id, report.node, entry_of(report))  # not if it is left out
+        if report.state == "working":
+            self._slots.began(report.id, report.node)
 
     def name_author(self, run: str, author: str) -> None:
         """Tell all members, this one included, who asks for a deploy."""
@@ -141,18 +129,18 @@ class Deploys:
         elif me.name in roster and self._is_left_without_instance(me, job):
             self._announcer.roster(run, roster)  # the first member may not know of this one
 
-    def refuse_if_busy(self, run: str, name: str, answer: Answer, *, running: str = "") -> bool:
+    def refuse_if_busy(self, run: Run, *, running: str = "") -> bool:
         """Refuse a deploy if another is under way on this member; return whether it was refused.
 
         A refusal stops the deploy on the remaining members too.
 
         `running` is the id of a run of the same job that has not ended.
         """
-        rival = self._rival(self._jobs[name].drain.lower())
+        rival = self._rival(run.job.drain.lower())
         if not running and rival is not None and rival.is_catch_up and not rival.has_run:
             rival.abort("a deploy goes first")
-            return self.refuse_if_busy(run, name, answer)
-        if not (other := running or (rival.run if rival else "")):
+            return self.refuse_if_busy(run)
+        if not (other := running or (rival.run.id if rival else "")):
             return False
         record = self._ledger.get(other)
         title = record.title if record else f"deploy {other}"
@@ -160,11 +148,11 @@ class Deploys:
         if rival is not None and rival.is_catch_up:
             why = f"it is still catching up with {title}"
         elif record is not None:
-            why += title.removeprefix(f"deploy {other}").replace(" of version", ": version", 1)
-        self._agent.logger.warning("Job %r (%s) is not run: %s", name, run, why)
-        answer({"id": run, "error": why})
-        self._outcomes.deploy_failed(name, run, why)
-        self._reporter(run, name).say(Step.FAILED, why, is_drained=False)
+            why += (f": version {record.version}" if record.version else "") + record.by_author
+        self._agent.logger.warning("Job %r (%s) is not run: %s", run.name, run.id, why)
+        run.answer(error=why)
+        self._outcomes.deploy_failed(run.name, run.id, why)
+        self._reporter(run).say(Step.FAILED, why, is_drained=False)
         return True
 
     def stop(self) -> None:
@@ -180,20 +168,21 @@ class Deploys:
         self._ledger.close()
         self._agent.hand_over(value=True)
 
-    async def take_part(self, run: str, name: str, program: RunProgram, answer: Answer) -> None:
+    async def take_part(self, run: Run) -> None:
         """Carry out a deploy on this member, or answer why this member skips or refuses it."""
-        job = self._jobs[name]
-        record = self._ledger.get(run)
+        job, record = run.job, self._ledger.get(run.id)
         if not self._is_target(self._agent.me, job):
-            self._outcomes.resolve(name, "is no longer for this node")
-            answer({"id": run, "skipped": f"it has no instance of {job.drain}"})
+            self._outcomes.resolve(run.name, "is no longer for this node")
+            run.answer(skipped=f"it has no instance of {job.drain}")
         elif job.converge and record is not None and self._is_over_for_me(record):
-            answer({"id": run, "skipped": "the request has come after the end of its deploy"})
-        elif not self.refuse_if_busy(run, name, answer):
+            run.answer(skipped="the request has come after the end of its deploy")
+        elif not self.refuse_if_busy(run):
+            if record is not None and record.parts.get(self._agent.name, EXPECTED).count:
+                self._slots.drop_reports(run.id)  # they are about an earlier run with this id
             try:
-                await self._go_through(job, self._new_part(run, name, answer), program)
+                await self._go_through(self._new_part(run))
             finally:
-                self._slots.forget(run)
+                self._slots.forget(run.id)
 
     # For `CatchUp`.
 
@@ -211,7 +200,7 @@ class Deploys:
         if self._is_stopped:
             return True
         names = (name for name, job in self._jobs.items() if job.drain.lower() == service)
-        return self._rival(service) is not None or any(map(self._is_running, names))
+        return self._rival(service) is not None or any(map(self._programs.has_program, names))
 
     async def run_alone(self, record: Record, argv: list[str]) -> str:
         """Catch up with a deploy that this member has missed; return why that has failed, or ""."""
@@ -219,25 +208,23 @@ class Deploys:
         outcome: dict[str, Any] = {}
         agent.logger.info("Catching up with deploy %s (job %r)", record.id, record.job)
         reporter = Reporter(agent, self._ledger, self._ledger.get(record.id) or record, None)
+        run = Run(record.id, record.job, job, argv, outcome.update, state=RunState.WAITING)
         part = Part(
-            agent, job, outcome.update,
-            turn=OwnTurn(), withdrawals=self._withdrawals, reporter=reporter,
+            agent, run, turn=OwnTurn(), withdrawals=self._withdrawals, reporter=reporter,
             outcomes=self._outcomes,
         )  # fmt: skip
-        await self._go_through(
-            job, part, partial(self._carry_out, record.id, record.job, job, argv)
-        )
+        await self._go_through(part)
         if part.state is DeployState.DONE:
             agent.record("deploy", f"{record.service} has caught up with {record.title}")
         return str(outcome.get("error", ""))
 
     # Steps.
 
-    async def _go_through(self, job: Job, part: Part, program: RunProgram) -> None:
-        service = job.drain.lower()
+    async def _go_through(self, part: Part) -> None:
+        service = part.run.job.drain.lower()
         self._parts[service] = part
         try:
-            await part.carry_out(program)
+            await part.carry_out(self._programs)
         finally:
             del self._parts[service]
             self.review()
@@ -249,10 +236,10 @@ class Deploys:
         """Whether a deploy has ended, or no longer waits for this member, as after a partition."""
         return record.result != "running" and self._agent.name not in record.unfinished
 
-    def _reporter(self, run: str, name: str) -> Reporter:
-        self.open(run, name, {}, b"", "")  # for a timer; a request has its record already
-        service = self._jobs[name].drain.lower()
-        record = self._ledger.get(run) or Record(id=run, job=name, service=service, time=0)
+    def _reporter(self, run: Run) -> Reporter:
+        self.open(run)  # for a timer; a request has its record already
+        empty = Record(id=run.id, job=run.name, service=run.job.drain.lower(), time=0)
+        record = self._ledger.get(run.id) or empty
         return Reporter(self._agent, self._ledger, record, self._announcer)
 
     def _roster(self, job: Job, status: Status = Status.ALIVE) -> list[str]:
@@ -271,17 +258,16 @@ class Deploys:
         is_withdrawn = any(each.step != HELD for each in self._withdrawals.of(service))
         return is_withdrawn and not self._withdrawals.instances(service)
 
-    def _new_part(self, run: str, name: str, answer: Answer) -> Part:
-        agent, job = self._agent, self._jobs[name]
+    def _new_part(self, run: Run) -> Part:
+        agent, job = self._agent, run.job
         roster = self._roster(job)
         in_turn = replace(job, at_once=job.at_once or 1, stop_on_failure=True)
         turn = Turn(
-            agent, run, name, job.drain, roster, slot=self._slots.take(run, in_turn, roster),
+            agent, run, roster, slot=self._slots.take(run.id, in_turn, roster),
             roll_call=self._roll_call, announcer=self._announcer, gate=self._gate,
         )  # fmt: skip
         return Part(
-            agent, job, answer,
-            turn=turn, withdrawals=self._withdrawals, reporter=self._reporter(run, name),
+            agent, run, turn=turn, withdrawals=self._withdrawals, reporter=self._reporter(run),
             outcomes=self._outcomes,
         )  # fmt: skip
 
@@ -298,11 +284,11 @@ class Deploys:
 
     def _state(self, run: str, name: str) -> DeployState:
         for part in self._parts.values():
-            if part.run == run and not part.is_catch_up:
+            if part.run.id == run and not part.is_catch_up:
                 return part.state
         record = self._ledger.get(run)
         if record is not None and (own := record.parts.get(self._agent.name, EXPECTED)).count:
-            return DeployState.DONE if own.step is Step.DONE else DeployState.FAILED
+            return roll_call_state(own.step if own.step.is_final else Step.FAILED)
         if run in self._interrupted:
             return DeployState.FAILED
         job = self._jobs.get(name)

@@ -9,6 +9,7 @@ from serfd.hooks import Agent, DeployRecord, MemberStep, MemberVersion, ServiceD
 
 from .ledger import Ledger
 from .records import Entry, Record
+from .steps import version_state
 
 
 def shown(record: Record) -> DeployRecord:
@@ -43,12 +44,8 @@ class Showing:
 
     def _version(self, service: str) -> MemberVersion:
         installed, wanted = self._ledger.installed(service), self._ledger.wanted(service)
-        if wanted is not None and self._ledger.has_missed(wanted):
-            state = "behind"
-        elif not installed.id:
-            state = "unknown"
-        elif not installed.is_complete:
-            state = "incomplete"
-        else:
-            state = "current" if wanted is not None and installed.id == wanted.id else "ahead"
+        state = version_state(
+            installed.id, wanted.id if wanted else "", is_complete=installed.is_complete,
+            has_missed=wanted is not None and self._ledger.has_missed(wanted),
+        )  # fmt: skip
         return MemberVersion(installed.id, installed.version, state)

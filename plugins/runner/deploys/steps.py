@@ -1,16 +1,16 @@
-"""The steps of one member's part in a rolling deploy: their order, and the time that each has."""
+"""The steps of one member's part in a rolling deploy: their order, their times, and their names.
 
-from enum import StrEnum
-from typing import Final
+`Step` is the truth. Events, the roll call, withdrawals, records and `serfctl deploys` each have
+released words of their own for it, and all conversions are here.
+"""
 
-from serfd.hooks import WRITE_TIME_MAX
+from collections.abc import Collection, Mapping
+from enum import Enum, StrEnum
+from typing import Final, Literal
 
 from ..jobs import Job
-
-MARGIN: Final = 6 * WRITE_TIME_MAX
-"""Seconds that are added to the timeouts in a job's settings, for the work that they do not cover:
-storing a withdrawal or a result, and reporting the end to the other members. A slow disk may delay
-each write by `WRITE_TIME_MAX`, and that must not make a step overdue."""
+from ..messages import EventState
+from ..timing import MARGIN
 
 
 class Step(StrEnum):
@@ -51,3 +51,99 @@ def time_limits(job: Job, members: int) -> dict[Step, float]:
         Step.RETURNING: max(job.drain_timeout, job.healthy_timeout),
     }
     return {Step.WAITING: max(1, members) * sum(limits.values()), **limits}
+
+
+# In events: `Progress.state`.
+
+_EVENT_STATES: Final[Mapping[Step, EventState]] = {
+    Step.DONE: "done",
+    Step.SKIPPED: "skipped",
+    Step.FAILED: "failed",
+}
+
+
+def event_state(step: Step) -> EventState:
+    """Return the `state` of an event about a member that is at this step."""
+    return _EVENT_STATES.get(step, "working")
+
+
+def step_of_event(state: EventState, at: str) -> Step:
+    """Return the step that an event reports. Releases before 0.6.0 send no `at`."""
+    coarse = Step.RUNNING if state == "working" else Step(state)
+    return next((each for each in Step if each == at), coarse)
+
+
+# In the roll call.
+
+
+class DeployState(Enum):
+    """How far a member has come in one deploy. Members send these values to each other."""
+
+    WAITING = "waiting"
+    WORKING = "working"
+    REPAIRING = "repairing"
+    """The member goes before the others, because it has no healthy instance and needs the job."""
+    DONE = "done"
+    FAILED = "failed"
+    ABSENT = "absent"
+    """The member takes no part, because it lacks the plugin, the job or an instance."""
+    UNAWARE = "unaware"
+    """The member has the job, but has not heard of this run."""
+    OLD = "old"
+    """The member cannot answer questions: it runs Serf, or serfd up to 0.3.0."""
+
+
+def roll_call_state(step: Step, *, is_repair: bool = False) -> DeployState:
+    """Return what a member that is at this step answers to the roll call."""
+    if step.is_final:
+        return DeployState.DONE if step is Step.DONE else DeployState.FAILED
+    if is_repair:
+        return DeployState.REPAIRING
+    return DeployState.WAITING if step is Step.WAITING else DeployState.WORKING
+
+
+# In withdrawals: `Withdrawal.step` is a `Step`, or one of these two.
+
+INTERRUPTED: Final = "interrupted"
+"""The `step` that a service's withdrawal gets when serfd has stopped in the middle of its
+deploy."""
+HELD: Final = "held"
+"""The `step` of a withdrawal that keeps a service out of use because this member may have missed a
+deploy, and so may run an old version."""
+ENDINGS: Final[Mapping[str, str]] = {Step.FAILED: "has failed", INTERRUPTED: "was interrupted"}
+"""For each `step` of a withdrawal whose deploy is over, the words in its reason."""
+
+
+# In records: `Record.result`.
+
+Result = Literal["running", "failed", "succeeded"]
+_RESULTS: Final[tuple[Result, ...]] = ("running", "failed", "succeeded")
+
+
+def result_of(steps: Collection[Step]) -> Result:
+    """Return the result of a deploy whose members are at these steps."""
+    if set(steps) == {Step.DONE}:
+        return "succeeded"
+    return "failed" if Step.FAILED in steps or Step.SKIPPED in steps else "running"
+
+
+def prevailing(one: Result, other: Result) -> Result:
+    """Return the one that holds of two results of the same deploy."""
+    return max(one, other, key=_RESULTS.index)
+
+
+# In `serfctl deploys`: `MemberVersion.state`.
+
+
+def version_state(installed: str, wanted: str, *, has_missed: bool, is_complete: bool) -> str:
+    """Return how the deploy that a member has installed relates to the last successful one.
+
+    `installed` and `wanted` are the ids of these deploys, and empty if there is none.
+    """
+    if has_missed:
+        return "behind"
+    if not installed:
+        return "unknown"
+    if not is_complete:
+        return "incomplete"
+    return "current" if installed == wanted else "ahead"

@@ -5,23 +5,17 @@ No member coordinates a deploy. `Slots` orders the members by their reports, as 
 """
 
 from collections.abc import Collection, Sequence
-from typing import Final
-
-import msgspec
 
 from serfd.hooks import Agent, CommandError
 
-from ..messages import RUN, Gate, Progress, Start
+from ..messages import Gate, Progress
+from ..run import Run
 from ..slots import Slot
+from ..timing import ASK_INTERVAL, REQUEST_TIME_MAX
 from .announcer import Announcer
-from .roll_call import ASK_INTERVAL, DeployState, RollCall
-from .steps import MARGIN
-
-REQUEST_TIME_MAX: Final = MARGIN / 3
-"""Seconds after which a deploy stops because a member does not know of it, or does not answer. It
-is less than `MARGIN`, so that this cause is reported before the deadline of a `Slot` passes."""
-OLD_ANSWER_TIME: Final = 3.0
-"""Seconds that a member with serfd 0.3.0 gets to say whether it has the job."""
+from .older_releases import OldMembers
+from .roll_call import RollCall, Verdict, judge
+from .steps import DeployState
 
 
 class Stopped(Exception):
@@ -51,23 +45,18 @@ class Turn:
     """Waits for this member's turn in one deploy, and notices members that will never report."""
 
     def __init__(
-        self, agent: Agent, run: str, job: str, service: str, roster: Sequence[str],
+        self, agent: Agent, run: Run, roster: Sequence[str],
         *, slot: Slot, roll_call: RollCall, announcer: Announcer, gate: Gate,
     ) -> None:  # fmt: skip
         self._agent = agent
         self._run = run
-        self._job = job
-        self._service = service
         self.roster = roster
         self._slot = slot
         self._roll_call = roll_call
         self._announcer = announcer
-        self._gate = gate
         self._doubted_since: dict[str, float] = {}
         """Since when each member has been silent or unaware of the run, on the reactor's clock."""
-        self._old: set[str] = set()
-        """The members that have the job, but a serfd too old for the roll call. Only their events
-        tell when they have finished."""
+        self._old = OldMembers(agent, gate, run.name)
 
     async def wait(self, *, is_repair: bool) -> None:
         """Return when this member's turn has come, and all unfinished members know of the deploy.
@@ -116,11 +105,11 @@ class Turn:
     async def _ask(self, members: Collection[str]) -> dict[str, DeployState]:
         """Return the states of these members, and note in the slot which of them have finished."""
         members = sorted(members)
-        answers = await self._roll_call.ask(self._run, self._job, members)
-        old = {name for name, each in answers.items() if each is DeployState.OLD} - self._old
-        if old:
-            self._old |= await self._old_with_the_job(old)
-            answers |= dict.fromkeys(old - self._old, DeployState.ABSENT)
+        answers = await self._roll_call.ask(self._run.id, self._run.name, members)
+        try:
+            answers |= await self._old.without_the_job(answers)
+        except CommandError as error:
+            raise Stopped(str(error)) from None
         for name in members:
             # One that had a part does not lack the job: its plugin has crashed, or is starting.
             if answers.get(name) is DeployState.ABSENT and name in self._slot.taking_part:
@@ -130,28 +119,30 @@ class Turn:
         return answers
 
     def _conclude(self, member: str, state: DeployState | None) -> None:
+        if state is DeployState.ABSENT:
+            why = f"{self._why_chosen(member)}, but not this job with `drain`"
+            self._end_for(member, why, ok=True)
+            return
         now = self._agent.reactor.seconds()
-        match state:
-            case DeployState.WAITING | DeployState.WORKING | DeployState.REPAIRING:
-                self._doubted_since.pop(member, None)
-                self._slot.taking_part.add(member)
-                self._slot.advanced()
-            case DeployState.OLD:
-                self._doubted_since.pop(member, None)
-            case DeployState.DONE | DeployState.FAILED:
-                self._slot.ended(member, ok=state is DeployState.DONE)
-            case DeployState.ABSENT:
-                self._end_for(
-                    member, f"{self._why_chosen(member)}, but not this job with `drain`", ok=True
-                )
-            case DeployState.UNAWARE | None:
-                if now - self._doubted_since.setdefault(member, now) >= REQUEST_TIME_MAX:
-                    lost = "it has missed or refused the request, or serfd has restarted there"
-                    self._end_for(member, lost if state else "it does not answer", ok=False)
+        doubted_for = now - self._doubted_since.setdefault(member, now)
+        verdict = judge(state, doubted_for=doubted_for, patience=REQUEST_TIME_MAX)
+        match verdict:
+            case Verdict.AT_WORK:
+                del self._doubted_since[member]
+                if state is not DeployState.OLD:
+                    self._slot.taking_part.add(member)
+                    self._slot.advanced()
+            case Verdict.DONE | Verdict.FAILED:
+                self._slot.ended(member, ok=verdict is Verdict.DONE)
+            case Verdict.LOST:
+                lost = "it has missed or refused the request, or serfd has restarted there"
+                self._end_for(member, lost if state else "it does not answer", ok=False)
+            case Verdict.DOUBTED:
+                pass
 
     def _why_chosen(self, name: str) -> str:
         member = self._agent.member(name)
-        has_instance = member and self._agent.catalog.services_of(member, self._service)
+        has_instance = member and self._agent.catalog.services_of(member, self._run.job.drain)
         return "it has an instance" if has_instance else "it has matching tags"
 
     def _end_for(self, member: str, why: str, *, ok: bool) -> None:
@@ -160,24 +151,8 @@ class Turn:
         With `ok` the deploy goes on without that member; otherwise it stops.
         """
         if member == self.roster[0]:
-            self._announcer.roster(self._run, self.roster)
-        self._announcer.progress(Progress(id=self._run, node=member, state="failed", text=why))
-        self._announcer.done(self._run, member, ok=ok)
+            self._announcer.roster(self._run.id, self.roster)
+        report = Progress(id=self._run.id, node=member, state="failed", text=why)
+        self._announcer.progress(report)
+        self._announcer.done(self._run.id, member, ok=ok)
         self._slot.ended(member, ok=ok)
-
-    async def _old_with_the_job(self, members: Collection[str]) -> set[str]:
-        """Return those of these 0.3.0 members that have the job; they run it without a drain.
-
-        A runner that is too old for questions answers nothing but requests, and a valid one would
-        run the job. So this one has an argument that no job has: it is refused where the job
-        exists, and skipped elsewhere.
-        """
-        request, found = self._gate.seal(Start(job=self._job, args={"": ""})), set()
-        try:
-            answers = self._agent.query(RUN, request, nodes=list(members), timeout=OLD_ANSWER_TIME)
-            async for answer in answers:
-                if "error" in msgspec.json.decode(answer.payload, type=dict):
-                    found.add(answer.sender)
-        except (CommandError, msgspec.MsgspecError) as error:
-            raise Stopped(f"cannot ask {min(members)} for its jobs: {error}") from None
-        return found

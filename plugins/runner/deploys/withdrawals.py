@@ -12,19 +12,12 @@ from msgspec.structs import replace
 from serfd.hooks import Agent, Member, NodeProblem, ProblemSet, Withdrawal
 
 from ..jobs import Job
-from .steps import Step
+from .steps import ENDINGS, HELD, INTERRUPTED, Step
 
 NODE: Final = ""
 """Stands for the whole member where the id of an instance is expected."""
-INTERRUPTED: Final = "interrupted"
-"""The `step` that a service's withdrawal gets when serfd has stopped in the middle of its
-deploy."""
-HELD: Final = "held"
-"""The `step` of a withdrawal that keeps a service out of use because this member may have missed a
-deploy, and so may run an old version."""
 
 _TAG_PREFIX: Final = "deploy~"
-_ENDINGS: Final[Mapping[str, str]] = {Step.FAILED: "has failed", INTERRUPTED: "was interrupted"}
 
 
 def is_left_without_instance(member: Member, service: str) -> bool:
@@ -37,7 +30,7 @@ def at_step(withdrawal: Withdrawal, step: str) -> Withdrawal:
 
     docs/spec/draining.md defines the wording of the reason.
     """
-    how = _ENDINGS.get(step, "is under way")
+    how = ENDINGS.get(step, "is under way")
     return replace(
         withdrawal, step=str(step), reason=f"deploy {withdrawal.run} {how} (job {withdrawal.job})"
     )
@@ -139,7 +132,7 @@ class Withdrawals:
             if each.step == HELD:
                 if each.job not in self._services:
                     self.release(each)
-            elif each.step not in _ENDINGS:
+            elif each.step not in ENDINGS:
                 found.setdefault(each.run, []).append(each.scope.name)
                 self.put(at_step(each, INTERRUPTED))
         return found
@@ -154,9 +147,9 @@ class Withdrawals:
         withdrawals = [each for each in self._all() if each.step != HELD]
         services = set(map(self._service_of, withdrawals))
         missing = {each for each in services if each and not self.instances(each)}
-        retried = {self._service_of(each) for each in withdrawals if each.step not in _ENDINGS}
+        retried = {self._service_of(each) for each in withdrawals if each.step not in ENDINGS}
         self._left = {key: it for key, it in self._left.items() if self._service_of(it) in retried}
-        self._left |= {each.scope: each for each in withdrawals if each.step in _ENDINGS}
+        self._left |= {each.scope: each for each in withdrawals if each.step in ENDINGS}
         self._list_problems(self._left.values(), missing)
         self._set_tags({_TAG_PREFIX + each: "no-instance" for each in sorted(missing)})
 

@@ -15,22 +15,11 @@ import msgspec
 from serfd.hooks import Agent, Meta, Owners, Selection, StateFile, Struct, Timer
 
 from ..jobs import Job
+from ..timing import CLOCK_CHECK, PUNCTUAL, SKEW_MAX, UNHEARD_MAX, UNSEEN_TIME
+from .older_releases import OldHolder
 
-CLOCK_CHECK: Final = 60.0
-"""The most seconds that a job's timer sleeps before it checks whether the wall clock was set."""
-PUNCTUAL: Final = 2.0
-"""Seconds by which a scheduled run of a job may start late even without `catch_up`."""
-UNHEARD_MAX: Final = 2 * PUNCTUAL
-"""Seconds after which the holder of a job's lease leaves the job to another member if no voter
-answers. The holder repeats its request after `PUNCTUAL`, so it gives up after two attempts."""
-SKEW_MAX: Final = 300
-"""Seconds by which a job's watermark (the time up to which its scheduled runs are dealt with) may
-lie in the future. A later one comes from a wrong clock, and is discarded."""
 SAVED_MEMBERS_MAX: Final = 32
 """The names of the members that may run a job are saved to disk if there are at most this many."""
-UNSEEN_TIME: Final = 600.0
-"""Seconds after serfd's start at which a member that is named in a job's file, but has not been
-seen since, counts as gone."""
 COUNTED_MAX: Final = 1000
 """The most missed runs of a scheduled job that are counted and logged at a time."""
 
@@ -96,8 +85,6 @@ class OnceJob:
         self._unsure_until = -math.inf
         """Until when, in seconds since 1970, another member may have run the job unheard by this
         one."""
-        self._unleased_since = -math.inf
-        """When the job was last left to a member of 0.2.0, on the reactor's clock."""
         self._timer = Timer.in_plugin(agent, self._check)
         self._members = agent.watch(Selection(tags=job.tags), trusted=False)
         """The members that match the job's tags, including those that have failed or left."""
@@ -112,6 +99,10 @@ class OnceJob:
         # n1 begins an occurrence, its disk is full, and all members lose power. Only the files of
         # the others keep the occurrence from running again.
         self._lease.mark_heard = lambda: self._wake_in(0)
+        self._old_holder = OldHolder(
+            agent, name, self._lease,
+            date_of=self._date_of, raise_mark=self._raise_mark, skip_up_to=self._skip_up_to,
+        )  # fmt: skip
         if job.runs_by_itself:
             self._raise_mark(*self._read())
             self._wake_in(0)
@@ -129,7 +120,7 @@ class OnceJob:
     def _check(self) -> None:
         now = self._now()
         self._raise_mark(0)  # discards a watermark from before the clock was set back
-        self._pass_unleased(now)
+        self._old_holder.review(now)
         if self._lease.is_held and not self._lease.mark:
             # Nobody has left a watermark: begin where this member saw the job without a holder.
             began = min(now, max(self._served_at, self._date_of(self._lease.voting_since, now)))
@@ -187,31 +178,6 @@ class OnceJob:
         seconds = self._agent.running_for(self._pid_file) if self._pid_file else None
         # Such a program has no timer any more: only an attempt to run the job ends it when overdue.
         return seconds if seconds is not None and seconds <= self._job.timeout else None
-
-    def _pass_unleased(self, now: float) -> None:
-        """Mark as dealt with the runs that were due while a member of release 0.2.0 had the job.
-
-        Such a member leaves no watermark that says how far it has got.
-
-        n3 runs 0.2.0, is elected at 10:00:00, and answers for the last time at 10:05:00. It makes
-        up nothing, so what was due before 10:00:00 is missed. What was due in between has run. For
-        a moment after 10:05:00 nobody knows, and whatever is due later is made up.
-        """
-        lease, unleased = self._lease, self._lease.unleased
-        if unleased is None:
-            return
-        member = unleased.member
-        since, until = (self._date_of(at, now) for at in (unleased.since, unleased.until))
-        if unleased.since != self._unleased_since:
-            self._unleased_since = unleased.since
-            self._agent.logger.info(
-                "Job %r is left to %s, which knows no leases", self._name, member
-            )
-            self._skip_up_to(since, f"{member} runs an older release, which makes up nothing")
-        self._raise_mark(until, int(since))
-        if lease.holder != member:
-            self._skip_up_to(min(now, until + PUNCTUAL), f"{member} may have run it")
-            lease.unleased = None
 
     def _report_unserved(self, now: float) -> None:
         """Report as missed the scheduled runs that expire while no member can run them."""

@@ -9,9 +9,9 @@ from typing import Final
 
 from serfd.hooks import Agent, NoAnswer, Status, Timer, Topic
 
-from ..deploys.exchange import EXCHANGE_INTERVAL
 from ..jobs import Job
 from ..outcomes import Outcomes
+from ..timing import SUCCESS_INTERVAL
 from .once import OnceJob
 
 OTHERS_ASKED: Final = 2
@@ -43,7 +43,7 @@ class Successes:
     def _troubled(self) -> list[str]:
         return [name for name in self._once if self._outcomes[name].troubled_at]
 
-    def _plan(self, delay: float = EXCHANGE_INTERVAL) -> None:
+    def _plan(self, delay: float = SUCCESS_INTERVAL) -> None:
         if self._troubled():
             self._timer.set_within(delay)
 

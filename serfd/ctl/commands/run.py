@@ -16,12 +16,11 @@ from serfd.ctl.invocation import (
     Misuse,
     complain,
     connect,
-    read_secret,
     render,
     say,
-    variable,
     wants_json,
 )
+from serfd.ctl.job_secret import given_secret, sealed
 from serfd.ctl.output import json_text, payload_text
 from serfd.text import escape_line, escape_lines
 
@@ -44,7 +43,7 @@ def run(given: Parsed) -> str:
     if not given.arguments:
         raise Misuse("A job must be specified.")
     job, *words = given.arguments
-    secret = _secret(given)
+    secret = given_secret(given)
     payload = request(job, _arguments(words), secret)
     deploy = Deploy(payload, secret)
     results = _Results(deploy, as_json=as_json)
@@ -173,13 +172,9 @@ def request(job: str, arguments: Mapping[str, str], secret: str) -> bytes:
     from datetime import UTC, datetime
 
     fields: dict[str, object] = {"job": job, "args": arguments, "id": os.urandom(8).hex()}
-    if not secret:
-        return json.dumps(fields, separators=(",", ":")).encode()
-    import hmac
-
-    fields["time"] = int(datetime.now(UTC).timestamp())
-    body = json.dumps(fields, separators=(",", ":")).encode()
-    return hmac.new(secret.encode(), body, "sha256").hexdigest().encode() + b" " + body
+    if secret:
+        fields["time"] = int(datetime.now(UTC).timestamp())
+    return sealed(json.dumps(fields, separators=(",", ":")).encode(), secret)
 
 
 def outcome_text(name: str, outcome: Mapping[str, Any]) -> str:
@@ -231,10 +226,3 @@ def _arguments(words: list[str]) -> dict[str, str]:
             raise Misuse(f"{word!r} is not an argument: expected ARGUMENT=VALUE.")
         arguments[name] = value
     return arguments
-
-
-def _secret(given: Parsed) -> str:
-    path = given.text("secret-file")
-    if not path:
-        return variable("SERFD_RUNNER_SECRET")
-    return read_secret(path, "the secret of the plugin runner")

@@ -1,0 +1,70 @@
+"""Decides what a member does about the version that it has of a service. `catch_up.py` acts."""
+
+from dataclasses import dataclass
+from enum import Enum, auto
+
+
+@dataclass(frozen=True, kw_only=True)
+class Facts:
+    """What one member knows about itself and one service."""
+
+    differs: bool
+    """What it has installed is not the last successful deploy."""
+    can_converge: bool
+    """That deploy's job has `converge`, and its request can be used again."""
+    is_target: bool
+    """A deploy of the service would include it."""
+    is_informed: bool
+    """It may act on its view, and has asked the others for their records."""
+    has_waited: bool
+    """`HOLD_TIME` has passed since its start."""
+    has_tried: bool
+    """It has run that deploy's job by itself before."""
+    is_attempting: bool
+    others_serve: bool
+    """Other members have `healthy_min` healthy instances, and at least one."""
+    serves_minimum: bool
+    """It has a healthy instance, and the job has a `healthy_min`."""
+    is_free: bool
+    """No deploy or program is under way here, and no attempt has just failed."""
+
+
+class Course(Enum):
+    """What a member does about its version."""
+
+    NOTHING = auto()
+    TELL = auto()
+    """Only an operator can give it the right version."""
+    GIVE_UP = auto()
+    """Its one attempt has failed."""
+    WAIT = auto()
+    SERVE = auto()
+    """It waits, because `healthy_min` needs its instances."""
+    BEGIN = auto()
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether the member is going to run the job by itself, or is doing so."""
+        return self in (Course.WAIT, Course.SERVE, Course.BEGIN)
+
+
+def keeps_hold(facts: Facts) -> bool:
+    """Whether a service that the member has withdrawn at its start stays withdrawn."""
+    is_decided = facts.is_informed or facts.has_waited
+    return not is_decided or (facts.differs and facts.can_converge and facts.others_serve)
+
+
+def course(facts: Facts) -> Course:
+    """Return what the member does next."""
+    if not facts.is_attempting:
+        if not (facts.differs and facts.is_target):
+            return Course.NOTHING
+        if facts.has_tried:
+            return Course.GIVE_UP
+        if not facts.can_converge:
+            return Course.TELL
+    if not facts.is_informed:
+        return Course.WAIT
+    if facts.serves_minimum and not facts.others_serve:
+        return Course.SERVE
+    return Course.BEGIN if facts.is_free and not facts.is_attempting else Course.WAIT

@@ -1,0 +1,66 @@
+"""What deploys need only because members run, or have run, a serfd before 0.6.0."""
+
+from collections.abc import Collection, Mapping
+
+import msgspec
+from msgspec.structs import replace
+
+from serfd.hooks import Agent, CommandError
+
+from ..messages import RUN, Gate, Start
+from ..timing import OLD_ANSWER_TIME
+from .ledger import Ledger
+from .records import EXPECTED
+from .steps import DeployState, Step
+
+
+class OldMembers:
+    """Finds out which members that are too old for the roll call take part in one deploy.
+
+    Those with serfd 0.3.0 and the job run it without a drain, and only their events tell when they
+    have finished.
+    """
+
+    def __init__(self, agent: Agent, gate: Gate, job: str) -> None:
+        self._agent, self._gate, self._job = agent, gate, job
+        self._with_the_job: set[str] = set()
+
+    async def without_the_job(self, answers: Mapping[str, DeployState]) -> dict[str, DeployState]:
+        """Return `ABSENT` for each `OLD` member of a roll call that lacks the job.
+
+        Raises CommandError if they cannot be asked.
+        """
+        old = {name for name, each in answers.items() if each is DeployState.OLD}
+        if unknown := old - self._with_the_job:
+            self._with_the_job |= await self._ask(unknown)
+        return dict.fromkeys(old - self._with_the_job, DeployState.ABSENT)
+
+    async def _ask(self, members: Collection[str]) -> set[str]:
+        """Return those of these members that have the job.
+
+        A runner that is too old for questions answers nothing but requests, and a valid one would
+        run the job. So this one has an argument that no job has: it is refused where the job
+        exists, and skipped elsewhere.
+        """
+        request, found = self._gate.seal(Start(job=self._job, args={"": ""})), set()
+        try:
+            answers = self._agent.query(RUN, request, nodes=list(members), timeout=OLD_ANSWER_TIME)
+            async for answer in answers:
+                if "error" in msgspec.json.decode(answer.payload, type=dict):
+                    found.add(answer.sender)
+        except (CommandError, msgspec.MsgspecError) as error:
+            raise CommandError(f"cannot ask {min(members)} for its jobs: {error}") from None
+        return found
+
+
+def adopt_older_parts(ledger: Ledger, service: str, me: str) -> None:
+    """Count as installed the deploys that the member `me` finished under a serfd before 0.6.0.
+
+    Those releases store no records, so only the other members' records name these deploys.
+    """
+    for record in ledger.of(service)[::-1]:
+        entry = record.parts.get(me, EXPECTED)
+        if entry.is_older and entry.step is Step.DONE:
+            ledger.note(record.id, me, replace(entry, count=entry.count + 1, is_older=False))
+            if ledger.has_missed(record):
+                ledger.install(record.id, is_complete=True)

@@ -1,0 +1,84 @@
+"""`Dispatcher`: begins the runs of requests and timers, one of each job at a time.
+
+A job with `drain` goes to `deploys/rolling.py`. Any other goes to `programs.py`: at once, or with
+`at_once` in this member's turn.
+"""
+
+from collections.abc import Callable
+
+from twisted.internet.defer import Deferred
+
+from serfd.hooks import Agent, Status
+
+from .deploys.rolling import Deploys
+from .failures import watch
+from .messages import DONE, Done, Gate
+from .programs import Programs
+from .run import Run, Runs, RunState
+from .slots import Slots
+
+
+class Dispatcher:
+    """Takes each run from its beginning to its end."""
+
+    def __init__(
+        self, agent: Agent, now: Callable[[], float],
+        *, gate: Gate, runs: Runs, slots: Slots, programs: Programs, deploys: Deploys | None,
+    ) -> None:  # fmt: skip
+        """`now` returns the seconds since 1970."""
+        self._agent, self._now, self._gate = agent, now, gate
+        self._runs, self._slots, self._programs, self._deploys = runs, slots, programs, deploys
+        self.job_changed: Callable[[str], None] = lambda name: None
+        """Set it to a function that gets a job's name whenever a run of it begins or ends."""
+
+    def begin(self, run: Run) -> None:
+        """Begin a held run, unless its job has a run already."""
+        if (other := self._runs.begun.get(run.name)) is None:
+            run.state, run.date = RunState.WAITING, run.date or self._now()
+            watch(self._agent, Deferred.fromCoroutine(self._carry_out(run)), f"Job {run.name!r}")
+            return
+        self._runs.end(run)
+        if self._deploys and run.job.drain:
+            self._deploys.refuse_if_busy(run, running=other.id)
+        else:
+            self._agent.logger.warning("Job %r is still running; it is not started again", run.name)
+            run.answer(error=f"it is still running, as {other.id}")
+            self.report_end(run, ok=False)
+
+    def report_end(self, run: Run, *, ok: bool) -> None:
+        """For a job with `at_once`, tell the other members that this member's run has ended."""
+        if run.job.at_once:
+            done = self._gate.seal(Done(id=run.id, node=self._agent.name, ok=ok))
+            sent = self._agent.user_event(DONE, done, coalesce=False)
+            watch(self._agent, sent, "Failed to report the end of a job")
+
+    async def _carry_out(self, run: Run) -> None:
+        try:
+            self.job_changed(run.name)
+            if self._deploys and run.job.drain:
+                await self._deploys.take_part(run)
+            elif run.job.at_once:
+                await self._in_turn(run)
+            else:
+                run.answer(**await self._programs.carry_out(run))
+        finally:
+            self._runs.end(run)
+            self.job_changed(run.name)
+
+    async def _in_turn(self, run: Run) -> None:
+        """Run a job with `at_once` in this member's turn, and wait for the members after it."""
+        agent = self._agent
+        members = agent.members(status=Status.ALIVE, tags=run.job.tags)
+        slot = self._slots.take(run.id, run.job, [each.name for each in members])
+        try:
+            if why := await slot.verdict or ("" if agent.is_survivor else agent.trust.reason):
+                agent.logger.warning("Job %r (%s) is not run: %s", run.name, run.id, why)
+            outcome = {"skipped": why} if why else await self._programs.carry_out(run)
+            run.answer(**outcome)
+            if not slot.is_overdue:  # otherwise the others give up too, without a report
+                self.report_end(run, ok=outcome.get("exit") == 0)
+            slot.advanced()
+            await slot.over
+        finally:
+            self._slots.forget(run.id)
+            self._slots.drop_reports(run.id)

@@ -1,0 +1,40 @@
+"""Logs what goes wrong outside a job: refused messages, and work for which nobody waits."""
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from serfd.hooks import Agent
+
+from .timing import LOG_PAUSE
+
+
+class Refusals:
+    """Counts the refused messages about jobs, and logs at most one every `LOG_PAUSE` seconds."""
+
+    def __init__(self, agent: Agent) -> None:
+        self._agent = agent
+        self._count = 0
+        """How many messages have been refused since the last log line about refusals."""
+
+    def log(self, what: str, why: object) -> None:
+        """Note that a message is refused; `what` is "request" or "report"."""
+        self._agent.metrics.count("refused")
+        self._count += 1
+        if self._count == 1:
+            self._agent.logger.warning("Refused a %s about a job: %s", what, why)
+            self._agent.later(LOG_PAUSE, self._log_further)
+
+    def _log_further(self) -> None:
+        if self._count > 1:
+            self._agent.logger.warning("Further refused messages about jobs: %d", self._count - 1)
+        self._count = 0
+
+
+def watch(agent: Agent, work: Deferred[None], what: str) -> None:
+    """If `work` fails, log the error after the words `what`, and count a plugin failure."""
+
+    def failed(failure: Failure) -> None:
+        agent.logger.error("%s: %s", what, failure.value)
+        agent.failed(f"{what}: {failure.value}")
+
+    _ = work.addErrback(failed)

@@ -1,0 +1,138 @@
+"""`Programs`: starts the program of a run, and keeps its result."""
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from logging import ERROR, INFO
+from typing import Any
+
+from twisted.internet.defer import Deferred
+
+from serfd.hooks import Agent, ProcessResult, permission_hint
+
+from .history import OUTPUT_MAX, EndedRun, KeptRuns
+from .jobs import Job, job_file
+from .lost_runs import LOST, LostRun
+from .outcomes import Outcomes
+from .run import Run, RunState
+
+StartProgram = Callable[..., Deferred[ProcessResult]]
+"""A function like `Agent.run`."""
+
+
+class Programs:
+    """Runs the jobs' programs, and follows those that an earlier start of the plugin has left."""
+
+    def __init__(
+        self, agent: Agent, jobs: Mapping[str, Job], outcomes: Outcomes,
+        *, has_program: Callable[[str], bool], start: StartProgram | None,
+    ) -> None:  # fmt: skip
+        """`has_program(job)` returns whether a job's program runs, even one from before a restart.
+
+        `start`, if given, replaces `agent.run`.
+        """
+        self._agent, self._jobs, self._outcomes = agent, jobs, outcomes
+        self.has_program, self._start = has_program, start
+        self.kept = KeptRuns(agent, agent.state_dir / "runs")
+        self.earlier_ended: Callable[[], None] = lambda: None
+        """Set it to a function that is to be called when a program from before this start of the
+        plugin has ended."""
+        for name in jobs:
+            # serfd reads a pid file only once, and without a thread: now, not when the job is due.
+            has_program(name)
+            if outcomes[name].running:
+                LostRun(
+                    agent, name, outcomes, self.kept,
+                    is_running=partial(has_program, name), ended=partial(self._note_late_end, name),
+                )  # fmt: skip
+
+    async def carry_out(self, run: Run) -> dict[str, Any]:
+        """Run a job's program now; return its outcome, in which `exit` is 0 after a success."""
+        log, name = self._agent.logger, run.name
+        log.info("Running job %r (%s)", name, run.id)
+        if not self.has_program(name):  # or this run is refused, and the other is still awaited
+            self._outcomes.began(name, run.id, run.date)
+        run.state = RunState.RUNNING
+        try:
+            ended = await self._execute(run)
+        except BlockingIOError as error:
+            log.warning("Job %r (%s) is not started: %s", name, run.id, error.strerror)
+            self._outcomes.ended(name, run.id)
+            return {"error": error.strerror}
+        finally:
+            run.state = RunState.WAITING
+        log.log(
+            INFO if ended.exit == 0 else ERROR, "Job %r (%s) ended after %.1f s: %s",
+            name, run.id, ended.seconds, _ending(ended.exit),
+        )  # fmt: skip
+        if ended.exit != 0:
+            self._agent.failed(f"job {name!r}: {_ending(ended.exit)}")
+        await self.kept.keep(ended)
+        self._outcomes.ended(name, run.id)
+        if run.job.runs_by_itself and not run.job.drain:
+            self._note_end(name, run.date, ended)
+        return {"exit": ended.exit, "seconds": ended.seconds, "tail": ended.stdout + ended.stderr}
+
+    async def _execute(self, run: Run) -> EndedRun:
+        """Start a program, and return its exit status and output.
+
+        Raises BlockingIOError if a run from before a restart or reload has not ended.
+        """
+        agent, timeout = self._agent, run.job.timeout
+        start = self._start or partial(agent.run, pid_file=str(job_file(agent, run.name, "pid")))
+        try:
+            result = await start(run.argv, timeout=timeout, output_max=OUTPUT_MAX)
+        except BlockingIOError:
+            raise
+        except (OSError, ValueError) as error:
+            return EndedRun(
+                id=run.id, job=run.name, exit=None, seconds=0.0, stdout="", stderr=str(error)
+            )
+        stderr = _text(result.stderr)
+        if result.status and permission_hint(result.stderr):
+            stderr += f"serfd: {result.status_text}\n"
+        if result.timed_out:
+            stderr += f"serfd: ended after {timeout:g} s\n"
+        return EndedRun(
+            id=run.id,
+            job=run.name,
+            # A program may end well when it is told to end, but it has not finished its work.
+            exit=result.status or (-15 if result.timed_out else 0),
+            seconds=round(result.seconds, 3),
+            stdout=_text(result.stdout),
+            stderr=stderr,
+        )
+
+    def _note_late_end(self, name: str, date: float, ended: EndedRun | None) -> None:
+        """Record the result of a run that began before the plugin's last start.
+
+        `ended` is None if the result is lost.
+        """
+        job, outcome = self._jobs[name], self._outcomes[name]
+        self.earlier_ended()
+        is_latest = outcome.succeeded_at <= date
+        if not (job.runs_by_itself and not job.drain and is_latest):
+            if ended is None and not job.drain:  # an interrupted deploy has its own entry
+                self._agent.record("job", f"job {name!r} may have failed: {LOST}")
+        elif ended is None:
+            self._outcomes.failed(name, date, LOST, is_sure=False)
+        else:
+            self._note_end(name, date, ended)
+
+    def _note_end(self, name: str, date: float, ended: EndedRun) -> None:
+        timeout = self._jobs[name].timeout
+        if ended.exit == 0:
+            self._outcomes.succeeded(name, date)
+        elif ended.seconds >= timeout:
+            self._outcomes.failed(name, date, f"it was ended after its timeout of {timeout:g} s")
+        else:
+            self._outcomes.failed(name, date, _ending(ended.exit))
+
+
+def _ending(status: int | None) -> str:
+    if status is None:
+        return "it could not be started"
+    return f"exit status {status}" if status >= 0 else f"signal {-status}"
+
+
+def _text(output: bytes) -> str:
+    return output.decode("utf-8", "replace")

@@ -1,0 +1,212 @@
+"""`Requests`: verifies the requests to run a job, and holds each until its run can begin.
+
+A request may have to wait for three things, in this order: its id must be on disk, the member must
+trust its view, and the lease of a job with `once` must be here. `dispatcher.py` then gets the run.
+"""
+
+from collections.abc import Mapping
+from functools import partial
+from hashlib import sha256
+from secrets import token_hex
+from typing import Any, Final
+
+import msgspec
+from msgspec import structs
+from twisted.internet.defer import succeed
+
+from serfd.hooks import Agent, Query, Selection, Timer
+
+from .deploys.rolling import Deploys
+from .dispatcher import Dispatcher
+from .failures import Refusals, watch
+from .jobs import Job
+from .messages import RUN, Gate, NotHere, Refused, Start
+from .outcomes import Outcomes
+from .run import Reply, Request, Run, Runs, RunState
+from .scheduled.once import OnceJob
+from .timing import BEFORE_DEADLINE, VIEW_WAIT
+from .view_wait import ViewWait
+
+ANSWER_MAX: Final = 800
+"""The most bytes of an answer to a query, so that it fits into a packet with its envelope."""
+
+
+class Requests:
+    """Turns queries, user events and HTTP requests into runs, or refuses them."""
+
+    def __init__(
+        self, agent: Agent, jobs: Mapping[str, Job],
+        *, gate: Gate, refusals: Refusals, runs: Runs, outcomes: Outcomes, dispatcher: Dispatcher,
+        deploys: Deploys | None, once: Mapping[str, OnceJob],
+    ) -> None:  # fmt: skip
+        """`once` has the lease of each job with `once`, by the job's name."""
+        self._agent, self._jobs, self._gate, self._refusals = agent, jobs, gate, refusals
+        self._runs, self._outcomes, self._dispatcher = runs, outcomes, dispatcher
+        self._deploys, self._once = deploys, once
+        self._view_wait = ViewWait(agent)
+        for name, each in once.items():
+            each.owners.on_change(partial(self._owner_changed, name))
+
+    def by_query(self, query: Query) -> None:
+        """Take a request that is a query; the answer follows when the run has ended."""
+        agent = self._agent
+
+        def still_running() -> None:
+            assert run is not None
+            run.answer(running=True)
+
+        def reply(outcome: Mapping[str, Any]) -> None:
+            overdue.cancel()
+            sent = agent.respond(query, _short(outcome))
+            watch(agent, sent, "Failed to answer a request to run a job")
+
+        # Unlike the plugin's own timers, this one outlasts a reload, as the job's program does.
+        overdue = Timer(agent.reactor, still_running)
+        run = self._accept(query.payload, f"query {query.ltime} {query.id}", query.source, reply)
+        if run is not None and not run.is_answered:
+            overdue.set(max(0.0, query.deadline - agent.reactor.seconds() - BEFORE_DEADLINE))
+
+    def by_event(self, payload: bytes, ltime: int) -> None:
+        """Take a request that is a user event, to which nobody expects an answer."""
+        self._accept(payload, f"event {ltime}", "", lambda outcome: None)
+
+    async def pass_on(self, payload: bytes, user: str) -> str:
+        """Send a request that came over HTTP to all members, and return the id of its run.
+
+        `user` names the client, or is "". Raises Refused or CommandError.
+        """
+        start, job, is_signed = self._checked(payload)
+        job.argv(start.args)
+        if not is_signed:  # a new id tells this request from the same one an hour later
+            start = structs.replace(start, id=token_hex(8))
+            payload = msgspec.json.encode(start)
+        await self._agent.user_event(RUN, payload, coalesce=False)
+        identity = _identity(payload, start, "", is_signed=is_signed)
+        if self._deploys and job.drain:
+            self._deploys.name_author(identity, f"{user or 'HTTP'} on {self._agent.name}")
+        return identity
+
+    def close(self) -> None:
+        """Begin no further run that needs a trusted view, because the plugin stops."""
+        self._view_wait.close()
+
+    def give_up_held(self) -> None:
+        """Tell the sender of each held request, and those who wait for this member, of the stop."""
+        why = "the plugin is stopping"
+        for run in reversed(self._runs.held):
+            self._runs.end(run)
+            self._agent.logger.warning("Job %r (%s) is not run: %s", run.name, run.id, why)
+            run.answer(error=f"not run: {why}")
+            self._dispatcher.report_end(run, ok=False)
+
+    def _accept(self, payload: bytes, occasion: str, author: str, reply: Reply) -> Run | None:
+        """Return the run that a request asks for, or reply why there is none.
+
+        `occasion` is the same on all members, and different for each event and query. `author` is
+        the member that has sent the request, if that is known.
+        """
+        try:
+            start, job, is_signed = self._checked(payload)
+            identity = _identity(payload, start, occasion, is_signed=is_signed)
+            if self._deploys and job.drain:
+                self._view_wait.call(partial(self._deploys.announce, identity, job))
+            argv = job.argv(start.args)
+            stored = self._gate.admit(start) if is_signed else succeed("")
+        except NotHere as error:
+            reply({"skipped": str(error)})
+            return None
+        except Refused as error:
+            self._refusals.log("request", error)
+            reply({"error": f"refused: {error}"})
+            return None
+        run = Run(identity, start.job, job, argv, reply, Request(payload, start.args, author))
+        self._runs.add(run)
+        watch(self._agent, stored.addCallback(self._id_stored, run), f"Job {run.name!r}")
+        return run
+
+    def _checked(self, payload: bytes) -> tuple[Start, Job, bool]:
+        """Decode and verify a request to run a job; return it, its job, and whether it is signed.
+
+        Raises Refused.
+        """
+        start, is_signed = self._gate.open(payload, Start)
+        job = self._jobs.get(start.job)
+        if not is_signed and not (job and job.unsigned):
+            raise Refused("it is not signed")
+        if job is None:
+            raise NotHere(f"it has no job {start.job!r:.50}")
+        if is_signed:
+            self._gate.check(start)
+        return start, job, is_signed
+
+    def _id_stored(self, error: str, run: Run) -> None:
+        """Go on with a request whose id is on disk; `error` says why writing it has failed."""
+        deadline = self._agent.reactor.seconds() + VIEW_WAIT
+        if error:
+            self._runs.end(run)
+            self._refusals.log("request", error)
+            run.refuse(error)
+        elif run.job.drain or run.job.at_once:
+            self._view_wait.call(partial(self._begin_if_here, run, deadline))
+        else:
+            self._begin_if_here(run, deadline)
+
+    def _begin_if_here(self, run: Run, deadline: float) -> None:
+        """Begin a run, unless the job's tags or its lease assign it to another member.
+
+        If the job's lease is on its way to this member, wait for it until the reactor time
+        `deadline`.
+        """
+        if run.state is RunState.ENDED:  # the plugin has stopped
+            return
+        agent, name, once = self._agent, run.name, self._once.get(run.name)
+        run.handover = None
+        if self._deploys and run.job.drain:
+            self._deploys.open(run)
+        owner = once.owners.owner(name) if once else None
+        if not Selection(tags=run.job.tags)(agent.me):
+            if once is None:
+                self._outcomes.resolve(name, "is no longer for this node")
+            self._skip(run, "this member's tags do not match")
+        elif once is None or name in self._runs.begun or once.owners.mine(name):
+            self._dispatcher.begin(run)
+        elif owner is not None and owner.name != agent.name:
+            self._skip(run, f"{owner.name} runs it")
+        elif owner is not None and agent.reactor.seconds() < deadline and not self._handover(name):
+            run.handover = Timer.in_plugin(agent, partial(self._begin_if_here, run, deadline))
+            run.handover.set_at(deadline)
+        else:
+            why = agent.trust.reason or "it has not been handed over to this member"
+            agent.logger.warning("Job %r is not run here: %s", name, why)
+            self._skip(run, why)
+
+    def _skip(self, run: Run, why: str) -> None:
+        self._runs.end(run)
+        run.answer(skipped=why)
+
+    def _handover(self, name: str) -> Timer | None:
+        """Return the timer of the one request that waits for a job's lease, or None."""
+        return next(
+            (it.handover for it in self._runs.held if it.name == name and it.handover), None
+        )
+
+    def _owner_changed(self, name: str) -> None:
+        if (timer := self._handover(name)) is not None:
+            timer.set(0)
+
+
+def _identity(payload: bytes, start: Start, occasion: str, *, is_signed: bool) -> str:
+    """Return the id of a request's run; unsigned, a hash, so no sender can pick another run's."""
+    if is_signed and start.id:
+        return start.id
+    return sha256(payload + (b"" if start.id else occasion.encode())).hexdigest()[:16]
+
+
+def _short(outcome: Mapping[str, Any]) -> bytes:
+    """Return a run's outcome as JSON that fits a query answer, with only the end of its output."""
+    tail = str(outcome.get("tail", ""))[-ANSWER_MAX:]
+    while True:
+        answer = msgspec.json.encode({**outcome, "tail": tail} if "tail" in outcome else outcome)
+        if len(answer) <= ANSWER_MAX or not tail:
+            return answer
+        tail = tail[len(tail) // 8 + 1 :]

@@ -1,0 +1,137 @@
+"""`Schedule`: makes a run of each occurrence of a job, and reports those that are missed."""
+
+from collections.abc import Callable, Mapping, Sequence
+from datetime import UTC, datetime
+from functools import partial
+from hashlib import sha256
+from itertools import islice
+from pathlib import Path
+from typing import Any, Final
+
+from serfd.hooks import Agent, Selection, StateFile
+
+from ..dispatcher import Dispatcher
+from ..jobs import Job, job_file
+from ..outcomes import Outcomes
+from ..run import Run, Runs
+from ..timing import CLOCK_CHECK
+from .once import COUNTED_MAX, OnceJob
+from .successes import Successes
+
+BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
+
+
+class Schedule:
+    """The timers of the jobs with `every` or `cron`, and the leases of those with `once`."""
+
+    def __init__(
+        self, agent: Agent, jobs: Mapping[str, Job], now: Callable[[], float],
+        *, runs: Runs, outcomes: Outcomes, dispatcher: Dispatcher,
+        is_due: Callable[[str, float], None], keep: Callable[[StateFile], None],
+    ) -> None:  # fmt: skip
+        """Join the elections of the jobs with `once`.
+
+        The timers call `is_due(job, time)` for each occurrence. `now` returns the seconds since
+        1970. `keep` gets each file that the schedule stores.
+        """
+        self._agent, self._jobs, self._now = agent, jobs, now
+        self._runs, self._outcomes, self._dispatcher = runs, outcomes, dispatcher
+        self._is_due, self._keep = is_due, keep
+        self.once: dict[str, OnceJob] = {}
+        """The jobs with `once`, by name."""
+        dispatcher.job_changed = self._job_changed
+        for name, job in jobs.items():
+            if job.once:
+                self.once[name] = OnceJob(
+                    agent, name, job, file=job_file(agent, name, "json"), now=now,
+                    begin=partial(is_due, name), missed=partial(self._missed, name),
+                    pid_file=str(job_file(agent, name, "pid")),
+                )  # fmt: skip
+                keep(self.once[name].file)
+        if self.once:
+            Successes(agent, jobs, self.once, outcomes, now)
+
+    def start(self) -> None:
+        """Start the timers of the jobs without `once`."""
+        for name, job in self._jobs.items():
+            if job.runs_at_boot:
+                self._agent.later(0, self._run_after_boot, name)
+            if job.once or job.runs_at_boot or not job.runs_by_itself:
+                self._outcomes.expect(name, 0.0)
+            else:
+                self._report_missed_while_stopped(name, job)
+                self._plan(name, job, job.next_time(self._now()))
+
+    def begin(self, name: str, at: float) -> None:
+        """Begin the run of a job that is due at the time `at`, in seconds since 1970."""
+        job = self._jobs[name]
+
+        def ended(outcome: Mapping[str, Any]) -> None:
+            if "error" in outcome:
+                self._log_missed(name, [at], outcome["error"])
+            # `Deploys` has a problem of its own for a deploy that has not run.
+            if not job.drain and (why := outcome.get("error") or outcome.get("skipped")):
+                self._outcomes.missed(name, at, why)
+
+        # All members give the same id to the same occurrence, so `at_once` works for timers too.
+        identity = sha256(f"{name} at {at:.0f}".encode()).hexdigest()[:16]
+        if job.once or self._selects_me(job):
+            run = Run(identity, name, job, job.argv({}), ended, date=at)
+            self._runs.add(run)
+            self._dispatcher.begin(run)
+        else:
+            self._outcomes.resolve(name, "is no longer for this node")
+
+    def _plan(self, name: str, job: Job, at: float, last: float | None = None) -> None:
+        """Schedule a job for the time `at`, in seconds since 1970, and for its later runs.
+
+        The clock may be set meanwhile. If it is set forward, one run makes up for all that were
+        skipped. If it is set back, the job follows it, but does not repeat its `last` occurrence:
+        a backup that began at 3:30 does not begin again because the clock is corrected to 3:29.
+        """
+        now = self._now()
+        if at <= now:
+            self._is_due(name, at)
+            last = at
+        at = job.next_time(now)
+        if at == last:
+            at = job.next_time(at)
+        self._outcomes.expect(name, at if self._selects_me(job) else 0.0)
+        self._agent.later(min(at - now, CLOCK_CHECK), self._plan, name, job, at, last)
+
+    async def _run_after_boot(self, name: str) -> None:
+        agent, boot = self._agent, BOOT_ID.read_bytes()
+        path = job_file(agent, name, "boot")
+        if not path.exists() or path.read_bytes() != boot:
+            file = StateFile(path, lambda: boot, agent.in_thread, agent.reactor, encode=bytes)
+            self._keep(file)
+            # If the disk is full or hangs, the job runs all the same, and the file follows later.
+            await file.save_in_time()
+            self._is_due(name, self._now())
+
+    def _selects_me(self, job: Job) -> bool:
+        return Selection(tags=job.tags)(self._agent.me)
+
+    def _job_changed(self, name: str) -> None:
+        if name in self.once:
+            self.once[name].set_running(is_running=name in self._runs.begun)
+
+    def _report_missed_while_stopped(self, name: str, job: Job) -> None:
+        """Report the occurrences of a job without `once` that were due before this start."""
+        due, now = self._outcomes[name].due, self._now()
+        if 0 < due <= now and job.next_time(due - 1) == due:  # or the schedule has changed
+            times = list(islice(job.occurrences(due, now), COUNTED_MAX))
+            self._missed(name, times, "serfd or the plugin was not running")
+
+    def _missed(self, name: str, times: Sequence[float], why: str, *, is_sure: bool = True) -> None:
+        self._log_missed(name, times, why, is_sure=is_sure)
+        self._outcomes.missed(name, times[-1], why, is_sure=is_sure)
+
+    def _log_missed(
+        self, name: str, times: Sequence[float], why: str, *, is_sure: bool = True
+    ) -> None:
+        first, last = (f"{datetime.fromtimestamp(times[at], UTC):%FT%TZ}" for at in (0, -1))
+        which = f"occurrence of {first}" if first == last else f"occurrences from {first} to {last}"
+        verb = "has" if is_sure else "may have"
+        self._agent.logger.warning("Job %r %s missed its %s: %s", name, verb, which, why)
+        self._agent.metrics.count("missed", len(times))

@@ -1,0 +1,44 @@
+"""Signs and verifies the messages about jobs, as plugins/runner/messages.py does on the members.
+
+A signed message is the HMAC-SHA256 of its JSON in hexadecimal, a space, and that JSON. Without a
+secret, a message is the JSON alone.
+"""
+
+from __future__ import annotations
+
+import hmac
+
+from serfd.ctl.invocation import read_secret, variable
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from serfd.options import Parsed
+
+_LINE_ENDS = ("", "\n", "\r\n", "\n\n", "\r\n\n", "\r\n\r\n", "\r")
+"""What may follow the secret in a member's configuration, as when a template has pasted a file.
+serfctl drops it from its own secret, but members sign with it."""
+
+
+def given_secret(given: Parsed) -> str:
+    """Return the job secret from -secret-file or the environment; empty if there is none."""
+    if path := given.text("secret-file"):
+        return read_secret(path, "the secret of the plugin runner")
+    return variable("SERFD_RUNNER_SECRET")
+
+
+def sealed(body: bytes, secret: str) -> bytes:
+    """Return the message that is sent for this JSON."""
+    return _signature(body, secret) + b" " + body if secret else body
+
+
+def opened(message: bytes, secret: str) -> bytes:
+    """Return a message's JSON. With a secret, raises ValueError unless it is signed with that."""
+    signature, body = (b"", message) if message.startswith(b"{") else (message[:64], message[65:])
+    right = (_signature(body, secret + end) for end in _LINE_ENDS)
+    if secret and not any(hmac.compare_digest(signature, each) for each in right):
+        raise ValueError("its signature is wrong")
+    return body
+
+
+def _signature(body: bytes, secret: str) -> bytes:
+    return hmac.new(secret.encode(), body, "sha256").hexdigest().encode()

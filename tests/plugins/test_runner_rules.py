@@ -1,0 +1,97 @@
+"""The runner's pure decisions, as tables, and the signatures that it shares with serfctl."""
+
+from dataclasses import replace
+
+import pytest
+from twisted.internet.task import Clock
+
+from plugins.runner.deploys.catch_up_rules import Course, Facts, course, keeps_hold
+from plugins.runner.deploys.roll_call import Verdict, judge
+from plugins.runner.deploys.steps import DeployState, Step, event_state, step_of_event
+from plugins.runner.messages import Done, Gate, Refused
+from serfd.ctl.job_secret import opened, sealed
+from serfd.user_files import trimmed
+
+BEHIND = Facts(
+    differs=True, can_converge=True, is_target=True, is_informed=True, has_waited=False,
+    has_tried=False, is_attempting=False, others_serve=True, serves_minimum=True, is_free=True,
+)  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("change", "expected", "is_held"),
+    [
+        ({}, Course.BEGIN, True),
+        ({"differs": False}, Course.NOTHING, False),
+        ({"differs": False, "is_informed": False}, Course.NOTHING, True),
+        ({"differs": False, "is_informed": False, "has_waited": True}, Course.NOTHING, False),
+        ({"differs": False, "is_attempting": True}, Course.WAIT, False),
+        ({"is_target": False}, Course.NOTHING, True),
+        ({"can_converge": False}, Course.TELL, False),
+        ({"has_tried": True}, Course.GIVE_UP, True),
+        ({"has_tried": True, "is_attempting": True}, Course.WAIT, True),
+        ({"is_informed": False}, Course.WAIT, True),
+        ({"is_informed": False, "has_waited": True}, Course.WAIT, True),
+        ({"is_free": False}, Course.WAIT, True),
+        ({"others_serve": False}, Course.SERVE, False),
+        ({"others_serve": False, "serves_minimum": False}, Course.BEGIN, False),
+    ],
+)
+def test_what_a_member_does_about_its_version(change, expected, is_held):
+    facts = replace(BEHIND, **change)
+    assert (course(facts), keeps_hold(facts)) == (expected, is_held)
+
+
+@pytest.mark.parametrize(
+    ("state", "report", "at_first", "in_the_end"),
+    [
+        (DeployState.WAITING, None, Verdict.AT_WORK, Verdict.AT_WORK),
+        (DeployState.WORKING, None, Verdict.AT_WORK, Verdict.AT_WORK),
+        (DeployState.REPAIRING, None, Verdict.AT_WORK, Verdict.AT_WORK),
+        (DeployState.DONE, False, Verdict.DONE, Verdict.DONE),
+        (DeployState.FAILED, None, Verdict.FAILED, Verdict.FAILED),
+        (DeployState.OLD, None, Verdict.AT_WORK, Verdict.AT_WORK),
+        (DeployState.OLD, True, Verdict.DONE, Verdict.DONE),
+        (DeployState.OLD, False, Verdict.FAILED, Verdict.FAILED),
+        (DeployState.ABSENT, None, Verdict.DOUBTED, Verdict.LOST),
+        (DeployState.UNAWARE, None, Verdict.DOUBTED, Verdict.LOST),
+        (None, None, Verdict.DOUBTED, Verdict.LOST),
+    ],
+)
+def test_what_follows_from_the_roll_call(state, report, at_first, in_the_end):
+    found = [judge(state, report=report, doubted_for=it, patience=10) for it in (9.9, 10)]
+    assert found == [at_first, in_the_end]
+
+
+@pytest.mark.parametrize("step", Step)
+def test_an_event_carries_each_step_and_an_older_one_at_least_the_end(step):
+    assert step_of_event(event_state(step), step) is step
+    assert step_of_event(event_state(step), "") is (step if step.is_final else Step.RUNNING)
+
+
+SECRET = "correct horse battery"
+REPORT = Done(id="0" * 16, node="n\u00e9", ok=True)
+BODY = '{"id":"0000000000000000","node":"n\u00e9","ok":true}'.encode()
+
+
+def gate(secret, folder):
+    clock = Clock()
+    return Gate(secret, folder / "ids", clock.seconds, in_thread=None, clock=clock)
+
+
+@pytest.mark.parametrize("secret", ["", SECRET, SECRET + "\n", SECRET + "\r\n", SECRET + "\n\n"])
+def test_serfctl_and_a_member_accept_each_other_s_messages(secret, tmp_path):
+    member, typed = gate(secret, tmp_path), trimmed(secret)
+    assert member.open_report(sealed(BODY, typed), Done) == REPORT
+    assert opened(member.seal(REPORT), typed) == BODY
+
+
+@pytest.mark.parametrize(
+    "message",
+    [BODY, b"", sealed(BODY, SECRET + "x"), sealed(BODY, SECRET)[1:], sealed(BODY, SECRET) + b" "],
+)
+def test_serfctl_and_a_member_refuse_the_same_messages(message, tmp_path):
+    with pytest.raises(Refused):
+        gate(SECRET, tmp_path).open_report(message, Done)
+    with pytest.raises(ValueError, match="signature is wrong"):
+        opened(message, SECRET)

@@ -1,0 +1,26 @@
+"""The inequalities between the runner's times."""
+
+from plugins.runner import timing
+from serfd.hooks import WRITE_TIME_MAX
+
+
+def test_a_slow_disk_makes_no_step_overdue():
+    assert timing.MARGIN >= 6 * WRITE_TIME_MAX  # a step stores withdrawals, records and results
+
+
+def test_a_member_that_misses_a_request_is_named_before_its_slot_is_overdue():
+    assert timing.REQUEST_TIME_MAX + timing.ANSWER_TIME + timing.OLD_ANSWER_TIME < timing.MARGIN
+
+
+def test_the_others_do_not_give_up_on_a_member_that_holds_the_request():
+    assert timing.VIEW_WAIT + timing.ANSWER_TIME < timing.REQUEST_TIME_MAX
+    assert WRITE_TIME_MAX + timing.ANSWER_TIME < timing.REQUEST_TIME_MAX
+
+
+def test_the_members_of_a_deploy_give_up_on_another_before_a_bystander_does():
+    """They know better whom the deploy is for."""
+    assert timing.REQUEST_TIME_MAX + timing.INQUIRY_INTERVAL < timing.LOOSE_END_TIME
+
+
+def test_a_member_looks_at_the_clock_before_a_watermark_counts_as_wrong():
+    assert timing.CLOCK_CHECK + timing.PUNCTUAL < timing.SKEW_MAX
