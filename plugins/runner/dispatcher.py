@@ -9,6 +9,7 @@ from collections.abc import Callable
 from twisted.internet.defer import Deferred
 
 from serfd.hooks import Agent, Status
+from serfd.hooks._bundled import may_act, situation_of
 
 from .deploys.rolling import Deploys
 from .failures import watch
@@ -71,7 +72,7 @@ class Dispatcher:
         members = agent.members(status=Status.ALIVE, tags=run.job.tags)
         slot = self._slots.take(run.id, run.job, [each.name for each in members])
         try:
-            if why := await slot.verdict or ("" if agent.is_survivor else agent.trust.reason):
+            if why := await slot.verdict or may_act.why_no_turns(situation_of(agent)):
                 agent.logger.warning("Job %r (%s) is not run: %s", run.name, run.id, why)
             outcome = {"skipped": why} if why else await self._programs.carry_out(run)
             run.answer(**outcome)

@@ -9,13 +9,12 @@ from collections.abc import Callable
 from typing import Final
 
 from serfd.hooks import Agent, Status, Timer, Trust
+from serfd.hooks._bundled import may_act
 
 from .timing import VIEW_WAIT
 
 WAITING_MAX: Final = 64
 """The most calls that are held back; further ones are made at once."""
-
-_TRANSIENT: Final = (Trust.JOINING, Trust.RECOVERING, Trust.FETCHING)
 
 
 class ViewWait:
@@ -48,10 +47,10 @@ class ViewWait:
     def _is_completing(self) -> bool:
         # A member that is alone is the only one that has heard the request.
         agent = self._agent
-        return agent.trust in _TRANSIENT and len(agent.members(status=Status.ALIVE)) > 1
+        return may_act.is_completing(agent.trust) and len(agent.members(status=Status.ALIVE)) > 1
 
     def _trust_changed(self, trust: Trust) -> None:
-        if trust not in _TRANSIENT:
+        if not may_act.is_completing(trust):
             self._end()
 
     def _end(self) -> None:

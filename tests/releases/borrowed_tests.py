@@ -30,8 +30,10 @@ SHOW_PRODUCT = "import serfd.package_files as it; print(it.__file__); print(it.b
 
 RENAMED = {
     "plugins.runner.history.Record": "EndedRun",
+    "plugins.webhook.alerts": "timing",
+    "plugins.webhook.ledger": "events.ledger",
 }
-"""Today's names of internal classes and functions, by their module and name in the release."""
+"""Today's names of internal classes, functions and modules, by their module and name in the release."""
 
 _import = builtins.__import__
 _setattr = pytest.MonkeyPatch.setattr

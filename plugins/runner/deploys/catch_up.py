@@ -9,6 +9,7 @@ from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 from serfd.hooks import Agent, NodeProblem, ProblemSlot, Selection, Status, Timer, Topic, Watch
+from serfd.hooks._bundled import may_act, situation_of
 
 from ..jobs import Job
 from ..messages import Gate, Refused, Start
@@ -136,7 +137,7 @@ class CatchUp:
             differs=bool(target.difference),
             can_converge=target.argv is not None,
             is_target=any(map(self._deployer.is_target, [job] if job else self._jobs.values())),
-            is_informed=self._exchange.is_settled and bool(agent.trust or agent.is_survivor),
+            is_informed=self._exchange.is_settled and may_act.may_take_turns(situation_of(agent)),
             has_waited=agent.reactor.seconds() >= self._patient_until,
             has_tried=bool(target.record and target.record.id == installed.id)
             and installed.is_catch_up,

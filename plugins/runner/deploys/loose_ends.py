@@ -7,6 +7,7 @@ the last one, and nobody may be left to wait.
 from collections.abc import Iterable
 
 from serfd.hooks import Agent, BoundedMap, Status, Timer
+from serfd.hooks._bundled import may_act, situation_of
 
 from ..slots import REPORTS_MAX, Slots
 from ..timing import INQUIRY_INTERVAL, LOOSE_END_TIME
@@ -40,7 +41,7 @@ class LooseEnds:
 
     def _inquire(self) -> None:
         self.plan()
-        if (self._agent.trust or self._agent.is_survivor) and self._exchange.is_settled:
+        if may_act.may_take_turns(situation_of(self._agent)) and self._exchange.is_settled:
             for record in self._unfinished():
                 _ = self._agent.as_task(self._settle(record))
 

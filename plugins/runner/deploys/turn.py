@@ -7,6 +7,7 @@ No member coordinates a deploy. `Slots` orders the members by their reports, as 
 from collections.abc import Collection, Sequence
 
 from serfd.hooks import Agent, CommandError
+from serfd.hooks._bundled import may_act, situation_of
 
 from ..messages import Gate, Progress
 from ..run import Run
@@ -93,8 +94,7 @@ class Turn:
 
     def check(self) -> None:
         """Raise Stopped if the deploy must not go on."""
-        agent = self._agent
-        if why := self._slot.failure or ("" if agent.is_survivor else agent.trust.reason):
+        if why := self._slot.failure or may_act.why_no_turns(situation_of(self._agent)):
             raise Stopped(why)
 
     async def is_another_working(self) -> bool:

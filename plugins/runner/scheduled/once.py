@@ -13,6 +13,7 @@ from typing import Annotated, Final, Literal, Protocol
 import msgspec
 
 from serfd.hooks import Agent, Meta, Owners, Selection, StateFile, Struct, Timer
+from serfd.hooks._bundled import may_act, situation_of
 
 from ..jobs import Job
 from ..timing import CLOCK_CHECK, PUNCTUAL, SKEW_MAX, UNHEARD_MAX, UNSEEN_TIME
@@ -225,17 +226,14 @@ class OnceJob:
                 )
 
     def _may_act(self) -> bool:
-        """Whether this member knows enough of the cluster to run the job.
-
-        It does if it trusts its view or acts alone. The survivor of a pair does too, unless its
-        file names further members that it has not met since its restart.
-        """
+        """Whether this member knows enough of the cluster to run the job."""
         agent = self._agent
         if agent.trust and agent.uptime > UNSEEN_TIME:
             self._unseen.clear()
         self._unseen = {name for name in self._unseen if agent.member(name) is None}
-        is_sole = (agent.is_survivor and not self._unseen) or self.owners.acts_alone
-        return bool(agent.trust) or is_sole
+        return may_act.may_run_once(
+            situation_of(agent), has_unseen=bool(self._unseen), acts_alone=self.owners.acts_alone
+        )
 
     def _is_confirmed(self) -> bool:
         """Whether the voters have just confirmed the lease; if they have not, ask them.
