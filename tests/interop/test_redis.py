@@ -145,7 +145,7 @@ def test_no_write_that_a_replica_has_is_lost(switch: Switch, servers: list[Serve
     first = primary_of(servers, 2)
     until("all are healthy", lambda: db1.shell("serfctl members").count("health=passing") == 3)
     for command, output in COMMAND.findall(FILES["console"].replace("10.0.0.", "10.9.0.")):
-        until_is(command, partial(db1.shell, f"{command} || true"), output)
+        until_is(command, partial(db1.shell, f"{command} || echo has failed"), output)
 
     # A switchover under load.
     target = db3 if first is db2 else db2
