@@ -1,7 +1,7 @@
 """What the operator is told: current problems, and entries of the history."""
 
 from collections.abc import Callable, Hashable, Iterable
-from typing import Literal, TypeAlias
+from typing import Literal, Protocol, TypeAlias
 
 from msgspec import Struct
 
@@ -34,6 +34,12 @@ class NodeProblem(Struct, frozen=True):
     """Whether something that should run does not. `serfctl status -all -strict` then fails."""
     may_pass: bool = True
     """Whether the problem can end by itself, so that a person need not be told at once."""
+    due_to: str = ""
+    """The kind and the subject of the problem that this one follows from, such as `member n3`.
+
+    While that one is listed, `serfctl status -all` shows this one beneath it, and a chat gets
+    only that one.
+    """
 
 
 class HistoryEntry(Struct, frozen=True, gc=False):
@@ -128,6 +134,40 @@ class ProblemSet:
             self.set(problem, problem)
 
 
+class _Listed(Protocol):
+    @property
+    def kind(self) -> str: ...
+    @property
+    def subject(self) -> str: ...
+    @property
+    def is_outage(self) -> bool: ...
+    @property
+    def due_to(self) -> str: ...
+
+
+class Causes:
+    """Decides which problems are no news, because the problem that they follow from is listed."""
+
+    def __init__(self, listed: Iterable[_Listed]) -> None:
+        self._is_outage: dict[str, bool] = {}
+        """For each problem that follows from no other, by its kind and subject."""
+        for each in listed:
+            if not each.due_to:  # so that no two problems can hide each other
+                name = f"{each.kind} {each.subject}"
+                self._is_outage[name] = each.is_outage or self._is_outage.get(name, False)
+
+    def explain(self, problem: _Listed) -> bool:
+        """Whether a problem's cause is listed. A lesser problem never stands for an outage."""
+        is_outage = self._is_outage.get(problem.due_to)
+        return is_outage is not None and (is_outage or not problem.is_outage)
+
+
+def due_to_any(missing: Iterable[str]) -> str:
+    """Return the `due_to` of a problem that follows from the absence of these members, if any."""
+    first = min(missing, default=None)
+    return "" if first is None else f"member {first}"
+
+
 def printable(text: str) -> str:
     """Return the text as one line without control characters, cut to `TEXT_MAX` characters."""
     is_fine = len(text) <= TEXT_MAX and is_printable(text)
@@ -139,7 +179,7 @@ def with_printable_text(problem: NodeProblem, nodes: Iterable[str]) -> NodeProbl
     return NodeProblem(
         printable(problem.kind), printable(problem.cause), printable(problem.remedy),
         problem.severity, tuple(nodes), printable(problem.subject),
-        bool(problem.is_outage), bool(problem.may_pass),
+        bool(problem.is_outage), bool(problem.may_pass), printable(problem.due_to),
     )  # fmt: skip
 
 

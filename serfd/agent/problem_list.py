@@ -7,7 +7,7 @@ from serfd.effects import Address
 from serfd.events import Status, Trust
 from serfd.formats import unknown_from_members, unknown_in_file
 from serfd.gossip.symptoms import DEAF_PROBES, Symptoms
-from serfd.problems import NodeProblem, urgency, with_printable_text
+from serfd.problems import NodeProblem, due_to_any, urgency, with_printable_text
 from serfd.text import cut, escape_line
 
 if TYPE_CHECKING:  # a plugin's own process needs no core
@@ -152,13 +152,14 @@ class ProblemList:
             cause = f"it is {self._node.stage.name.lower()}"
             yield NodeProblem("left", cause, "restart serfd to join again", "error")
             return
+        due_to = due_to_any(self._node.layer.missing.by_name)
         if self._node.layer.trust_rule.is_isolated:
             failed = self._node.status_counts()[Status.FAILED]
             cause = "isolated, no other member is alive"
             if failed:
                 cause += f": {failed} failed"
             remedy = f"{_DOCTOR}; serfctl force-leave removes members that are gone for good"
-            yield NodeProblem("isolated", cause, remedy, "error")
+            yield NodeProblem("isolated", cause, remedy, "error", due_to=due_to)
         elif trust is Trust.ISOLATED:
             yield NodeProblem("isolated", trust.reason, _DOCTOR, "error")
         elif trust is Trust.JOINING and not self.join_error:
@@ -183,11 +184,20 @@ class ProblemList:
         if self.join_error and not memberlist.contact.standing.has_met:
             cause, remedy = f"never joined: {self.join_error}", _explained(self.join_error)[2]
             yield NodeProblem("join", cause, remedy, "warning" if trust else "error")
-        if memberlist.heartbeats.fail_after and (why := memberlist.heartbeats.fallback):
+        yield from self._of_fail_after(due_to)
+
+    def _of_fail_after(self, due_to_missing: str) -> Iterator[NodeProblem]:
+        heartbeats, due_to = self._node.memberlist.heartbeats, ""
+        if not (heartbeats.fail_after and (why := heartbeats.fallback)):
+            return
+        if heartbeats.is_flapping:
+            remedy = "find the reason in serfctl history, or raise fail_after"
+        elif self._node.status_counts()[Status.ALIVE] < 3:
+            remedy, due_to = "it needs two other members that are running", due_to_missing
+        else:
             remedy = "it needs two other members with a serfd newer than 0.2.0"
-            if memberlist.heartbeats.is_flapping:
-                remedy = "find the reason in serfctl history, or raise fail_after"
-            yield NodeProblem("fail_after", f"fail_after is not in effect: {why}", remedy)
+        cause = f"fail_after is not in effect: {why}"
+        yield NodeProblem("fail_after", cause, remedy, due_to=due_to)
 
     def _of_formats(self) -> Iterator[NodeProblem]:
         layer = self._node.layer

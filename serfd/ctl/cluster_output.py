@@ -72,24 +72,46 @@ def cluster_text(status: Mapping[str, Any]) -> str:
             ("", _IF_ALONE if is_alone else "ask again in a few seconds, or ask another member")
         )
     rows += _outage_rows(status)
-    for each in status["problems"]:
-        heading = "Error:" if each["severity"] == "error" else "Warning:"
-        if _is_lesser_outage(each):
-            heading = "Down:"
-        where = " or ".join(each["nodes"]) or (
-            "each" if each["members"][1:] else each["members"][0]
-        )
-        rows.append((heading, f"{_names(each['members'])}: {each['cause']}"))
-        rows.append(("", f"On {where}: {each['remedy']}"))
-    for key, heading, meaning in _UNHEARD:
-        if status[key]:
-            rows.append((heading, f"{_names(status[key])}: {_filled(meaning, status[key])}"))
+    rows += _problem_rows(status)
     for member, count in status["omitted"].items():
         rows.append(("Not shown:", f"{member}: {count} more; see serfctl status there"))
     rows += [("Maintenance:", _maintenance_text(each)) for each in status["maintenance"]]
     rows += [("Deploy:", _deploy_text(each)) for each in status["deploys"]]
     escaped = [(heading, escape_line(text)) for heading, text in rows]
     return columns(escaped + health_rows(status["services"]))
+
+
+def _problem_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """Return the members' problems and the members that were not heard.
+
+    A problem that follows from another stands beneath that one, without a remedy of its own.
+    """
+    following: dict[str, list[tuple[str, str]]] = {}
+    for each in status["problems"]:
+        if cause := each.get("due_to"):
+            text = f"as a result, on {_names(each['members'])}: {each['cause']}"
+            following.setdefault(cause, []).append(("", text))
+    outages: list[tuple[str, str]] = []
+    lesser: list[tuple[str, str]] = []
+    for each in status["problems"]:
+        if each.get("due_to"):
+            continue
+        heading = "Error:" if each["severity"] == "error" else "Warning:"
+        if _is_lesser_outage(each):
+            heading = "Down:"
+        where = " or ".join(each["nodes"]) or (
+            "each" if each["members"][1:] else each["members"][0]
+        )
+        rows = lesser if heading == "Warning:" else outages
+        rows.append((heading, f"{_names(each['members'])}: {each['cause']}"))
+        rows.append(("", f"On {where}: {each['remedy']}"))
+        rows += following.pop(f"{each['kind']} {each.get('subject')}", ())
+    for key, heading, meaning in _UNHEARD:
+        if status[key]:
+            rows = lesser if key == "older" else outages
+            rows.append((heading, f"{_names(status[key])}: {_filled(meaning, status[key])}"))
+            rows += [row for name in status[key] for row in following.pop(f"member {name}", ())]
+    return outages + lesser
 
 
 def _summary(status: Mapping[str, Any]) -> str:

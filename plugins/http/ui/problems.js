@@ -61,14 +61,15 @@ export class ClusterProblems extends HTMLElement {
     // A URL that names no view opens this one only if something is wrong.
     if (!here().view) location.replace(faults.length ? "#problems" : "#members");
     const asked = status.answered + status.silent.length + status.older.length;
+    const resultsOf = resultsIn(status.problems);
     const sections = [
       h("div", { class: "verdict" },
         h("h1", {}, dot(faults.length ? "critical" : "passing"), faults.join(", ") || "No problems"),
         h("span", {}, `${status.answered} of ${counted(asked, "member")} answered`)),
       status.doubt && finding("warning", "This node cannot tell what is down", `${status.doubt}. Wait, or open another member.`),
-      section("Problems", status.problems, problem),
       section("Services", services, service),
-      section("Failed members", status.failed, (name) => failed(name, status.outages)),
+      section("Failed members", status.failed, (name) => failed(name, status.outages, resultsOf(`member ${name}`))),
+      section("Problems", status.problems.filter((each) => !each.due_to), (each) => problem(each, resultsOf(`${each.kind} ${each.subject}`))),
       section("Not heard", unheard(status), ([state, names, text]) => finding(state, [members(names), `: ${text}`])),
       section("In maintenance", status.maintenance, maintenance),
       section("Deploys under way", status.deploys, deploy),
@@ -116,9 +117,19 @@ const finding = (state, text, remedy, ...buttons) =>
 
 const members = (names) => some(names, (member) => link({ view: "problems", member }, member));
 
-function problem({ severity, cause, remedy, members: names, nodes, is_outage: isOutage }) {
+/** Return a function that draws the problems which follow from a cause, the first time it is named. */
+function resultsIn(problems) {
+  const byCause = Map.groupBy(problems, (each) => each.due_to);
+  return (name) => {
+    const results = byCause.get(name) ?? [];
+    byCause.delete(name);
+    return results.slice(0, FINDINGS_MAX).map((each) => h("div", {}, "As a result, on ", members(each.members), `: ${each.cause}`));
+  };
+}
+
+function problem({ severity, cause, remedy, members: names, nodes, is_outage: isOutage }, results) {
   const where = nodes.join(" or ") || (names.length > 1 ? "each" : names[0]);
-  return finding(severity === "error" || isOutage ? "critical" : "warning", [members(names), `: ${cause}`], `On ${where}: ${remedy}`);
+  return finding(severity === "error" || isOutage ? "critical" : "warning", [members(names), `: ${cause}`], [`On ${where}: ${remedy}`, ...results]);
 }
 
 function service({ name, total, healthy, isDown, critical }) {
@@ -129,10 +140,10 @@ function service({ name, total, healthy, isDown, critical }) {
     [isDown && "It is down: repair an instance, or start another. ", "Critical: ", places]);
 }
 
-function failed(name, outages) {
+function failed(name, outages, results) {
   const cause = outages.find(({ kind, member }) => kind === "member" && member === name)?.cause;
   const state = cause?.startsWith(name) ? cause.slice(name.length) : " has failed";
-  return finding("failed", [members([name]), state], "Start serfd there. If it is gone for good, remove it.",
+  return finding("failed", [members([name]), state], ["Start serfd there. If it is gone for good, remove it.", ...results],
     removeButton(name, { prune: false }), removeButton(name, { prune: true }));
 }
 

@@ -11,13 +11,13 @@ from msgspec.structs import replace
 
 from serfd.agent.overview.deploys import DeploySurvey
 from serfd.agent.overview.reports import DeployStep, MemberReport, conclude, own_report
-from serfd.agent.overview.values import ClusterStatus
+from serfd.agent.overview.values import ClusterProblem, ClusterStatus
 from serfd.agent.problem_list import Retraction
 from serfd.agent.services.registry import Registry
 from serfd.agent.surveys import Asker, LongTopic, SharedSurvey
 from serfd.bounded import BoundedMap
 from serfd.events import Member, Status
-from serfd.problems import NodeProblem
+from serfd.problems import Causes, NodeProblem
 
 if TYPE_CHECKING:
     from serfd.agent.outages.outages import Outages
@@ -72,4 +72,14 @@ class Overview:
         excused = {it.name for it in members if it.status is Status.LEFT}
         excused -= {it.member for it in outages}
         failed = [it.name for it in agent.outages.missing_members() if it.name not in excused]
-        return replace(status, failed=failed, outages=outages, doubt=agent.outages.doubt)
+        return replace(
+            status, problems=_with_listed_causes(status.problems, failed), failed=failed,
+            outages=outages, doubt=agent.outages.doubt,
+        )  # fmt: skip
+
+
+def _with_listed_causes(problems: list[ClusterProblem], failed: list[str]) -> list[ClusterProblem]:
+    """Return the problems, of which only those keep `due_to` that belong beneath their cause."""
+    members = [NodeProblem("member", "", "", subject=name, is_outage=True) for name in failed]
+    causes = Causes([*members, *problems])
+    return [each if causes.explain(each) else replace(each, due_to="") for each in problems]

@@ -106,7 +106,7 @@ def _problems(reports: Mapping[str, MemberReport]) -> list[ClusterProblem]:
     return [
         ClusterProblem(
             it.kind, it.cause, it.remedy, it.severity, list(members[it]), list(it.nodes),
-            it.subject, it.is_outage, it.may_pass,
+            it.subject, it.is_outage, it.may_pass, it.due_to,
         )
         for it in sorted(members, key=lambda each: (urgency(each), -len(members[each])))
     ]  # fmt: skip

@@ -23,6 +23,9 @@ class ClusterProblem(Struct, frozen=True):
     """Whether something that should run does not."""
     may_pass: bool = True
     """Whether the problem can end by itself."""
+    due_to: str = ""
+    """The kind and the subject of the problem that this one follows from, if that is listed too;
+    `member n3` is one of `failed`."""
 
 
 class ClusterMaintenance(Struct, frozen=True):

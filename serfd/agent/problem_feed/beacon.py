@@ -13,6 +13,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from serfd.agent.problem_feed.values import delay_of
+from serfd.agent.view.may_act import may_be_cut_off
+from serfd.events import Trust
 from serfd.net.timer import Timer
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.text import cut
@@ -58,6 +60,8 @@ class _Agent(Protocol):
     def reactor(self) -> Any: ...
     @property
     def name(self) -> str: ...
+    @property
+    def trust(self) -> Trust: ...
     def problems(self) -> list[NodeProblem]: ...
     def report_problem(self, problem: NodeProblem) -> Callable[[], None]: ...
     def announce_signs(self, value: str) -> None: ...
@@ -74,6 +78,8 @@ class Beacon:
         self._listeners: Counter[str] = Counter()
         self._timer = Timer(agent.reactor, self._look)
         self._no_room = ProblemSlot(agent.report_problem)
+        self._trust = Trust.JOINING
+        """This node's trust at the last reading."""
         self._is_stopped = False
 
     def add_listener(self, hashed: str) -> None:
@@ -126,10 +132,20 @@ class Beacon:
             self._agent.announce_signs(wanted.encode())
         self._no_room.set(None if wanted == self._signs.of(me) else _NO_ROOM)
 
+    def _is_returning(self) -> bool:
+        """Whether this node is just meeting the others again.
+
+        Most problems that it had while it was cut off end in a moment, so they must not be due.
+        """
+        before, trust = self._trust, self._agent.trust
+        self._trust = trust
+        return trust is not Trust.ISOLATED and (may_be_cut_off(trust) or may_be_cut_off(before))
+
     def _read(self, problems: Sequence[NodeProblem]) -> None:
         """Match the problems with those of the last reading, so that each keeps its age."""
         now, before = self._agent.reactor.seconds(), self._known
         self._known = {}
+        is_returning = self._is_returning()
         unnamed = {key: each.problem for key, each in before.items() if not each.has_subject}
         subjects = {(each.kind, each.cause): each.subject for each in unnamed.values()}
         causes = {(each.kind, each.cause) for each in problems}
@@ -141,16 +157,18 @@ class Beacon:
                 vanished.remove(old[0])
                 subject = old[0][1]
             key = problem.kind, subject or cut(problem.cause, SUBJECT_MAX) or problem.kind
-            since = before[key].since if key in before else now
+            # One that has just lost its cause needs a moment to end, like one that has just begun.
+            goes_on = key in before and (problem.due_to or not before[key].problem.due_to)
+            since = before[key].since if goes_on and not is_returning else now
             named = replace(problem, subject=key[1])
             self._known.setdefault(key, _Known(named, since, bool(problem.subject)))
 
 
 def digest_of(problems: Sequence[AgedProblem]) -> str:
     """Return a hash of what identifies the problems; a reworded cause does not change it."""
-    keys = sorted(
-        (each.problem.kind, each.problem.subject, each.problem.is_outage, each.problem.may_pass)
-        for each in problems
-    )
+    found = [each.problem for each in problems]
+    keys = sorted((it.kind, it.subject, it.is_outage, it.may_pass) for it in found)
+    # Listeners compute the hash too, and those of 0.6.0 know no `due_to`.
+    causes = sorted(it.due_to for it in found if it.due_to)
     # Every daemon imports this module, and hashlib would load OpenSSL: 3.7 MiB.
-    return f"{crc32(ascii(keys).encode()):08x}" if keys else ""
+    return f"{crc32(ascii([*keys, *causes]).encode()):08x}" if keys else ""

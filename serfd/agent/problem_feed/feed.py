@@ -18,7 +18,7 @@ from serfd.agent.problem_feed.beacon import ANNOUNCED_MAX, AgedProblem, Beacon, 
 from serfd.agent.problem_feed.values import MemberProblem, MemberProblems, delay_of
 from serfd.agent.surveys import Asker, LongTopic, SharedSurvey
 from serfd.agent.view.watches import Watch, Watches
-from serfd.events import Member, Status, health_in
+from serfd.events import Member, Status, Trust, health_in
 from serfd.net.timer import Timer
 from serfd.problems import NodeProblem, printable
 
@@ -41,6 +41,8 @@ _OF_A_SILENT_MEMBER = NodeProblem(
 class _Agent(Asker, Protocol):
     watches: Watches
 
+    @property
+    def trust(self) -> Trust: ...
     def problems(self) -> list[NodeProblem]: ...
     def report_problem(self, problem: NodeProblem) -> Callable[[], None]: ...
     def announce_signs(self, value: str) -> None: ...
@@ -169,7 +171,14 @@ def _checked(aged: AgedProblem) -> AgedProblem:
     """Return another member's problem with texts that are short and printable."""
     it = aged.problem
     kind, cause, remedy, subject = map(printable, (it.kind, it.cause, it.remedy, it.subject))
-    problem = replace(it, kind=kind, cause=cause, remedy=remedy, subject=subject or kind)
+    problem = replace(
+        it,
+        kind=kind,
+        cause=cause,
+        remedy=remedy,
+        subject=subject or kind,
+        due_to=printable(it.due_to),
+    )
     return AgedProblem(problem, max(0.0, aged.age))
 
 

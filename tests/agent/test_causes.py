@@ -1,0 +1,103 @@
+"""A problem that follows from another names it, and is listed beneath it."""
+
+import pytest
+from msgspec import to_builtins
+
+from serfd.agent.problem_feed.beacon import AgedProblem, digest_of
+from serfd.ctl.cluster_output import cluster_text, with_services
+from serfd.hooks import PASSING_TIME, NodeProblem
+from serfd.problems import Causes
+from tests.agent.test_problem_feed import Listener, Part, read
+
+DISK = NodeProblem("disk", "/var is full", "free it", subject="/var")
+
+
+def problem(subject="x", due_to="disk /var", **more):
+    return NodeProblem(
+        "file", f"cannot write {subject}", "", subject=subject, due_to=due_to, **more
+    )
+
+
+@pytest.mark.parametrize(
+    ("listed", "asked", "is_explained"),
+    [
+        ([DISK], problem(), True),
+        ([], problem(), False),
+        ([DISK], problem(due_to=""), False),
+        ([DISK], problem(due_to="disk /srv"), False),
+        ([DISK], problem(is_outage=True), False),
+        ([problem("y", "", is_outage=True)], problem(due_to="file y", is_outage=True), True),
+        ([problem("y", "file x")], problem("x", "file y"), False),
+        ([], problem("x", "file x"), False),
+    ],
+)
+def test_only_a_listed_cause_that_is_as_severe_explains_a_problem(listed, asked, is_explained):
+    assert Causes([*listed, asked]).explain(asked) is is_explained
+
+
+def test_the_digest_tells_a_new_cause_and_is_that_of_0_6_0_without_one():
+    def digest(due_to):
+        return digest_of([AgedProblem(problem(due_to=due_to), 0.0)])
+
+    assert digest("") == "39d83bf8" != digest("disk /var")
+
+
+def status_lines(cluster, part):
+    results = []
+    part.agent._agent.overview.read().addCallback(results.append)
+    cluster.run(2)
+    text = cluster_text(with_services(to_builtins(results[0]), []))
+    return [" ".join(line.split()) for line in text.splitlines()[1:]]
+
+
+@pytest.mark.slow
+def test_status_shows_a_problem_beneath_its_cause_and_alone_without_that(serf_cluster):
+    cluster = serf_cluster(3, fail_after="2s")
+    part = cluster.load(Part, on="n2")
+    part.agent.report_problem(problem())
+    end = part.agent.report_problem(DISK)
+    cluster.fail("n3")
+    cluster.run(10)
+    assert status_lines(cluster, part) == [
+        "Failed: n3: start serfd there; if it is gone for good, serfctl force-leave n3",
+        "as a result, on n1, n2: fail_after is not in effect: too few watchers",
+        "Warning: n2: /var is full",
+        "On n2: free it",
+        "as a result, on n2: cannot write x",
+    ]
+    end()
+    part.agent.force_leave("n3")
+    cluster.run(10)
+    assert status_lines(cluster, part)[:3] == [
+        "Warning: n1, n2: fail_after is not in effect: too few watchers",
+        "On each: it needs two other members that are running",
+        "Warning: n2: cannot write x",
+    ]
+
+
+@pytest.mark.slow
+def test_a_problem_that_has_lost_its_cause_gets_time_to_end(serf_cluster):
+    cluster = serf_cluster(3)
+    listener, part = cluster.load(Listener), cluster.load(Part, on="n2")
+    end = part.agent.report_problem(problem())
+    cluster.run(PASSING_TIME + 5)
+    assert [(it.problem.due_to, it.due_in) for it in read(cluster, listener).problems] == [
+        ("disk /var", 0)
+    ]
+    end()
+    part.agent.report_problem(problem(due_to=""))
+    cluster.run(PASSING_TIME / 2)
+    (each,) = read(cluster, listener).problems
+    assert each.due_in > PASSING_TIME / 3
+
+
+@pytest.mark.slow
+def test_what_a_member_found_while_it_was_cut_off_gets_time_to_end(serf_cluster):
+    cluster = serf_cluster(4)
+    listener, part = cluster.load(Listener), cluster.load(Part, on="n2")
+    with cluster.partition("n2"):
+        part.agent.report_problem(problem(due_to=""))
+        cluster.run(3 * PASSING_TIME)
+    cluster.run(PASSING_TIME / 2)
+    (each,) = read(cluster, listener).problems
+    assert each.due_in > 0
