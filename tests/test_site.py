@@ -68,8 +68,9 @@ def test_the_generated_pages_are_current() -> None:
 
 def test_the_start_page_leads_to_every_page() -> None:
     linked = {
-        (START.parent / target).resolve()
-        for target in re.findall(r"^- \[.*?\]\((.*?)\)", START.read_text(), re.MULTILINE)
+        (index.parent / target).resolve()
+        for index, line in ((START, "-"), (ROOT / "docs/spec/README.md", "|"))
+        for target in re.findall(rf"^[{line}] \[.*?\]\((.*?)\)", index.read_text(), re.MULTILINE)
     }
     written = {*ROOT.glob("*.md"), *ROOT.glob("[a-z]*/README.md"), *ROOT.glob("docs/**/*.md")}
     pointers = {page for page in written if page.read_text().startswith("# Moved\n")}

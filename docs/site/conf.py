@@ -17,6 +17,7 @@ from scripts import reference_pages
 
 ROOT = Path(__file__).parents[2]
 HOME = "docs/README"
+SERF_INDEX = "docs/spec/README"
 REFERENCE = {"conf/serfd": reference_pages.settings}
 
 project = "serfd"
@@ -79,6 +80,9 @@ def page(app, name, text):
         text[0] = re.sub(r"\[(?:docs/)?([\w/-]+)\.md\]\(", r"[\1](", text[0])
     if name == HOME:
         text[0] += menu(text[0])
+    elif name == SERF_INDEX:
+        pages = re.findall(r"^\| \[.*?\]\((.*?)\)", text[0], re.MULTILINE)
+        text[0] = text[0].replace("\n## ", toctree(pages) + "\n## ", 1)
 
 
 def menu(home):
@@ -86,8 +90,13 @@ def menu(home):
     parts = []
     for caption, links in re.findall(r"^## (.*)\n\n((?:- .*\n)+)", home, re.MULTILINE):
         entries = re.sub(r"^- \[(.*?)\]\((.*?)\).*", r"\1 <\2>", links, flags=re.MULTILINE)
-        parts.append(f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n{entries}```\n")
+        parts.append(toctree([f":caption: {caption}", *entries.splitlines()]))
     return "".join(parts)
+
+
+def toctree(lines):
+    """Return a part of the site's menu, from its options and entries."""
+    return "\n".join(["", "```{toctree}", ":hidden:", *lines, "```", ""])
 
 
 def without_tables(app, doctree, name):
