@@ -33,7 +33,7 @@ RENAMED = {
     "plugins.webhook.alerts": "timing",
     "plugins.webhook.ledger": "events.ledger",
 }
-"""Today's names of internal classes, functions and modules, by their module and name in the release."""
+"""Today's names of what is internal and was renamed, by the module and name in the release."""
 
 _import = builtins.__import__
 _setattr = pytest.MonkeyPatch.setattr
