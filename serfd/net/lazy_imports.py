@@ -1,6 +1,6 @@
-"""Puts off what Twisted and asyncio import for TLS until it is used.
+"""Puts off what Twisted and asyncio import for TLS, HTML and pickle until it is used.
 
-That saves 4 MB, or 18 MB if pyOpenSSL is installed. A stand-in imports its module at the first use,
+That saves 5 MB, or 19 MB if pyOpenSSL is installed. A stand-in imports its module at the first use,
 so TLS works in every plugin, and a library that needs more of a module than expected gets it. Only
 private names of Twisted and asyncio keep a stand-in; whoever imports a module gets the real one.
 """
@@ -21,7 +21,7 @@ _SSL_AGAIN = ("SSLWantReadError", "SSLSyscallError")
 @contextmanager
 def lean_imports() -> Iterator[None]:
     """Import Twisted's reactor with stand-ins; the block imports the rest of the program."""
-    stand_ins = [_StandIn("http.cookiejar")]
+    stand_ins = [_StandIn("http.cookiejar"), _StandIn("pickle"), _Html("html")]
     if find_spec("_ssl"):
         stand_ins.append(_Ssl("ssl"))
     if find_spec("OpenSSL"):
@@ -63,6 +63,11 @@ class _StandIn(ModuleType):
         if name.startswith("__") and self._is_registered():
             raise AttributeError(name)  # the import system looks for `__path__`
         return getattr(self.real(), name)
+
+
+class _Html(_StandIn):
+    def escape(self, *args: Any, **kwargs: Any) -> Any:
+        return self.real().escape(*args, **kwargs)
 
 
 class _TwistedTls(_StandIn):
