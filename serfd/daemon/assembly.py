@@ -8,26 +8,27 @@ running programs and threads.
 import logging
 import time
 from collections.abc import Awaitable, Callable, Coroutine
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Protocol
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred
 
 from serfd.agent.agent import Agent
-from serfd.agent.mailbox import Journal
 from serfd.config.settings import Config
 from serfd.daemon.refused_drop_ins import RefusedDropIns
 from serfd.daemon.voter_file import VoterFile
 from serfd.errors import CommandError
-from serfd.host.drop_ins import Refusal
-from serfd.host.guest_loop import GuestLoop
-from serfd.host.host import PluginHost
-from serfd.host.loader import LoadedPlugin, load, load_again
-from serfd.net.ports import Opener
+from serfd.host.drop_ins import Refusal, concerns_plugins
 from serfd.storage.writer import eagerly
 
-if TYPE_CHECKING:  # imported only by a daemon that has such plugins
+if TYPE_CHECKING:  # imported only by a daemon that has plugins
+    from serfd.agent.mailbox import Journal
     from serfd.host.child.process import Spawn
+    from serfd.host.guest_loop import GuestLoop
+    from serfd.host.host import PluginHost
+    from serfd.host.loader import LoadedPlugin
+    from serfd.net.ports import Opener
 
 _log = logging.getLogger("serfd.agent")
 
@@ -53,9 +54,9 @@ class Surroundings(Struct, frozen=True, kw_only=True):
 
     seconds: Callable[[], float] = time.monotonic
     """The clock that measures how long hooks block."""
-    opener: Opener | None = None
+    opener: "Opener | None" = None
     """Opens the plugins' ports."""
-    loop: GuestLoop | None = None
+    loop: "GuestLoop | None" = None
     """The plugins' asyncio loop."""
     spawn: "Spawn | None" = None
     """Starts a plugin's own process."""
@@ -72,32 +73,50 @@ class Daemon:
     def __init__(
         self, config: Config, agent: Agent, joining: Joining, surroundings: Surroundings = REAL
     ) -> None:
-        """Connect a plugin host to the agent. No plugin is loaded yet."""
+        """Apply the settings that the agent lacks. No plugin is loaded yet."""
         self.config = config
         """The configuration of the start, or of the last reload."""
         self.agent = agent
         self.plugins: list[LoadedPlugin] = []
-        self.host = PluginHost(
-            agent,
-            agent.reactor,
-            hook_timeout=config.hook_timeout,
-            load_timeout=config.load_timeout,
-            seconds=surroundings.seconds,
-            journal=self._open_journal,
-            opener=surroundings.opener,
-            loop=surroundings.loop,
-        )
+        self.keep_fed: tuple[Callable[[], None], float] | None = None
+        """The arguments of `Watchdog.keep_fed`, if a service manager has a watchdog."""
+        self._first_config = config
         self.refused_drop_ins = RefusedDropIns(agent.report_problem)
-        self.host.first_tags.drop_in_answered = self.refused_drop_ins.first_tags_answered
         self._joining = joining
         self._in_thread = eagerly(agent.in_thread)
         self._surroundings = surroundings
         self._voter_file = VoterFile(agent, config.state_dir)
         agent.watches.serves_when_all_fail = config.serve_when_all_fail
         agent.registry.return_timeout = config.return_timeout
-        agent.plugins = self.host.stats
-        agent.problem_list.is_starved = lambda: self.host.watchdog.is_starved
-        agent.before_leave = self.host.prepare_leave
+
+    @cached_property
+    def host(self) -> "PluginHost":
+        """Runs the plugins. A daemon that has never had one is spared this, and 2 MiB of code."""
+        from serfd.host.host import PluginHost
+
+        agent, surroundings = self.agent, self._surroundings
+        host = PluginHost(
+            agent,
+            agent.reactor,
+            hook_timeout=self._first_config.hook_timeout,
+            load_timeout=self._first_config.load_timeout,
+            seconds=surroundings.seconds,
+            journal=self._open_journal,
+            opener=surroundings.opener,
+            loop=surroundings.loop,
+        )
+        host.first_tags.drop_in_answered = self.refused_drop_ins.first_tags_answered
+        if self.keep_fed is not None:
+            host.watchdog.keep_fed(*self.keep_fed)
+        agent.plugins = host.stats
+        agent.problem_list.is_starved = lambda: host.watchdog.is_starved
+        agent.before_leave = host.prepare_leave
+        return host
+
+    @property
+    def has_host(self) -> bool:
+        """Whether `host` has been created."""
+        return "host" in vars(self)
 
     def load(self) -> None:
         """Build the plugins and declare the services. Raises ConfigError.
@@ -107,21 +126,23 @@ class Daemon:
         is only read comes first, so that a start that fails has changed nothing.
         """
         config, agent = self.config, self.agent
-        spawn, watchdog, refusals = self._surroundings.spawn, self.host.watchdog, list[Refusal]()
-        self.plugins = load(config, agent, spawn=spawn, watchdog=watchdog, refused=refusals.append)
+        refusals: list[Refusal] = []
+        if concerns_plugins(config):
+            self.plugins = self._load(config, refusals)
         self._note_refusals(refusals, is_start=True)
         self._joining.listen()
         self._voter_file.resume()
         agent.history.start(config.state_dir if self._surroundings.stores_history else "")
         agent.registry.start(config.services, config.state_dir)
         agent.remember_members(config.state_dir)
-        self.host.attach(self.plugins)
-        self.host.hide_absence()
+        if self.has_host:
+            self.host.attach(self.plugins)
+            self.host.hide_absence()
 
     async def start(self) -> None:
         """Join `start_join`, then start the plugins. Raises JoinFailed."""
         await self._joining.at_start()
-        await self.host.start()
+        await self._run_plugins()
 
     async def keep_joining(self) -> None:
         """Join `retry_join`. Raises UnavailableError after `retry_max_attempts`."""
@@ -139,15 +160,8 @@ class Daemon:
         agent.check_tags(changed, delete=removed)
         declare_services = agent.registry.prepare(config.services)
         # Last, because it builds the new plugins.
-        held, spawn, watchdog = self.host.kept(), self._surroundings.spawn, self.host.watchdog
         refusals: list[Refusal] = []
-        refused = refusals.append
-        if spawn is None:
-            plugins = await load_again(config, agent, held=held, watchdog=watchdog, refused=refused)
-        else:  # a simulated process answers at once
-            plugins = load(
-                config, agent, held=held, spawn=spawn, watchdog=watchdog, refused=refused
-            )
+        plugins = await self._load_again(config, refusals)
 
         async def change() -> None:
             self.config, self.plugins = config, plugins
@@ -155,7 +169,7 @@ class Daemon:
             declare_services()
             agent.watches.serves_when_all_fail = config.serve_when_all_fail
             agent.registry.return_timeout = config.return_timeout
-            await self.host.reload(plugins)
+            await self._run_plugins()
             if changed or removed:
                 try:
                     await agent.update_tags(changed, delete=removed)
@@ -178,7 +192,8 @@ class Daemon:
         self._joining.stop()
         if "resources" in vars(self.agent):  # a daemon that has none does not load them to stop
             self.agent.resources.is_stopping = True
-        await self.host.stop()
+        if self.has_host:
+            await self.host.stop()
         await self._voter_file.see_off()
         if end_clients is not None:
             await end_clients()
@@ -186,13 +201,46 @@ class Daemon:
         await self.agent.history.stop()
         await self._voter_file.store()
 
+    def _load(self, config: Config, refusals: list[Refusal]) -> "list[LoadedPlugin]":
+        """Build the plugins, and add the dropped files that are refused to `refusals`."""
+        from serfd.host.loader import load
+
+        return load(
+            config, self.agent, held=self.host.kept(), spawn=self._surroundings.spawn,
+            watchdog=self.host.watchdog, refused=refusals.append,
+        )  # fmt: skip
+
+    async def _load_again(self, config: Config, refusals: list[Refusal]) -> "list[LoadedPlugin]":
+        """Do as `_load` does, but without blocking the running node."""
+        if not self.has_host:
+            if not concerns_plugins(config):
+                return []
+            self.host.attach([])
+            await self.host.start()
+        if self._surroundings.spawn is not None:  # a simulated process answers at once
+            return self._load(config, refusals)
+        from serfd.host.loader import load_again
+
+        held, watchdog = self.host.kept(), self.host.watchdog
+        return await load_again(
+            config, self.agent, held=held, watchdog=watchdog, refused=refusals.append
+        )
+
+    async def _run_plugins(self) -> None:
+        """Let `plugins` run, and no others."""
+        if self.has_host:
+            await self.host.reload(self.plugins)
+        else:
+            self.agent.watches.reloaded(())
+            self.agent.registry.keep_providers(())  # those of an earlier daemon
+
     def _note_refusals(self, refusals: list[Refusal], *, is_start: bool) -> None:
         """List the dropped files that were refused as problems, and let drains name them."""
         self.refused_drop_ins.loaded(self.plugins, refusals)
         if (unloaded := self.refused_drop_ins.unloaded) or "readers" in vars(self.agent):
             self.agent.readers.declare_unloaded(sorted(unloaded), is_start=is_start)
 
-    def _open_journal(self, plugin: LoadedPlugin) -> Journal:
+    def _open_journal(self, plugin: "LoadedPlugin") -> "Journal":
         """Open the journal of a durable plugin's mailbox. Raises ConfigError."""
         from serfd.host.journal import FILE, SqliteJournal  # SQLite takes 1 MB
 

@@ -10,7 +10,7 @@ from msgspec.structs import asdict
 from serfd.config.durations import Seconds
 from serfd.config.settings import SECRET_SETTINGS, Config
 from serfd.config.toml import key_text, value_text
-from serfd.host.checking import SECRET_NAME
+from serfd.host.secret_names import SECRET_NAME
 from serfd.text import escape_line
 
 HIDDEN = "<hidden>"

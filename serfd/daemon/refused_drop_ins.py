@@ -1,11 +1,16 @@
 """`RefusedDropIns`: the problems of the files in `drop_in_dir` that do not run as they are."""
 
+from __future__ import annotations
+
 import logging
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from serfd.host.drop_ins import FOLDER, PLUGIN_NAME, Refusal
-from serfd.host.loader import LoadedPlugin
 from serfd.problems import NodeProblem, ProblemSet, Report
+
+if TYPE_CHECKING:
+    from serfd.host.loader import LoadedPlugin
 
 _log = logging.getLogger("serfd.agent")
 

@@ -42,7 +42,6 @@ from serfd.daemon.stop_deadline import EXIT_TIME, STOP_MARGIN_MAX, end_within
 from serfd.doctor.doctor import Doctor
 from serfd.errors import EXIT_CANNOT, EXIT_DONE, EXIT_NOT_LEFT, DropInsRefused, SerfdError
 from serfd.host.drop_ins import Refusal, files_without_table
-from serfd.host.loader import load as load_plugins
 from serfd.logs import setup as logs
 from serfd.logs.ring import LogRing
 from serfd.metrics import Metrics, report
@@ -161,6 +160,7 @@ class Service:
         """
         from serfd.daemon.broken_groups import broken_groups
         from serfd.host.dry_run import no_bytecode, scratch_state
+        from serfd.host.loader import load as load_plugins
 
         logs.set_up("WARN", sys.stderr)
         config = self._config
@@ -227,7 +227,7 @@ class Service:
         self._daemon = daemon = Daemon(config, agent, joining)
         if (interval := systemd.watchdog_interval()) is not None:
             # The node may have fed it a whole interval before a plugin begins to block.
-            daemon.host.watchdog.keep_fed(systemd.feed_watchdog, interval / 2)
+            daemon.keep_fed = (systemd.feed_watchdog, interval / 2)
         self._status_report = systemd.StatusReport(agent, reactor, is_ending=self._is_ending)
         doctor = Doctor(agent, config.gossip, joining, Random())
         agent.examine = doctor.examine

@@ -15,6 +15,7 @@ from serfd.config import msgspec_errors, unknown_keys
 from serfd.config.durations import Seconds, parse_duration
 from serfd.config.settings import ABOVE_TABLES, Config
 from serfd.errors import ConfigError
+from serfd.host.secret_names import SECRET_NAME
 from serfd.host.specs import HOOKS, PROJECT
 from serfd.text import nearest
 
@@ -30,8 +31,6 @@ PROCESS_KEYS = ("own_process", "memory_limit", "event_retries")
 """Also serfd's, unless the plugin has a setting of that name."""
 _BYTES = {"MB": 10**6, "GB": 10**9, "MiB": 1 << 20, "GiB": 1 << 30}
 
-SECRET_NAME = re.compile(r"token|secret|passw|key|auth(?!ority)", re.IGNORECASE)
-"""What the name of a plugin's setting contains if its value is probably a secret."""
 
 log = logging.getLogger("serfd.hooks.checking")
 

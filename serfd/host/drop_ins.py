@@ -73,6 +73,14 @@ def plugin_names(config: Config) -> list[str]:
     return [*config.plugins, *DropIns(config).tables]
 
 
+def concerns_plugins(config: Config) -> bool:
+    """Return whether loading the plugins of a configuration would build one, or find a fault."""
+    if config.plugins or config.event_handlers or not all(map(os.path.isdir, config.plugin_dirs)):
+        return True
+    dropped = DropIns(config)
+    return bool(dropped.files or dropped.refusals)
+
+
 def files_without_table(config: Config, config_paths: Sequence[str]) -> Iterator[str]:
     """Yield a warning for each plugin's file that will not run because no table enables it.
 

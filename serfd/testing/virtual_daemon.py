@@ -70,6 +70,7 @@ class VirtualDaemon(Daemon):
         )
         super().__init__(config, agent, joining(agent), surroundings)
         logging.getLogger("serfd").addHandler(agent.log)
+        _ = self.host  # tests look at it even if there are no plugins
         self.load()
         machine.driver.start(agent.publish)
 

@@ -12,6 +12,8 @@ from pathlib import Path
 import msgpack
 import pytest
 
+from serfd.agent.services.last_health import STOP_TIME_MAX
+from serfd.client.connection import Connection
 from tests.certificates import Authority
 from tests.programs import require
 from tests.system.processes import SERFCTL, SERFD, free_port, run, toml, until
@@ -36,6 +38,12 @@ sys.meta_path.insert(0, Slow())
 """
 """Python runs this code at its start; the import of Twisted waits until the FIFO is written to."""
 
+PROVIDER = """
+from serfd.hooks import ProvidedInstance, hookimpl
+@hookimpl
+def start(agent):
+    agent.registry.provide("box", {"box": ProvidedInstance({"port": 1}, outlasts_restart=True)})
+"""
 SIGNAL_IN_FINALIZER = """
 import signal, sys, time
 
@@ -164,6 +172,42 @@ def test_a_daemon_without_a_key_imports_no_large_library_that_it_does_not_use(
     imported = {line.rpartition("|")[2].strip() for line in agent.log().splitlines()}
     assert ("serfd.hooks" if has_plugin else "serfd.agent.agent") in imported
     assert imported & unused == set()
+
+
+def test_a_daemon_imports_what_runs_plugins_only_with_its_first_plugin(agents, tmp_path):
+    def imported():
+        lines = (line for line in agent.log().splitlines() if line.startswith("import time:"))
+        names = {line.rpartition("|")[2].strip() for line in lines}
+        return {it for it in names if it.startswith(for_plugins) or it in ("html", "pickle")}
+
+    for_plugins = ("pluggy", "serfd.host.", "serfd.hooks", "serfd.http", "serfd.ownership")
+    (folder := tmp_path / "plugins.d").mkdir()
+    env = {"PYTHONPROFILEIMPORTTIME": "1"}
+    agent = agents.start("serfd", "n1", f"--drop-in-dir={folder}", env=env)
+    with Connection(agent.rpc_addr) as client:
+        client.call("reload")
+        assert imported() == {"serfd.host.drop_ins", "serfd.host.secret_names"}
+        (folder / "box.py").write_text(PROVIDER)
+        client.call("reload")
+        assert "pluggy" in imported()
+        assert [each["State"] for each in client.plugins()] == ["running"]
+
+
+def test_a_daemon_without_plugins_drops_the_instances_that_one_has_provided(agents, tmp_path):
+    def is_offered():
+        with Connection(agent.rpc_addr) as client:
+            return "box" in str(client.services())
+
+    (folder := tmp_path / "plugins.d").mkdir()
+    (folder / "box.py").write_text(PROVIDER)
+    config = {"state_dir": str(tmp_path / "state")}
+    agent = agents.start("serfd", "n1", f"--drop-in-dir={folder}", config=config)
+    until("the instance is offered", is_offered)
+    agent.process.terminate()
+    agent.process.wait(60)
+    (folder / "box.py").unlink()
+    agent.restart()
+    until("the instance is gone, before it expires", lambda: not is_offered(), STOP_TIME_MAX / 4)
 
 
 def test_a_failed_start_leaves_no_socket(tmp_path):
