@@ -16,7 +16,7 @@ from serfd.agent.services.last_health import STOP_TIME_MAX
 from serfd.client.connection import Connection
 from tests.certificates import Authority
 from tests.programs import require
-from tests.system.processes import SERFCTL, SERFD, free_port, run, toml, until
+from tests.system.processes import SERFCTL, SERFD, free_port, run, toml, until, until_is
 
 pytestmark = pytest.mark.daemon
 
@@ -207,7 +207,9 @@ def test_a_daemon_without_plugins_drops_the_instances_that_one_has_provided(agen
     agent.process.wait(60)
     (folder / "box.py").unlink()
     agent.restart()
-    until("the instance is gone, before it expires", lambda: not is_offered(), STOP_TIME_MAX / 4)
+    until_is(
+        "the offer, long before it expires", is_offered, expected=False, limit=STOP_TIME_MAX / 4
+    )
 
 
 def test_a_failed_start_leaves_no_socket(tmp_path):
