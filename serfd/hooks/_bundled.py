@@ -7,8 +7,9 @@ with `own_process`, where `agent._agent` forwards to the daemon and only values 
 from serfd.agent.view import may_act
 from serfd.agent.view.may_act import Situation
 from serfd.host.plugin_agent import PluginAgent
+from serfd.problems import Causes, due_to_any
 
-__all__ = ["Situation", "may_act", "situation_of"]
+__all__ = ["Causes", "Situation", "due_to_any", "may_act", "situation_of"]
 
 
 def situation_of(agent: PluginAgent) -> Situation:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from serfd.host.plugin_agent import PluginAgent
 from serfd.ownership.protocol.state import LeaseState
 from serfd.ownership.protocol.values import Phase
-from serfd.problems import NodeProblem, ProblemSlot
+from serfd.problems import NodeProblem, ProblemSlot, due_to_any
 from serfd.wire.ballots import Role
 
 SHARED_SETTINGS = (
@@ -139,7 +139,8 @@ class LeaseProblems:
         else:
             why, remedy = "does not answer", "start it, or check that UDP reaches it"
         cause = f"{self._agent.plugin} {self._name}: the witness {silent[0]} {why}"
-        self._set(self._witness, NodeProblem("quorum", cause, remedy))
+        due_to = due_to_any(it.name for it in self._agent.missing_members() if it.name == silent[0])
+        self._set(self._witness, NodeProblem("quorum", cause, remedy, due_to=due_to))
         return math.inf
 
     def _update_spare(self, now: float, state: LeaseState) -> float:
@@ -158,7 +159,11 @@ class LeaseProblems:
             f"{self._agent.plugin} {self._name}: no voter can be spared: its quorum is "
             f"{terms.quorum}, and only {names} answer"
         )
-        problem = NodeProblem("quorum", cause, "stop none of them until another voter is back")
+        missing = [each.name for each in self._agent.missing_members()]
+        if len(known.view.voters) >= terms.members:  # else one may have left for a reboot
+            missing = [name for name in missing if name in known.view.voters]
+        remedy = "stop none of them until another voter is back"
+        problem = NodeProblem("quorum", cause, remedy, due_to=due_to_any(missing))
         self._set(self._spare, problem if self._unwitnessed_since == math.inf else None)
         return math.inf
 

@@ -18,7 +18,7 @@ GRACE = 30.0
 MEETING_TIME = 30.0
 """Seconds that a node which has restarted has to meet the members that it knew before."""
 
-_START_IT = "start serfd there; if it is gone for good, serfctl force-leave {}"
+_START_IT = "check the host and its serfd; if it is gone for good, serfctl force-leave {}"
 _LOOK_THERE = "serfctl status on {} shows the check that fails"
 _END_IT = _LOOK_THERE + "; serfctl maint -disable there ends the maintenance"
 
