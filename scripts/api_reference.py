@@ -15,6 +15,7 @@ from textwrap import indent
 import serfd.hooks
 import serfd.testing
 from scripts import main_api
+from scripts.api_subjects import SUBJECTS
 from scripts.reference_pages import prose
 from serfd.host import specs
 
@@ -41,18 +42,30 @@ def plugin_api() -> str:
 
 
 def advanced_plugin_api() -> str:
-    """Return the page with all that the main page leaves out."""
-    parts = [main_api.ADVANCED_INTRODUCTION, "## Hooks"]
-    parts += _entries("", _without(_hooks(), main_api.HOOKS))
-    for name in sorted(_public(), key=lambda name: (name != "Agent", name)):
-        summary, members = _describe(name, _public()[name])
-        if name in main_api.NAMES:
-            members = _without(members, main_api.NAMES[name])
-            if not members:
-                continue
-            summary = [f"The main reference has [the rest of `{name}`]({_link(name)})."]
-        parts += [f"## {name}", *summary, *_attributes(name, members)]
+    """Return the page with all that the main page leaves out, by subject."""
+    sections = {"Hooks": list(_entries("", _without(_hooks(), main_api.HOOKS)))}
+    for subject, names in SUBJECTS.items():
+        sections[subject] = [part for name in names.split() for part in _advanced(name)]
+    contents = "\n".join(f"- [{subject}](#{_anchor(subject)})" for subject in sections)
+    parts = [main_api.ADVANCED_INTRODUCTION, contents]
+    for subject, section in sections.items():
+        parts += [f"## {subject}", *section]
     return _page(parts)
+
+
+def _advanced(name: str) -> list[str]:
+    """Return the paragraphs about what the main page leaves out of a name; there may be none."""
+    summary, members = _describe(name, _public()[name])
+    if name in main_api.NAMES:
+        members = _without(members, main_api.NAMES[name])
+        if not members:
+            return []
+        summary = [f"The main reference has [the rest of `{name}`]({_link(name)})."]
+    return [f"### {name}", *summary, *_attributes(name, members, level=4)]
+
+
+def _anchor(heading: str) -> str:
+    return heading.lower().replace("'", "").replace(" ", "-")
 
 
 def _page(parts: list[str]) -> str:
@@ -107,18 +120,18 @@ def _describe(name: str, value: object) -> tuple[list[str], _Entries]:
     return summary, members
 
 
-def _attributes(name: str, members: _Entries) -> Iterator[str]:
+def _attributes(name: str, members: _Entries, *, level: int = 3) -> Iterator[str]:
     """Yield a list of a class's fields, and then a section for each method."""
     fields = [member for member, (code, _) in members.items() if _ATTRIBUTE.match(code)]
     if name == "Agent":  # Its attributes are looked up as its methods are, so they keep headings.
         fields = []
     yield "\n".join(_list_item(*members[member]) for member in fields)
-    yield from _entries(f"{name}.", _without(members, " ".join(fields)))
+    yield from _entries(f"{name}.", _without(members, " ".join(fields)), level=level)
 
 
-def _entries(prefix: str, entries: _Entries) -> Iterator[str]:
+def _entries(prefix: str, entries: _Entries, *, level: int = 3) -> Iterator[str]:
     for name, entry in entries.items():
-        yield from (f"### {prefix}{name}", *entry)
+        yield from (f"{'#' * level} {prefix}{name}", *entry)
 
 
 def _list_item(code: str, text: str) -> str:

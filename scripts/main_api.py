@@ -1,6 +1,6 @@
 """What the main reference for plugins shows: one way for each need.
 
-All else that is public goes to the page for advanced use, so a new name needs no entry here.
+All else that is public goes to the page for advanced use, under its subject in api_subjects.py.
 """
 
 HOOKS = """start stop member_join member_leave member_failed member_update service_changed
@@ -23,7 +23,7 @@ NAMES = {
     "Answers": "close",
     "QueryAnswer": "sender payload",
     "ProcessResult": "status stdout stderr timed_out status_text",
-    "NodeProblem": "kind cause remedy severity subject is_outage",
+    "NodeProblem": "kind cause remedy subject is_outage",
     "hookimpl": "",
     "Struct": "",
     "Meta": "",
@@ -33,6 +33,7 @@ NAMES = {
     "ConfigError": "",
     "SerfCluster": """log names load reload plugin problems errors_allowed hold join leave fail
         restart update_tags set_service drain partition user_event query run""",
+    "DrainState": "",
     "HookFailed": "",
 }
 """The names in the order of the page, each with those of its attributes that the page shows."""

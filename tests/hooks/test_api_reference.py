@@ -11,6 +11,7 @@ import pytest
 
 import serfd.hooks
 import serfd.testing
+from scripts.api_subjects import SUBJECTS
 from serfd.host import specs
 
 ROOT = Path(__file__).parents[2]
@@ -25,7 +26,10 @@ PUBLIC = {
 
 
 def names(page):
-    return set(re.findall(r"^## (\S+)", page, re.MULTILINE)) - {"Hooks"}
+    """Return the classes, functions and constants that have a section."""
+    heading = "##" if page is MAIN else "###"  # the other page has subjects above them
+    found = set(re.findall(rf"^{heading} (\S+)", page, re.MULTILINE))
+    return found - {"Hooks", *specs.HOOKS}
 
 
 def entries(page):
@@ -35,7 +39,7 @@ def entries(page):
 
 def attributes(page, kind):
     fields = re.findall(r"^- `(\w+)", entries(page).get(kind, ""), re.MULTILINE)
-    return {*fields, *re.findall(rf"^### {kind}\.(\w+)", page, re.MULTILINE)}
+    return {*fields, *re.findall(rf"^#+ {kind}\.(\w+)", page, re.MULTILINE)}
 
 
 def is_for_serfd_itself(kind, name):
@@ -52,6 +56,12 @@ def test_each_name_with_a_section_can_be_imported_and_each_public_name_has_one()
     assert names(MAIN) | names(ADVANCED) == PUBLIC.keys()
     described = entries(ADVANCED) | entries(MAIN)
     assert [name for name in (*PUBLIC, *specs.HOOKS) if not described.get(name)] == []
+
+
+def test_each_name_for_advanced_use_is_under_one_subject():
+    listed = " ".join(SUBJECTS.values()).split()
+    assert len(listed) == len(set(listed))
+    assert PUBLIC.keys() - names(MAIN) - set(listed) == set(), "add it to scripts/api_subjects.py"
 
 
 def test_the_signatures_of_the_main_reference_need_no_other_page():
