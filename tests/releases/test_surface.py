@@ -10,7 +10,7 @@ SUPERSEDED = {
     "serfd.hooks.Agent.run: env=None",  # the default is {}, which means the same
     "setting plugins.script: timeout=60.0",
 }
-"""Facts of 0.1.0 that 0.2.0 contradicts (docs/upgrading.md)."""
+"""Facts of 0.1.0 that 0.2.0 contradicts (docs/upgrading-older.md)."""
 
 
 def breaks(released, current):
