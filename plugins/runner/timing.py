@@ -60,6 +60,15 @@ RETURN_TIME: Final = 5.0
 QUIET_TIME: Final = 2.0
 """The least time between two events that say what this member's deploy waits for."""
 
+# Large deploys, in which each member must not follow every step of every other.
+
+SLOW_STEP_TIME: Final = 30.0
+"""For how long a member keeps to itself what it does or waits for."""
+WATCH_INTERVAL: Final = 2.0
+"""The time between two questions to the member before this one, while their turn is far off."""
+BATCH_TIME: Final = 5.0
+"""The longest that other members' entries wait until they are stored and shown together."""
+
 # The records of deploys.
 
 EXCHANGE_INTERVAL: Final = 10.0

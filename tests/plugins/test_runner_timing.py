@@ -24,3 +24,7 @@ def test_the_members_of_a_deploy_give_up_on_another_before_a_bystander_does():
 
 def test_a_member_looks_at_the_clock_before_a_watermark_counts_as_wrong():
     assert timing.CLOCK_CHECK + timing.PUNCTUAL < timing.SKEW_MAX
+
+
+def test_a_member_of_a_large_deploy_asks_several_times_before_it_gives_up_on_another():
+    assert 3 * (timing.WATCH_INTERVAL + timing.ANSWER_TIME) < timing.REQUEST_TIME_MAX

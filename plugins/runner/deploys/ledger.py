@@ -8,11 +8,12 @@ from typing import Final
 from msgspec import field
 from msgspec.structs import replace
 
-from serfd.hooks import Agent, StateFile, Struct
+from serfd.hooks import Agent, StateFile, Struct, Timer
 
 from ..jobs import Job
 from ..messages import Date
-from .records import TEXT_MAX, Entry, Record
+from ..timing import BATCH_TIME
+from .records import TEXT_MAX, Entry, Record, is_large
 
 LATEST_KEPT: Final = 10
 """The number of latest deploys of each service whose records are kept."""
@@ -55,6 +56,7 @@ class Ledger:
         self.changed: Callable[[], None] = lambda: None
         """Set it to a function that is to be called after each change."""
         self._is_closed = False
+        self._batch = Timer.in_plugin(agent, self._save)
         self.file = StateFile(
             directory / "deploys", lambda: self._stored, agent.in_thread, agent.reactor
         )
@@ -139,8 +141,13 @@ class Ledger:
 
     def put(self, record: Record) -> None:
         """Store a record in place of the one with its id, and drop those that are too old."""
-        if record != self.get(record.id) and not self._is_closed:
-            self._stored.records[record.id] = record
+        if record == (before := self.get(record.id)) or self._is_closed:
+            return
+        self._stored.records[record.id] = record
+        if before and is_large(record.parts) and self._gist(record) == self._gist(before):
+            # The other members keep their own entries, so a crash meanwhile loses nothing.
+            self._batch.set_within(BATCH_TIME)
+        else:
             self._drop_old(record.service)
             self._save()
 
@@ -150,9 +157,15 @@ class Ledger:
         After a reload, the file belongs to the plugin that replaces this one.
         """
         self._is_closed = True
+        self._batch.cancel()
         if self._stored.records:
             self._stored.stopped_at = self._now()
             self.file.save_soon()
+
+    def _gist(self, record: Record) -> object:
+        """Return a record's content without the other members' entries, but with their outcome."""
+        own = record.parts.get(self._me), record.catch_ups.get(self._me)
+        return replace(record, parts={}, catch_ups={}), own, bool(record.unfinished)
 
     def _drop_old(self, service: str) -> None:
         records = self.of(service)
@@ -164,5 +177,6 @@ class Ledger:
                 del self._stored.records[run]
 
     def _save(self) -> None:
+        self._batch.cancel()
         self.file.save_soon()
         self.changed()

@@ -4,7 +4,7 @@ Merging gives the same result in any order and however often it is repeated, so 
 exchanged their records agree. docs/spec/deploys.md has the rules.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sized
 from typing import Final
 
 from msgspec.structs import replace
@@ -16,6 +16,14 @@ from .steps import Result, Step, prevailing, result_of
 
 TEXT_MAX: Final = 200
 """Characters that a record keeps of a version, of an author, and of what a member has said."""
+SMALL_MAX: Final = 20
+"""The most members of a small deploy. All members hear each event, so the cost of a deploy to one
+of them grows with their number; a larger deploy therefore says and stores less."""
+
+
+def is_large(members: Sized) -> bool:
+    """Whether a deploy with these members is a large one."""
+    return len(members) > SMALL_MAX
 
 
 class Entry(Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -1,12 +1,14 @@
 """`Reporter`: writes this member's entry in the record of a deploy, and makes it known."""
 
 from collections.abc import Callable
+from functools import partial
 
-from serfd.hooks import Agent
+from serfd.hooks import Agent, Timer
 
+from ..timing import SLOW_STEP_TIME
 from .announcer import Announcer
 from .ledger import Ledger
-from .records import EXPECTED, Entry, Record
+from .records import EXPECTED, Entry, Record, is_large
 from .steps import Step
 
 
@@ -24,6 +26,11 @@ class Reporter:
         entries = record.catch_ups if self.is_catch_up else record.parts
         self._count = entries.get(agent.name, EXPECTED).count
         self._unlist: Callable[[], None] = lambda: None
+        # The first member shows whoever watches that the deploy has begun, and how it goes.
+        self._is_quiet = is_large(record.parts) and agent.name != min(record.parts)
+        self._announce: Callable[[], None] = lambda: None
+        """Sends the latest entry that `say` was called for."""
+        self._held = Timer.in_plugin(agent, lambda: self._announce())
 
     def write(self, step: Step, text: str = "") -> Entry:
         """Store this member's step, list it in the cluster's status, and return the new entry."""
@@ -40,10 +47,22 @@ class Reporter:
         return entry
 
     def say(self, step: Step, text: str, *, is_drained: bool = True) -> None:
-        """Write an entry, and send it to all members."""
+        """Write an entry, and send it to all members.
+
+        In a large deploy, only the end is sent at once. Before that, the latest entry is sent
+        whenever one has been held back for `SLOW_STEP_TIME`.
+        """
         entry = self.write(step, text)
-        if self._announcer is not None:
-            self._announcer.entry(self.record.id, self._agent.name, entry, is_drained=is_drained)
+        if self._announcer is None:
+            return
+        self._announce = partial(
+            self._announcer.entry, self.record.id, self._agent.name, entry, is_drained=is_drained
+        )
+        if self._is_quiet and not step.is_final:
+            self._held.set_within(SLOW_STEP_TIME)
+        else:
+            self._held.cancel()
+            self._announce()
 
     def install(self, *, is_complete: bool) -> None:
         """Store that the job is about to change this member, or has done so with success."""

@@ -12,11 +12,13 @@ from serfd.hooks._bundled import may_act, situation_of
 from ..messages import Gate, Progress
 from ..run import Run
 from ..slots import Slot
-from ..timing import ASK_INTERVAL, REQUEST_TIME_MAX
+from ..timing import ASK_INTERVAL, REQUEST_TIME_MAX, WATCH_INTERVAL
 from .announcer import Announcer
 from .older_releases import OldMembers
+from .records import is_large
 from .roll_call import RollCall, Verdict, judge
 from .steps import DeployState
+from .withdrawals import is_left_without_instance
 
 
 class Stopped(Exception):
@@ -52,6 +54,7 @@ class Turn:
         self._agent = agent
         self._run = run
         self.roster = roster
+        self._is_large = is_large(roster)
         self._slot = slot
         self._roll_call = roll_call
         self._announcer = announcer
@@ -68,8 +71,11 @@ class Turn:
         slot, me = self._slot, self._agent.name
         while not (is_repair or slot.verdict.called):
             # Each member watches only the one before it, so a large cluster is not flooded.
-            await self._ask([max(name for name in slot.unfinished if name < me)])
-            await slot.changes.until(lambda: slot.verdict.called, ASK_INTERVAL)
+            before = [name for name in slot.unfinished if name < me]
+            await self._ask([max(before)])
+            is_far_off = self._is_large and len(before) > slot.at_once
+            pause = WATCH_INTERVAL if is_far_off else ASK_INTERVAL
+            await slot.changes.until(lambda: slot.verdict.called, pause)
         unready, repairing = set(slot.unfinished), set[str]()
         places = slot.at_once if is_repair else 1
 
@@ -112,11 +118,21 @@ class Turn:
             raise Stopped(str(error)) from None
         for name in members:
             # One that had a part does not lack the job: its plugin has crashed, or is starting.
-            if answers.get(name) is DeployState.ABSENT and name in self._slot.taking_part:
+            if answers.get(name) is DeployState.ABSENT and self._had_part(name):
                 answers[name] = DeployState.UNAWARE
             if name in self._slot.unfinished:
                 self._conclude(name, answers.get(name))
         return answers
+
+    def _had_part(self, name: str) -> bool:
+        if name in self._slot.taking_part:
+            return True
+        # In a large deploy, no event says that a member has begun, but its withdrawal does.
+        member, service = self._agent.member(name), self._run.job.drain
+        if member is None or not self._is_large:
+            return False
+        healths = {each.health for each in self._agent.catalog.instances([member], service)}
+        return healths == {"maint"} or is_left_without_instance(member, service)
 
     def _conclude(self, member: str, state: DeployState | None) -> None:
         if state is DeployState.ABSENT:
