@@ -64,7 +64,7 @@ def names():
     reference = "".join(page.read_text() for page in ROOT.glob("docs/reference/plugin-api*.md"))
     homes = {"Registry": "agent.services.registry", "Resources": "agent.resources.resources"}
     for kind, home in homes.items() if find_spec("serfd.permissions") else ():
-        for name in re.findall(rf"^### {kind}\.(\w+)", reference, re.M):
+        for name in re.findall(rf"^#+ {kind}\.(\w+)", reference, re.M):
             yield from described(f"{kind}.{name}", getattr(wherever(kind, home), name))
     for hook, passed in wherever("HOOKS", "host.specs", "hooks.specs").items():
         yield f"hook {hook}", *passed
