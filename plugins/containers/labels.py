@@ -173,6 +173,7 @@ _CHECK_KEYS: Mapping[str, Callable[[str, str], object]] = {
     "warning_statuses": _list,
     "follow_redirects": boolean,
     "expect": _text,
+    "show_body": boolean,
     "complete_body": boolean,
     "tls": boolean,
     "server_name": _text,

@@ -144,6 +144,12 @@ class Check:
         return self._judge(response)
 
     def _judge(self, response: Response) -> Finding:
+        health, note = finding = self._judge_answer(response)
+        is_wanted = self._settings.show_body and health is not Health.PASSING
+        line = _first_line(response.body) if is_wanted else ""
+        return Finding(health, f"{note}: {line}") if line else finding
+
+    def _judge_answer(self, response: Response) -> Finding:
         note = f"{response.status} {response.reason}".strip()
         if any(response.status in each for each in self._warning):
             return Finding(Health.WARNING, note)
@@ -243,5 +249,10 @@ def judge_command(result: ProcessResult) -> Finding:
 
 def output_of(result: ProcessResult) -> str:
     """Return the first line that a program has written, or of the end of a long output."""
-    lines = (result.stdout.strip() or result.stderr.strip()).splitlines()
+    return _first_line(result.stdout) or _first_line(result.stderr)
+
+
+def _first_line(output: bytes) -> str:
+    """Return the first line that is not blank; bytes that are not UTF-8 become U+FFFD."""
+    lines = output.strip().splitlines()
     return lines[0].decode("utf-8", "replace") if lines else ""

@@ -26,7 +26,7 @@ KINDS = ("http", "tcp", "grpc", "command", "ttl", "dns", "systemd")
 _ONLY_FOR = {
     "http": (
         "expect", "method", "headers", "body", "statuses", "warning_statuses", "follow_redirects",
-        "complete_body",
+        "complete_body", "show_body",
     ),
     "ttl": ("grace",),
 }  # fmt: skip

@@ -61,6 +61,9 @@ class CheckSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     expect: str = ""
     """For `http`: a regular expression that the body must contain."""
 
+    show_body: bool = False
+    """For `http`: unless the check passes, add the body's first line to its result."""
+
     complete_body: bool = True
     """For `http`: fail if the body is cut short, malformed or late; false: the status decides."""
 

@@ -223,6 +223,27 @@ def test_without_complete_body_the_status_decides(run, answer, finding):
 
 
 @pytest.mark.parametrize(
+    ("status", "body", "settings", "finding"),
+    [
+        (503, b"\r\nno database\r\nat db.py:7", {}, (CRITICAL, "503 S: no database")),
+        (503, b"no database", {"show_body": False}, (CRITICAL, "503 S")),
+        (503, b" \n", {}, (CRITICAL, "503 S")),
+        (429, b"busy", {"warning_statuses": (429,)}, (WARNING, "429 S: busy")),
+        (200, b"<html>", {}, (PASSING, "200 S")),
+        (200, b"no", {"expect": "ok"}, (CRITICAL, "200 S, but the body is not as expected: no")),
+        (503, b"a\x1b[2J\0\xff\xe2\x80\xae*b*", {}, (CRITICAL, "503 S: a [2J \ufffd *b*")),
+        (503, b"x" * 5000, {}, (CRITICAL, f"503 S: {'x' * 192}…")),
+    ],
+)
+def test_show_body_adds_one_printable_line_unless_the_check_passes(
+    run, status, body, settings, finding
+):
+    answer = b"HTTP/1.1 %d S\r\nContent-Length: %d\r\n\r\n%s" % (status, len(body), body)
+    with server(answer) as address:
+        assert run(http=f"http://{address}/", **{"show_body": True, **settings}) == finding
+
+
+@pytest.mark.parametrize(
     ("status", "complete_body", "finding"),
     [
         (b"200 OK", False, (PASSING, "200 OK")),

@@ -8,3 +8,4 @@ services:
       serfd.service: web
       serfd.check.http: /      # EDIT: a path that answers while the application works
       serfd.check.interval: 2s
+      serfd.check.show_body: "true"    # an alert has the first line of a failed check's answer

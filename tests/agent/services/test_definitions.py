@@ -38,6 +38,7 @@ def test_a_name_must_fit_with_its_escapes():
     ("check", "older"),
     [
         ({"http": "http://db/", "complete_body": False}, {"http": "http://db/"}),
+        ({"http": "http://db/", "show_body": True}, {"http": "http://db/"}),
         ({"grpc": "db:1/a.B", "tls": True, "server_name": "db"}, {"tcp": "db:1"}),
         ({"tcp": "db:1", "tls": True}, {"tcp": "db:1"}),
     ],

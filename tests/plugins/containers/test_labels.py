@@ -159,6 +159,13 @@ def test_an_http_check_asks_the_published_port(host, engine, labels):
     assert [*host.health(after=16).values()] == ["passing"]
 
 
+def test_a_label_puts_the_bodys_first_line_into_the_problem(host, engine):
+    engine.answers["/"] = 503, b"no database\nsecond line"
+    engine.run("c", {**WEB, "serfd.check.http": "/", "serfd.check.show_body": "true"})
+    assert [*host.health(after=2).values()] == ["critical"]
+    assert [it.cause for it in host.agent.problems() if it.cause.endswith(": no database")]
+
+
 @pytest.mark.parametrize(
     "labels", [{**WEB, "serfd.check.ttl": "30s"}, {"SERVICE_CHECK_TTL": "30s", "SERVICE_ID": "c"}]
 )
