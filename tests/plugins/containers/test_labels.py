@@ -160,8 +160,8 @@ def test_an_http_check_asks_the_published_port(host, engine, labels):
 
 
 def test_a_label_puts_the_bodys_first_line_into_the_problem(host, engine):
-    engine.answers["/"] = 503, b"no database\nsecond line"
-    engine.run("c", {**WEB, "serfd.check.http": "/", "serfd.check.show_body": "true"})
+    engine.answers["/health"] = 503, b"no database\nsecond line"
+    engine.run("c", {**WEB, "serfd.check.http": "/health", "serfd.check.show_body": "true"})
     assert [*host.health(after=2).values()] == ["critical"]
     assert [it.cause for it in host.agent.problems() if it.cause.endswith(": no database")]
 
