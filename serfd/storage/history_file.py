@@ -1,9 +1,10 @@
 """`HistoryFile`: the history in SQLite. Its methods block, and run in one thread at a time."""
 
 import logging
+import re
 import sqlite3
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 from msgspec.structs import astuple
@@ -100,3 +101,19 @@ class HistoryFile:
         database.executescript(_SET_UP)
         self._files = DatabaseFiles(self._path)
         return database
+
+
+def releases_since(path: Path, date: float) -> set[tuple[int, int]]:
+    """Return the releases, such as `(0, 5)`, whose start the history has recorded after a date.
+
+    A stored file that one of them does not know has not been kept up. The result is empty if the
+    history cannot be read. This may be called while a `HistoryFile` is open.
+    """
+    query = "SELECT DISTINCT text FROM history WHERE kind = 'start' AND time > ?"
+    try:
+        with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", 1, uri=True)) as file:
+            rows = file.execute(query, (date,)).fetchall()
+    except sqlite3.Error:
+        return set()
+    found = (re.match(r"serfd (\d+)\.(\d+)", str(text)) for (text,) in rows)
+    return {(int(each[1]), int(each[2])) for each in found if each}

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 
+from serfd.agent import history
 from serfd.agent.outages.rules import held_by
 from serfd.agent.running_node import RunningNode
 from serfd.agent.view.catalog import Catalog
@@ -12,12 +13,15 @@ from serfd.agent.view.watches import Watches
 from serfd.events import Event, Member, MemberEvent, MemberEventKind, Trust, health_in
 from serfd.net.timer import Timer
 from serfd.serf.missing import Memory
+from serfd.storage.history_file import releases_since
 from serfd.storage.state_file import StateFile
 
 if TYPE_CHECKING:
     from serfd.serf.node import Node
 
 FILE = "members.json"
+FIRST_RELEASE = (0, 6)
+"""The first release that keeps the file up to date."""
 WRITE_DELAY = 1.0
 """Seconds from a change to the write, in a cluster of up to `MEMBERS_PER_DELAY` members."""
 MEMBERS_PER_DELAY = 50
@@ -50,7 +54,11 @@ class MembersFile:
         """Whether there is a file, or something to store. A node that was always alone has none."""
         self._is_due = False
         if (stored := self._file.read(Stored)) is not None:
-            self._missing.restore(stored, max(0.0, agent.wall_clock() - stored.written))
+            started = releases_since(Path(state_dir) / history.FILE, stored.written)
+            # The cluster goes back to 0.5.0, retires n3, and is upgraded again. Nobody is left who
+            # remembers that leave, so the file would make n3 missing.
+            if all(release >= FIRST_RELEASE for release in started):
+                self._missing.restore(stored, max(0.0, agent.wall_clock() - stored.written))
             self._is_in_use = True
         self._version = self._missing.version
         self._unsubscribe = agent.subscribe(self._happened)
