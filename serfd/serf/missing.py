@@ -11,7 +11,7 @@ life in which the member went missing, but not a later one.
 
 from collections.abc import Iterable, Iterator, Sequence
 from math import inf
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -39,6 +39,10 @@ LEAVES_MAX = 2048
 """Leaves that a node remembers; of more, it forgets the oldest."""
 INSTANCES_MAX = 16_384
 """Instances that a node stores, or takes from other nodes; further members come without theirs."""
+LABELS_MAX = 1024
+"""Characters of the tags and metadata of one instance; one with more is remembered without them."""
+ALL_LABELS_MAX = 64 * 1024
+"""Characters of those that a node stores or sends, for the members that went missing last."""
 LEAD_MAX = 256
 """How far the Lamport time of a peer's row may be ahead of that peer's clock. It gains one whenever
 a member leaves and returns without an intent, for which Serf's clock does not move."""
@@ -175,9 +179,11 @@ class MissingMembers:
 
     def encoded(self) -> bytes:
         """Return the missing members that this node is sure of, and the leaves; latest first."""
-        now = self._time.now
-        certain = filter(self._is_certain, reversed(self.by_name.values()))
-        missing = (_row(it, now - it.at, with_instances=True) for it in certain)
+        now, labelled = self._time.now, self._labelled()
+        missing = (
+            _row(it, now - it.at, with_instances=True, with_labels=it.member.name in labelled)
+            for it in filter(self._is_certain, reversed(self.by_name.values()))
+        )
         return encode_missing(missing, reversed(self._leave_rows(now)))
 
     def merge(self, encoded: bytes) -> Iterator[None]:
@@ -200,10 +206,13 @@ class MissingMembers:
         ]
         alive = [it for it in alive if it.member.status is Status.ALIVE or it.member.unattended]
         memory, room = Memory([], [], self._leave_rows(now)), INSTANCES_MAX
+        labelled = self._labelled()
         for each in (*self.by_name.values(), *alive[:MISSING_MAX]):
             room -= len(each.member.services)
             if each.member.status is Status.FAILED and self._is_certain(each):
-                memory.missing.append(_row(each, now - each.at, with_instances=room >= 0))
+                fits, has_labels = room >= 0, each.member.name in labelled
+                row = _row(each, now - each.at, with_instances=fits, with_labels=has_labels)
+                memory.missing.append(row)
             elif with_present:
                 memory.present.append(_row(each, 0.0, with_instances=room >= 0))
         return memory
@@ -282,7 +291,7 @@ class MissingMembers:
         services = tuple(
             Service(
                 id=it.id, name=it.name, port=it.port, address=it.address,
-                health="maint" if it.is_withdrawn else "critical",
+                health="maint" if it.is_withdrawn else "critical", **_labels(it),
             )
             for it in row.instances
             if it.id and it.name and is_printable(it.id + it.name + it.address)
@@ -300,6 +309,16 @@ class MissingMembers:
         if missing.is_presumed:
             return self._contact.standing.has_met
         return missing.member.name not in self._contact.doubtful
+
+    def _labelled(self) -> set[str]:
+        """Return the missing members whose instances keep their tags and metadata."""
+        names, room = set(), ALL_LABELS_MAX
+        for each in reversed(self.by_name.values()):
+            room -= sum(len(_text_of_labels(it)) for it in each.member.services)
+            if room < 0:
+                break
+            names.add(each.member.name)
+        return names
 
     def _leave_rows(self, now: float) -> list[LeaveRow]:
         leaves = self._leaves.items()
@@ -336,12 +355,29 @@ class MissingMembers:
             self.version += 1
 
 
-def _row(missing: Missing, age: float, *, with_instances: bool) -> MemberRow:
+def _text_of_labels(instance: Service | InstanceRow) -> str:
+    """Return the tags and metadata as one text, in which even an empty one takes room."""
+    return " ".join((*instance.tags, *instance.meta, *instance.meta.values()))
+
+
+def _labels(instance: Service | InstanceRow) -> dict[str, Any]:
+    """Return the tags and metadata by which Prometheus selects a target; none if they are unfit."""
+    text = _text_of_labels(instance)
+    is_fit = len(text) <= LABELS_MAX and is_printable(text)
+    return {"tags": instance.tags, "meta": dict(instance.meta)} if is_fit else {}
+
+
+def _row(
+    missing: Missing, age: float, *, with_instances: bool, with_labels: bool = False
+) -> MemberRow:
     member = missing.member
     instances = tuple(
-        InstanceRow(it.id, it.name, it.port, it.address, is_withdrawn=it.health == "maint")
+        InstanceRow(
+            it.id, it.name, it.port, it.address, is_withdrawn=it.health == "maint",
+            **(_labels(it) if with_labels else {}),
+        )
         for it in (member.services if with_instances else ())
-    )
+    )  # fmt: skip
     return MemberRow(
         as_bytes(member.name), missing.ltime, member.addr, member.port, missing.meta, instances,
         max(0.0, age), missing.is_presumed,

@@ -30,6 +30,9 @@ class InstanceRow(Struct, frozen=True, omit_defaults=True, gc=False):
     port: _Port = 0
     address: _Text = ""
     is_withdrawn: bool = False
+    tags: tuple[str, ...] = ()
+    """Like `meta`, they may have been left out for lack of room."""
+    meta: dict[str, str] = {}
 
 
 class MemberRow(Struct, frozen=True, omit_defaults=True, gc=False):

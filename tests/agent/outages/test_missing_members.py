@@ -1,10 +1,14 @@
 """A member stays missing across restarts of the others, until it is back or is given up."""
 
 import json
+from contextlib import closing
 
 import pytest
 
 from serfd.agent.outages.rules import GRACE
+from serfd.problems import HistoryEntry
+from serfd.serf import missing
+from serfd.storage.history_file import HistoryFile
 from tests.agent.outages.conftest import SHOP_ON_N3, Follower
 
 pytestmark = pytest.mark.slow
@@ -128,3 +132,34 @@ def test_the_file_is_written_for_a_new_instance_but_not_for_a_change_of_health(s
     shop.cluster.set_service("n3", "cart", port=81)
     shop.cluster.run(2)
     assert b'"cart"' in file.read_bytes()
+
+
+@pytest.mark.parametrize(
+    ("release", "after", "is_missed"),
+    [("0.5.0", 1, False), ("0.5.0", -1, True), ("0.6.0", 1, True)],
+)
+def test_the_file_is_no_evidence_if_a_release_has_run_since_that_does_not_know_it(
+    shop, tmp_path, release, after, is_missed
+):
+    shop = shop(2, owner="n2", state_dir=tmp_path)
+    shop.cluster.fail("n2")
+    shop.cluster.stop("n1")
+    date = json.loads((tmp_path / "members.json").read_text())["state"]["written"] + after
+    with closing(HistoryFile(tmp_path / "history.sqlite")) as history:
+        history.append([HistoryEntry(date, "start", "n1", f"serfd {release} started")])
+    shop.cluster.restart("n1")
+    assert bool(shop.agent("n1").missing_members()) is is_missed
+
+
+def test_tags_that_are_too_long_are_forgotten_but_not_their_instances(shop, monkeypatch):
+    monkeypatch.setattr(missing, "ALL_LABELS_MAX", missing.LABELS_MAX + 100)
+    shop = shop(5)
+    shop.cluster.set_service("n3", "shop", tags=["x" * 100])
+    shop.cluster.set_service("n4", "shop", tags=["short"])
+    shop.cluster.set_service("n4", "long", tags=["x" * 200] * 3, meta={"key": "x" * 430})
+    shop.cluster.fail("n3")
+    shop.cluster.fail("n4")
+    shop.cluster.restart("n1")
+    members = shop.agent("n1").missing_members()
+    found = {(it.name, each.id): each.tags for it in members for each in it.services}
+    assert found == {("n3", "shop"): (), ("n4", "long"): (), ("n4", "shop"): ("short",)}
