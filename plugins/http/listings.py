@@ -5,11 +5,13 @@ so that no list holds up the daemon.
 """
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
+from itertools import chain
 from typing import Any, TypeAlias
 
 from twisted.internet.defer import Deferred
 
 from serfd.hooks import Agent, Catalog, HttpAnswer, MaintenanceChange, Member, Selection, Wakeup
+from serfd.hooks._bundled import Remembered
 
 from .router import Refused
 
@@ -54,12 +56,14 @@ class Listing:
         service: str = "",
         node: str = "",
         needs_trust: bool = True,
+        has_remembered: bool = False,
         topics: Callable[[], Collection[Hashable]] | None = None,
     ) -> None:
         """`encode` returns a member's part, or nothing; `assemble` gets them sorted by name.
 
         With `service` or `node`, only members with that service or name can have a part. A change
-        that is about one of `topics` moves the index even if the answer stays the same.
+        that is about one of `topics` moves the index even if the answer stays the same. With
+        `has_remembered`, failed members have a part even after a restart of serfd.
         """
         self.topics = topics
         self.is_touched = False
@@ -68,6 +72,7 @@ class Listing:
         self.encode = encode
         self.assemble = assemble
         self.needs_trust = needs_trust
+        self.has_remembered = has_remembered
         self.parts: dict[str, bytes] = {}
         self.outdated: set[str] = set()
         self.is_assembled = False
@@ -93,6 +98,9 @@ class Listings:
         self._agent = agent
         self._fails_if_isolated = fails_if_isolated
         self.watch = agent.watch(Selection(), self._follow, trusted=False)
+        self._remembered = Remembered(agent, self._follow)
+        self._followed: Mapping[str, Member] = {}
+        """The remembered members as of the last `_follow`."""
         agent.on_trust_change(lambda _: list(map(self._plan, self._kept.values())))
         agent.add_reader(self._apply)
         self._kept: dict[Hashable, Listing] = {}
@@ -156,13 +164,27 @@ class Listings:
         )
 
     def _candidates(self, listing: Listing) -> Iterable[str]:
-        if listing.service:
-            return self.members_with(listing.service)
-        return filter(listing.may_have, self.watch.by_name) if listing.node else self.watch.by_name
+        listed = self.members_with(listing.service) if listing.service else self.watch.by_name
+        names = chain(listed, self._followed) if listing.has_remembered else listed
+        return filter(listing.may_have, names) if listing.node else names
+
+    def _changes(self) -> dict[str, tuple[Member | None, Member | None]]:
+        """Return each member before and after its change, whether it is listed or remembered."""
+        changes = self.watch.changes()
+        before, after = self._followed, self._remembered.by_name
+        self._followed = after
+        if before or after:
+            for name, (old, new) in changes.items():
+                changes[name] = old or before.get(name), new or after.get(name)
+        if before is not after:
+            for name in sorted({*before, *after} - self.watch.by_name.keys()):
+                if before.get(name) != after.get(name):
+                    changes.setdefault(name, (before.get(name), after.get(name)))
+        return changes
 
     def _follow(self, _: object = None) -> None:
         """Outdate the parts of the members that have changed."""
-        changes, catalog = self.watch.changes(), self._agent.catalog
+        changes, catalog = self._changes(), self._agent.catalog
         if catalog is not self._catalog:
             self._catalog = catalog
             self.watch.grouped(catalog.names_of)  # so that it grows with the cluster
@@ -237,11 +259,12 @@ class Listings:
             # After an error, clients keep the list that they have.
             raise Refused(503, f"the list may be incomplete: {trust.reason}")
         parts, members = listing.parts, self.watch.by_name if listing.outdated else {}
+        remembered = self._followed if listing.has_remembered else {}
         budget = SLICE
         while listing.outdated and budget > 0:
             name = listing.outdated.pop()
             old, new = parts.get(name, b""), b""
-            if (member := members.get(name)) is not None:
+            if (member := members.get(name) or remembered.get(name)) is not None:
                 new, budget = listing.encode(member), budget - 1 - len(member.services)
             if new != old:
                 parts[name], listing.is_assembled = new, False

@@ -68,6 +68,9 @@ class NodeStatus(Struct):
     missing_instances: "Sequence[InstanceJson] | UnsetType" = UNSET
     """The instances that `/v1/services` lacks because their member is missing, but is only
     remembered or has left for a reboot. The key is left out if there are none."""
+    expected_instances: Mapping[str, int] | UnsetType = UNSET
+    """How many instances this node expects of each service, by its name in lower case. The key is
+    left out if it expects none."""
 
 
 class EntryJson(Struct):

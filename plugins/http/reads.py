@@ -22,6 +22,7 @@ from serfd.hooks import (
     prometheus_instances,
     why_not_ready,
 )
+from serfd.hooks._bundled import expected_instances
 
 from .access import Right
 from .change_listing import ChangeListing
@@ -76,6 +77,7 @@ class Reads:
                 plugins=[PluginState(each.name, each.state) for each in agent.plugins()],
                 problems=agent.problems(),
                 missing_instances=list(map(instance_json, agent.catalog.instances(gone))) or UNSET,
+                expected_instances=expected_instances(agent) or UNSET,
             )
         )
 

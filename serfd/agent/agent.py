@@ -43,6 +43,7 @@ if TYPE_CHECKING:  # a plugin's own process needs no core
     from serfd.agent.drain.orders import Orders
     from serfd.agent.drain.readers import Readers
     from serfd.agent.drain.values import DrainState, ShowProgress
+    from serfd.agent.outages.expectations import Expectations
     from serfd.agent.outages.members_file import MembersFile
     from serfd.agent.outages.outages import Outages
     from serfd.agent.resources.resources import Resources
@@ -170,6 +171,18 @@ class Agent(RunningNode):
             self._node, self.watches, self.reactor,
             started_at=self.started_at, return_timeout=lambda: self.registry.return_timeout,
         )  # fmt: skip
+
+    @cached_property
+    def expectations(self) -> "Expectations":
+        """The part that knows how many instances services should have."""
+        from serfd.agent.outages.expectations import Expectations
+
+        return Expectations(self.outages, self.reactor, self.report_problem)
+
+    def expect_instances(self, counts: Mapping[str, int]) -> None:
+        """Apply the setting `expected_instances`."""
+        if counts or "expectations" in vars(self):
+            self.expectations.configure(counts)
 
     def remember_members(self, state_dir: str) -> None:
         """Store the members in `state_dir`, if set, to notice missing ones after a restart."""
@@ -373,7 +386,7 @@ class Agent(RunningNode):
         The daemon calls this after the plugins have stopped.
         """
         self.problem_feed.stop()
-        for part in ("drains", "readers", "outages"):
+        for part in ("drains", "readers", "expectations", "outages"):
             if part in vars(self):
                 vars(self)[part].stop()
         stopped = [self.registry.stop(), self._stored_tags.file.stop()]

@@ -38,6 +38,7 @@ from serfd.subprocesses.process import last_lines
 from serfd.toolkit.common_settings import common_settings
 from serfd.toolkit.file_verdict import FileFacts, FileVerdict, judge
 from serfd.toolkit.kept_list import KeptList
+from serfd.toolkit.remembered import Remembered
 from serfd.toolkit.run_progress import Phrases
 from serfd.toolkit.runs import WAIT, WAIT_MAX, Runs, watch_served
 
@@ -209,6 +210,7 @@ class GeneratedFile:
         self._reload_due = False
         self._reload_failures = 0
         self._watch = self._new_watch()
+        self._remembered = self._new_remembered()
         self._me = agent.watch(lambda it: it.name == agent.name, self._runs.follow, trusted=False)
         self._ends = [
             self._me.close,
@@ -240,17 +242,16 @@ class GeneratedFile:
         if (old.target, old.reload) != (new.target, new.reload):
             self._edit = None
         if len({(_selection(it), it.service, it.allow_empty) for it in (old, new)}) > 1:
-            self._watch.close()
-            self._kept.close()
+            self._close_lists()
             self._watch, self._kept = self._new_watch(), self._new_kept_list()
+            self._remembered = self._new_remembered()
         self._render = render
         self._configure_runs()
         self._runs.start()
 
     async def stop(self) -> None:
         """Stop updating the file, and wait for a running update; cancelling aborts that update."""
-        self._watch.close()
-        self._kept.close()
+        self._close_lists()
         self._outdated.set(None)
         for end in self._ends:
             end()
@@ -271,6 +272,24 @@ class GeneratedFile:
             service=settings.service, trusted=not settings.allow_empty,
         )  # fmt: skip
 
+    def _new_remembered(self) -> Remembered | None:
+        # A member that has failed has no healthy instance, so `service` never selects it.
+        has_failed = "failed" in self._settings.statuses and not self._settings.service
+        return Remembered(self._agent, self._runs.follow) if has_failed else None
+
+    def _close_lists(self) -> None:
+        self._watch.close()
+        self._kept.close()
+        if self._remembered is not None:
+            self._remembered.close()
+
+    def _only_remembered(self) -> list[Member]:
+        """Return the selected failed members that the member list lacks since a restart."""
+        if self._remembered is None:
+            return []
+        found = filter(_selection(self._settings), self._remembered.by_name.values())
+        return [each for each in found if self._agent.member(each.name) is None]
+
     def _new_kept_list(self) -> KeptList:
         settings = self._settings
         return KeptList(
@@ -283,7 +302,9 @@ class GeneratedFile:
             self.changed()
 
     def _inputs(self) -> object:
-        return self._watch.version, self._me.version, self._agent.trust, self._agent.catalog
+        agent = self._agent
+        remembered = None if self._remembered is None else self._remembered.by_name
+        return self._watch.version, self._me.version, agent.trust, agent.catalog, remembered
 
     async def _verify(self, _: object = None) -> None:
         """Rewrite the generated file if another program has deleted or changed it."""
@@ -330,7 +351,10 @@ class GeneratedFile:
     async def _write(self) -> float | None:
         """Render and write the file if it differs; return the seconds until a retry, or None."""
         settings, agent = self._settings, self._agent
-        selected = self._watch.members
+        selected: Sequence[Member] = self._watch.members
+        if remembered := self._only_remembered():
+            by_name = {each.name: each for each in (*remembered, *selected)}
+            selected = tuple(by_name[name] for name in sorted(by_name))
         self._runs.begin()
         trust, is_complete = agent.trust, self._watch.is_complete
         path, has_content = await self._on_disk(_found, settings.target)

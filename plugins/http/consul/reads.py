@@ -189,7 +189,7 @@ class Consul:
     def _nodes(self, call: Call) -> Listing:
         matches = filter_of(call, values.node(self._agent.me, self._dc))
         encode = _encoder(call, lambda it: filter(matches, [values.node(it, self._dc)]))
-        return Listing(encode, topics=_tables(call, Table.NODES))
+        return Listing(encode, has_remembered=True, topics=_tables(call, Table.NODES))
 
     def _node(self, call: Call) -> Listing:
         matches = filter_of(call, values.instance(self._agent.me, _EXAMPLE))
@@ -205,6 +205,7 @@ class Consul:
             _encoder(call, entries),
             lambda parts: parts[0] if parts else missing,
             node=call.values[0],
+            has_remembered=True,
             topics=_tables(call, Table.NODES, Table.SERVICES),
         )
 
@@ -220,7 +221,8 @@ class Consul:
                 found.setdefault(name, set()).update(tags)
             return json_of({name: sorted(found[name]) for name in sorted(found)})
 
-        return Listing(_encoder(call, tags), assemble, topics=_tables(call, Table.SERVICES))
+        topics = _tables(call, Table.SERVICES)
+        return Listing(_encoder(call, tags), assemble, has_remembered=True, topics=topics)
 
     def _service(self, call: Call) -> Listing:
         entries = self._instances(call, partial(values.catalog_entry, datacenter=self._dc))
@@ -280,7 +282,7 @@ class Consul:
             members = self._directory.listings.members_with(name).values()
             return (name,) if any(map(Catalog.LISTED, members)) else (name, *Table)
 
-        return Listing(_encoder(call, entries), service=name, topics=topics)
+        return Listing(_encoder(call, entries), service=name, has_remembered=True, topics=topics)
 
     def _checks(self, call: Call, is_wanted: Test, *, service: str = "", node: str = "") -> Listing:
         matches = filter_of(call, values.node_checks(self._agent.me)[0])
@@ -292,7 +294,8 @@ class Consul:
             return [check for check in checks if is_wanted(check) and matches(check)]
 
         topics = _tables(call, Table.CHECKS, service=service)
-        return Listing(_encoder(call, entries), service=service, node=node, topics=topics)
+        encode = _encoder(call, entries)
+        return Listing(encode, service=service, node=node, has_remembered=True, topics=topics)
 
     def _list(self, make: Callable[[Call], Listing], call: Call) -> Response:
         """Answer immediately, or when the index differs from the one that the client has."""

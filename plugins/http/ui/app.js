@@ -74,8 +74,9 @@ choose();
 
 /** Show this node's problems, and return its name. */
 async function readStatus() {
-  const { name, problems, missing_instances: missing = [] } = await get("v1/status");
+  const { name, problems, missing_instances: missing = [], expected_instances: expected = {} } = await get("v1/status");
   store.setMissingInstances(missing);
+  store.setExpectedInstances(expected);
   const items = problems.map(({ severity, cause, remedy, nodes }) =>
     h("li", { class: severity === "error" ? "critical" : "warning" },
       h("strong", {}, `${severity}: ${cause}`), h("br"), `On ${nodes.join(" or ")}: ${remedy}`));

@@ -3,7 +3,7 @@
 import { dot, h, tagList } from "./dom.js";
 import { FilteredList } from "./list.js";
 import { go, here } from "./place.js";
-import { HEALTHS, isHealthy } from "./store.js";
+import { HEALTHS } from "./store.js";
 
 const SUMMARY_MAX = 200; // services, the worst first; the filter finds the others
 
@@ -45,16 +45,20 @@ export class ServiceList extends FilteredList {
     if (this.items().length) return "No instance matches. Change the filter, or choose other statuses.";
     if (this.store.catalogProblem !== "") return "Waiting for this node …";
     if (this.#chosen) return `No member has the service ${this.#chosen}.`;
+    if (this.store.expected.size) return "No member has an instance of the services that are expected.";
     return "No member has a service. Declare one in a table such as [services.web].";
   }
 
   #summarize() {
-    const services = [...this.store.byService].filter(([name], place) => place < SUMMARY_MAX || name === this.#chosen);
-    this.summary.replaceChildren(...services.map(([name, instances]) => {
-      const healthy = instances.filter(isHealthy).length;
-      const onclick = () => go({ view: "services", name: name === this.#chosen ? "" : name });
-      return h("button", { "aria-pressed": String(name === this.#chosen), onclick },
-        h("b", {}, dot(instances[0].health), instances[0].name), ` ${healthy} of ${instances.length} healthy`);
+    const { store } = this;
+    const short = [...store.expected].filter(([key, count]) => (store.byService.get(key)?.length ?? 0) < count).map(([key]) => key);
+    const keys = [...new Set([...short, ...store.byService.keys()])].filter((key, place) => place < SUMMARY_MAX || key === this.#chosen);
+    this.summary.replaceChildren(...keys.map((key) => {
+      const { name, instances, healthy, total } = store.tally(key);
+      const worst = instances[0]?.health ?? "critical";
+      const onclick = () => go({ view: "services", name: key === this.#chosen ? "" : key });
+      return h("button", { "aria-pressed": String(key === this.#chosen), onclick },
+        h("b", {}, dot(worst === "passing" && healthy < total ? "warning" : worst), name), ` ${healthy} of ${total} healthy`);
     }));
   }
 }

@@ -17,6 +17,7 @@ export class Store extends EventTarget {
   instances = []; // trouble first, then by name
   byService = new Map();
   byNode = new Map();
+  expected = new Map(); // how many instances this node expects of a service
   catalogProblem; // why the instances may be outdated; undefined until they can be read
   session; // the user and the right; undefined until they are read
   #listed = []; // the instances in the catalog
@@ -71,6 +72,19 @@ export class Store extends EventTarget {
     this.#missingAsSent = JSON.stringify(missing);
     this.#missing = missing.map(described);
     this.#group();
+  }
+
+  setExpectedInstances(counts) {
+    if (JSON.stringify(Object.entries(counts)) === JSON.stringify([...this.expected])) return;
+    this.expected = new Map(Object.entries(counts));
+    this.#group();
+  }
+
+  /** Return a service's name, healthy instances, and how many it has or should have. */
+  tally(key) {
+    const instances = this.byService.get(key) ?? [];
+    const total = Math.max(instances.length, this.expected.get(key) ?? 0);
+    return { name: instances[0]?.name ?? key, instances, healthy: instances.filter(isHealthy).length, total };
   }
 
   #group() {

@@ -4,14 +4,23 @@ Every member derives the same list from its own view, so the list never travels.
 follows it, it costs nothing but one pass over the members for each read.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Mapping
 from math import inf
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.task import deferLater
 
 from serfd.agent.listeners import Listeners
-from serfd.agent.outages.rules import GRACE, MEETING_TIME, OutageRules, Verdict
+from serfd.agent.outages.rules import (
+    GRACE,
+    MEETING_TIME,
+    STARTING_TIME,
+    Expected,
+    OutageRules,
+    Verdict,
+    vanished,
+    vanished_services,
+)
 from serfd.agent.outages.values import Outage
 from serfd.agent.view.catalog import Catalog
 from serfd.agent.view.may_act import Situation, doubt_about_outages
@@ -23,6 +32,9 @@ from serfd.net.timer import Timer
 
 if TYPE_CHECKING:
     from serfd.serf.node import Node
+
+GATHER_TIME = 0.1
+"""Seconds for which changes of the remembered members are gathered: many return at once."""
 
 _ALIVE = Selection(statuses=(Status.ALIVE,))
 
@@ -42,6 +54,15 @@ class Outages:
         self._started_at = started_at
         self._return_timeout = return_timeout
         self._listeners: Listeners[[]] = Listeners()
+        self._counters: Listeners[[]] = Listeners()
+        """The listeners that also follow the shortages."""
+        self._rememberers: Listeners[[]] = Listeners()
+        self._remembering = Timer(reactor, self._rememberers.call)
+        self._missing_version = self._missing.version
+        self.expected: Mapping[str, int] = {}
+        """How many instances each service should have, by its name in lower case."""
+        self._is_joining = node.trust is Trust.JOINING
+        self._starting_until = started_at + STARTING_TIME
         self._timer = Timer(reactor, self._announce)
         self._followed: _Followed | None = None
         self._announced: tuple[Outage, ...] | None = None
@@ -65,23 +86,64 @@ class Outages:
 
     def current(self) -> tuple[Outage, ...] | None:
         """Return what is down, sorted; None while there is a `doubt`."""
+        verdict = self.verdict()
+        return None if verdict is None else verdict.outages
+
+    def verdict(self) -> Verdict | None:
+        """Return what is down or short of instances; None while there is a `doubt`."""
         if doubt_about_outages(self.situation()):
             return None
-        now = self._reactor.seconds()
+        now, expected = self._reactor.seconds(), self._expected()
         if self._followed is not None:
-            return self._followed.verdict(now, self._return_timeout()).outages
+            return self._followed.verdict(now, self._return_timeout(), expected)
         catalog = Catalog(self._watches.rules)
         rules = OutageRules(catalog, grace=0.0)
-        rules.recount(catalog, filter(_ALIVE, self._node.members()), now)
-        return rules.verdict(self._missing.by_name.values(), now, self._return_timeout()).outages
+        rules.recount(catalog, filter(_ALIVE, self._node.members()), now, expected.counts)
+        return rules.verdict(self._missing.by_name.values(), now, self._return_timeout(), expected)
+
+    def with_reported(self, services: Collection[str]) -> list[Outage] | None:
+        """Return `current` for a status, with the `services` that members expect and do not find.
+
+        An expectation of this node is left out while the cluster may still be starting.
+        """
+        if (outages := self.current()) is None:
+            return None
+        early = {each for each in vanished_services(outages) if each.is_pending}
+        found = {each.key: each for each in map(vanished, services)}
+        found |= {each.key: each for each in outages if each not in early}
+        return [found[key] for key in sorted(found)]
+
+    def expect(self, counts: Mapping[str, int]) -> None:
+        """Replace `expected`."""
+        self.expected = counts
+        self.review()
 
     def missing_members(self) -> list[Member]:
         """Return the members that have failed or are expected back, sorted by their names."""
         return [each.member for _, each in sorted(self._missing.by_name.items())]
 
-    def follow(self, listener: Callable[[], object]) -> Callable[[], None]:
-        """Call `listener` after each change of `current`, until the result is called."""
-        end = self._listeners.add(listener, self._stop_if_unheard)
+    def remembered(self) -> list[Member]:
+        """Return the failed members that `members` lacks, because this node has restarted since.
+
+        A member that is away for a reboot is not among them: before the restart, it had left.
+        """
+        missing = (each.member for each in self._missing.by_name.values())
+        return [it for it in missing if not it.unattended and self._node.member(it.name) is None]
+
+    def follow_remembered(self, listener: Callable[[], object]) -> Callable[[], None]:
+        """Call `listener` soon, and when `remembered` may have changed; return what ends this."""
+        self._remembering.set_within(0.0)
+        return self._rememberers.add(listener)
+
+    def follow(
+        self, listener: Callable[[], object], *, with_shortages: bool = False
+    ) -> Callable[[], None]:
+        """Call `listener` after each change of `current`, until the result is called.
+
+        `with_shortages`, it is called whenever `verdict` may have changed.
+        """
+        listeners = self._counters if with_shortages else self._listeners
+        end = listeners.add(listener, self._stop_if_unheard)
         if self._followed is None:
             self._followed = _Followed(self._node, self._watches, self._reactor, self._announce)
             self._announced = self.current()
@@ -89,19 +151,43 @@ class Outages:
 
     def review(self) -> None:
         """Something has changed that the list depends on: tell the listeners soon, if need be."""
+        self._note_joining()
+        if self._rememberers and self._missing_version != self._missing.version:
+            self._missing_version = self._missing.version
+            self._remembering.set_within(GATHER_TIME)
         if self._followed is not None:
             self._timer.set_within(0.0)
 
     def stop(self) -> None:
         """Stop following the members."""
+        self._remembering.cancel()
+        self._unfollow()
+
+    def _unfollow(self) -> None:
         self._timer.cancel()
         if self._followed is not None:
             self._followed.watch.stop()
         self._followed = self._announced = None
 
     def _stop_if_unheard(self) -> None:
-        if not self._listeners:
-            self.stop()
+        if not (self._listeners or self._counters):
+            self._unfollow()
+
+    def _note_joining(self) -> None:
+        if self._is_joining and self._node.trust is not Trust.JOINING:
+            self._is_joining = False
+            self._starting_until = self._reactor.seconds() + STARTING_TIME
+
+    def _expected(self) -> Expected:
+        if not self.expected:
+            return Expected()
+        self._note_joining()
+        # After its own reboot, this node no longer knows which instances it is waiting for.
+        own = self._node.member(self._node.name)
+        due_at = self._starting_until
+        if own is not None and own.unattended == "expected":
+            due_at = max(due_at, self._started_at + self._return_timeout())
+        return Expected(self.expected, due_at)
 
     def _situation(self) -> Situation:
         node, now = self._node, self._reactor.seconds()
@@ -127,7 +213,7 @@ class Outages:
             return
         now, outages, due = self._reactor.seconds(), None, inf
         if not self.doubt:
-            outages, due = self._followed.verdict(now, self._return_timeout())
+            outages, due, _ = self._followed.verdict(now, self._return_timeout(), self._expected())
         elif self._node.trust and not self._node.layer.trust_rule.is_catching_up:
             due = now + 1.0  # the core is about to wake up, and may find nothing to catch up on
         elif self._may_be_survivor:
@@ -136,6 +222,7 @@ class Outages:
         if outages is not self._announced and outages != self._announced:
             self._announced = outages
             self._listeners.call()
+        self._counters.call()
 
 
 class _Followed:
@@ -149,8 +236,8 @@ class _Followed:
         self._service_rules = watches.rules
         self._rules = OutageRules(Catalog(watches.rules), grace=GRACE)
         self._verdict = Verdict((), -inf)
-        self._basis = 0, 0.0
-        """The version of the missing members and the `return_timeout` behind the verdict."""
+        self._basis = 0, 0.0, Expected()
+        """The version of the missing members, `return_timeout` and expectations of the verdict."""
         self.watch = watch = Watch(watches, _ALIVE, trusted=False)
 
         def look_if_due() -> None:
@@ -159,15 +246,18 @@ class _Followed:
 
         watch.start(lambda: deferLater(reactor, 0, look_if_due))
 
-    def verdict(self, now: float, return_timeout: float) -> Verdict:
-        basis = self._missing.version, return_timeout
+    def verdict(self, now: float, return_timeout: float, expected: Expected) -> Verdict:
+        basis = self._missing.version, return_timeout, expected
         is_outdated = basis != self._basis or now >= self._verdict.valid_until
         for old, new in self.watch.changes().values():
             is_outdated |= self._rules.replace(old, new, now)
-        if self._service_rules != self._watches.rules:
+        expects_others = expected.counts.keys() != self._basis[2].counts.keys()
+        if self._service_rules != self._watches.rules or expects_others:
             self._service_rules, is_outdated = self._watches.rules, True
-            self._rules.recount(Catalog(self._service_rules), self.watch.by_name.values(), now)
+            alive = self.watch.by_name.values()
+            self._rules.recount(Catalog(self._service_rules), alive, now, expected.counts)
         if is_outdated:
             missing = self._missing.by_name.values()
-            self._verdict, self._basis = self._rules.verdict(missing, now, return_timeout), basis
+            self._verdict = self._rules.verdict(missing, now, return_timeout, expected)
+            self._basis = basis
         return self._verdict

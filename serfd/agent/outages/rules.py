@@ -1,22 +1,25 @@
 """`OutageRules`: decides what is down. A pure class; all times are monotonic seconds."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from math import inf
 from operator import attrgetter
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from serfd.agent.outages.values import Outage
+from serfd.agent.outages.presence import Presence, is_taken_out
+from serfd.agent.outages.values import UNMET, Outage
 from serfd.agent.view.catalog import Catalog
 from serfd.events import STICKY, Instance, Member, health_in
-from serfd.problems import printable
+from serfd.problems import NodeProblem, printable
 from serfd.serf.missing import Missing
 
 GRACE = 30.0
 """Seconds that a new instance has to pass its checks, which begin as critical."""
 MEETING_TIME = 30.0
 """Seconds that a node which has restarted has to meet the members that it knew before."""
+STARTING_TIME = 60.0
+"""Seconds from a node's first meeting with its cluster in which an expectation raises nothing."""
 
 _START_IT = "check the host and its serfd; if it is gone for good, serfctl force-leave {}"
 _LOOK_THERE = "serfctl status on {} shows the check that fails"
@@ -28,6 +31,15 @@ class _Critical(NamedTuple):
     pending_until: float
 
 
+class Expected(NamedTuple):
+    """What the cluster should have."""
+
+    counts: Mapping[str, int] = {}
+    """The number of instances, at least 1, by the name of the service in lower case."""
+    due_at: float = -inf
+    """Before this time, the cluster may still be starting."""
+
+
 class Verdict(NamedTuple):
     """What is down at one moment."""
 
@@ -35,6 +47,8 @@ class Verdict(NamedTuple):
     """Sorted by their keys."""
     valid_until: float
     """When the passing of time alone will change the list; infinite if it will not."""
+    shortages: tuple[NodeProblem, ...] = ()
+    """A problem for each service that has fewer instances than expected, but is not down."""
 
 
 class OutageRules:
@@ -48,9 +62,13 @@ class OutageRules:
         """The number of healthy instances of each service that has any."""
         self._critical: dict[str, dict[tuple[str, str, str], _Critical]] = {}
         """By member, its critical instances under their keys."""
+        self._presence = Presence()
 
-    def recount(self, catalog: Catalog, alive: Iterable[Member], now: float) -> None:
-        """Count all living members anew, because the rules by which tags imply services differ."""
+    def recount(
+        self, catalog: Catalog, alive: Iterable[Member], now: float, expected: Collection[str] = ()
+    ) -> None:
+        """Count all living members anew, with other rules for tags or other `expected` services."""
+        self._presence.begin(expected)
         self._catalog = catalog
         self._healthy.clear()
         for member in alive:
@@ -65,7 +83,8 @@ class OutageRules:
         assert member is not None
         before = self._catalog.instances([old]) if old else []
         after = self._catalog.instances([new]) if new else []
-        is_relevant, critical = False, []
+        is_relevant = self._presence.replace(member.name, new, now, before=before, after=after)
+        critical = []
         # Adding comes first, so that no count touches 0 for an instance that stays healthy.
         for each in after:
             if each.is_healthy:
@@ -85,8 +104,14 @@ class OutageRules:
             }
         return is_relevant or bool(critical or was_critical)
 
-    def verdict(self, missing: Iterable[Missing], now: float, return_timeout: float) -> Verdict:
-        """Return what is down, given the members that are missing."""
+    def verdict(
+        self, missing: Collection[Missing], now: float, return_timeout: float,
+        expected: Expected = Expected(),  # noqa: B008 - it is immutable
+    ) -> Verdict:  # fmt: skip
+        """Return what is down, given the members that are missing.
+
+        The services in `expected` must be those that `recount` was last given.
+        """
         found: list[Outage] = []
         deadlines: list[float] = []
         for instances in self._critical.values():
@@ -106,8 +131,34 @@ class OutageRules:
                     is_pending.get(outage.service, True) and outage.is_pending
                 )
         found += [_of_service(name, is_pending=it) for name, it in is_pending.items()]
+        shortages = []
+        if expected.counts:
+            present, changes_at = self._present(missing, now, return_timeout)
+            deadlines += (changes_at, expected.due_at)
+            is_starting = now < expected.due_at
+            for name, count in expected.counts.items():
+                if name in is_pending or present[name] >= count:
+                    continue
+                if not present[name]:
+                    found.append(vanished(name, is_pending=is_starting))
+                elif not is_starting:
+                    shortages.append(_shortage(name, present[name], count, found))
         valid_until = min((each for each in deadlines if each > now), default=inf)
-        return Verdict(tuple(sorted(found, key=attrgetter("key"))), valid_until)
+        return Verdict(tuple(sorted(found, key=attrgetter("key"))), valid_until, tuple(shortages))
+
+    def _present(
+        self, missing: Collection[Missing], now: float, return_timeout: float
+    ) -> tuple[Mapping[str, int], float]:
+        """Return the present instances of each expected service, and when time will change that."""
+        away = [
+            instance
+            for each in missing
+            for instance in self._catalog.instances([each.member])
+            if instance.service.health == "maint"
+            or now < each.at + _time_to_return(each.member, return_timeout)
+        ]
+        attended = {each.member.name for each in missing if is_taken_out(each.member)}
+        return self._presence.count(away, attended, now, return_timeout)
 
     def _count(self, healthy: Instance, step: int) -> bool:
         """Count a healthy instance; return whether it is the first or the last of its service."""
@@ -139,6 +190,20 @@ class OutageRules:
                     cause=printable(f"{each.service.id} is down, because {member.name} {state}"),
                     address=each.address,
                 )  # fmt: skip
+
+
+def vanished(service: str, *, is_pending: bool = False) -> Outage:
+    """Return the outage of a service that is expected, and has no instance at all."""
+    return replace(
+        _of_service(service, is_pending=is_pending),
+        remedy="start an instance; if it is retired, set it to 0 in expected_instances",
+    )
+
+
+def vanished_services(outages: Collection[Outage]) -> list[Outage]:
+    """Return the outages of those services that only an expectation shows to be down."""
+    seen = {each.service for each in outages if each.kind == "instance"}
+    return [each for each in outages if each.kind == "service" and each.service not in seen]
 
 
 def held_by(member: Member) -> list[str]:
@@ -183,3 +248,16 @@ def _of_service(name: str, *, is_pending: bool) -> Outage:
         remedy="repair one of its instances, or start another",
         is_pending=is_pending,
     )  # fmt: skip
+
+
+def _shortage(service: str, present: int, expected: int, down: Iterable[Outage]) -> NodeProblem:
+    """Return the problem, which is no news if the instances that are down explain all of it."""
+    cause = printable(f"{service} has {present} of {expected} expected instances")
+    remedy = "repair or start an instance on any member, or lower expected_instances here"
+    lost = [each for each in down if each.kind == "instance" and each.service == service]
+    due_to = ""
+    if present + len(lost) >= expected:
+        first = min(lost, key=attrgetter("key"))
+        is_living = first.since is None
+        due_to = f"instance {first.problem.subject}" if is_living else f"member {first.member}"
+    return NodeProblem(UNMET, cause, remedy, subject=service, due_to=due_to)

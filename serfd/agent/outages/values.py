@@ -7,6 +7,8 @@ from msgspec import Struct
 from serfd.problems import NodeProblem
 
 OutageKind: TypeAlias = Literal["member", "service", "instance"]
+UNMET = "expected"
+"""The kind of the problem that a service has fewer instances than expected, or none."""
 
 
 class Outage(Struct, frozen=True, kw_only=True):

@@ -1,0 +1,92 @@
+"""`Expectations`: how many instances each service should have, and the problems if it has fewer.
+
+Expectations do not travel. A member that has one reports it as a problem of its own while it is not
+met. So `status -all` and alerts have it even if the member that collects them lacks the setting.
+"""
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from msgspec.structs import replace
+
+from serfd.agent.outages.outages import Outages
+from serfd.agent.outages.rules import vanished_services
+from serfd.agent.outages.values import UNMET
+from serfd.agent.problem_list import Retraction
+from serfd.bounded import BoundedMap
+from serfd.net.timer import Timer
+from serfd.problems import ProblemSet, Report
+
+INSTALLED_MAX = 256
+"""Services that plugins may expect at a time; one more pushes out the oldest."""
+RELOAD_TIME = 10.0
+"""Seconds for which a plugin's expectation outlasts its end, so that a reload ends no outage."""
+
+
+class _Expectation(Retraction):
+    def __init__(self, reported: BoundedMap[Retraction, str], ended: Callable[[], None]) -> None:
+        super().__init__(reported)
+        self._ended = ended
+
+    def __call__(self) -> None:
+        super().__call__()
+        self._ended()
+
+
+class Expectations:
+    """Joins the setting `expected_instances` with what plugins have installed."""
+
+    def __init__(self, outages: Outages, reactor: Any, report: Report) -> None:
+        self._outages = outages
+        self._configured: Mapping[str, int] = {}
+        self._installed: BoundedMap[Retraction, str] = BoundedMap(INSTALLED_MAX)
+        self._implied: set[str] = set()
+        """The services in `_installed`, and those that have left it within `RELOAD_TIME`."""
+        self._forgetting = Timer(reactor, self._forget)
+        self._problems = ProblemSet(report)
+        self._unfollow: Callable[[], None] | None = None
+        self._is_stopped = False
+
+    def configure(self, counts: Mapping[str, int]) -> None:
+        """Take the setting `expected_instances`, which has precedence over plugins."""
+        self._configured = {name.lower(): count for name, count in counts.items()}
+        self._apply()
+
+    def expect(self, service: str) -> Retraction:
+        """Expect an instance of a service until the result is called."""
+        expectation = _Expectation(self._installed, self._forget_soon)
+        self._installed[expectation] = service.lower()
+        self._implied.add(service.lower())
+        self._apply()
+        return expectation
+
+    def stop(self) -> None:
+        """Set no further timer."""
+        self._is_stopped = True
+        self._forgetting.cancel()
+
+    def _forget_soon(self) -> None:
+        if not self._is_stopped:
+            self._forgetting.set(RELOAD_TIME)
+
+    def _forget(self) -> None:
+        self._implied = set(self._installed.values())
+        self._apply()
+
+    def _apply(self) -> None:
+        counts = dict.fromkeys(self._implied, 1) | dict(self._configured)
+        self._outages.expect({name: count for name, count in sorted(counts.items()) if count})
+        if self._outages.expected and self._unfollow is None and not self._is_stopped:
+            self._unfollow = self._outages.follow(self._report, with_shortages=True)
+        elif not self._outages.expected and self._unfollow is not None:
+            self._unfollow()
+            self._unfollow = None
+        self._report()
+
+    def _report(self) -> None:
+        problems = []
+        if self._outages.expected and (verdict := self._outages.verdict()) is not None:
+            # Every member can see for itself that a service with a critical instance is down.
+            down = [it for it in vanished_services(verdict.outages) if not it.is_pending]
+            problems = [*(replace(it.problem, kind=UNMET) for it in down), *verdict.shortages]
+        self._problems.replace(problems)

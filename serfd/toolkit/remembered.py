@@ -1,0 +1,33 @@
+"""`Remembered`: the failed members that the member list lacks since a restart of serfd."""
+
+from collections.abc import Callable, Mapping
+
+from serfd.events import Member
+from serfd.host.plugin_agent import PluginAgent
+
+
+class Remembered:
+    """Completes a list that has failed members, so that a restart does not drop a dead host.
+
+    A member that has just returned may still be here for a moment, so the member list comes first.
+    """
+
+    def __init__(self, agent: PluginAgent, changed: Callable[[], object]) -> None:
+        """`changed` is called soon after each change, until `close` or the plugin's stop."""
+        self._agent = agent
+        self._changed = changed
+        self._by_name: Mapping[str, Member] | None = None
+        self.close = agent._while_running(
+            lambda: agent._agent.outages.follow_remembered(self._outdate)
+        )
+
+    @property
+    def by_name(self) -> Mapping[str, Member]:
+        """The members, all with the status failed. Each change replaces the mapping."""
+        if self._by_name is None:
+            self._by_name = {each.name: each for each in self._agent._agent.outages.remembered()}
+        return self._by_name
+
+    def _outdate(self) -> None:
+        self._by_name = None
+        self._changed()

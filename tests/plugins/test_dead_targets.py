@@ -1,0 +1,78 @@
+"""A dead host stays a target of Prometheus across a restart of serfd, until it is removed."""
+
+import json
+
+import pytest
+
+from tests.plugins.agents import Idle
+from tests.plugins.http_clients import Client, ask, get
+
+pytestmark = pytest.mark.slow
+
+HEALTH = "/v1/health/service/exporter"
+PATHS = [
+    f"{HEALTH}?tag=metrics", "/v1/catalog/service/exporter", "/v1/catalog/nodes",
+    "/v1/catalog/node/n3", "/v1/health/node/n3", "/v1/health/state/critical",
+]  # fmt: skip
+
+
+class Site:
+    """Prometheus runs on n1, and n3 has the only instance of `exporter`."""
+
+    def __init__(self, cluster, folder):
+        self.cluster, self.folder = cluster, folder
+        cluster.set_service("n3", "exporter", port=9100, tags=["metrics"], meta={"rack": "7"})
+        cluster.load(Idle, on=["n2", "n3"])
+        cluster.load("http", consul={})
+        table = {"port": 9100, "exclude": []}
+        for name, statuses in {"all": ["alive", "failed"], "alive": ["alive"]}.items():
+            cluster.load("prometheus_sd", name, target=folder / name, statuses=statuses, **table)
+
+    def targets(self, file="all"):
+        self.cluster.run(3)
+        groups = json.loads((self.folder / file).read_text())
+        return {
+            it["labels"]["__meta_serf_name"]: it["labels"]["__meta_serf_status"] for it in groups
+        }
+
+    def have_n3(self):
+        return [path for path in PATHS if '"n3"' in json.dumps(get(self.cluster, path))]
+
+
+@pytest.mark.parametrize("settings", [{}, {"state_dir": ""}], ids=["stored", "told by peers"])
+@pytest.mark.parametrize("end", ["returns", "is removed"])
+def test_a_failed_member_stays_in_the_file_and_in_consuls_lists(
+    serf_cluster, tmp_path, settings, end
+):
+    cluster = serf_cluster(3, **settings)
+    site = Site(cluster, tmp_path)
+    cluster.fail("n3")
+    before = site.targets(), site.have_n3(), get(cluster, HEALTH)[0]["Service"]
+    assert before[:2] == ({"n1": "alive", "n2": "alive", "n3": "failed"}, PATHS)
+    cluster.restart("n1")
+    assert (site.targets(), site.have_n3(), get(cluster, HEALTH)[0]["Service"]) == before
+    assert get(cluster, "/v1/catalog/services") == {"exporter": ["metrics"]}
+    assert (list(site.targets("alive")), get(cluster, f"{HEALTH}?passing")) == (["n1", "n2"], [])
+    assert get(cluster, "/v1/members")["total"] == len(get(cluster, "/v1/agent/members")) == 2
+
+    waiting, index = Client(cluster), ask(cluster, "GET", HEALTH).headers["X-Consul-Index"]
+    waiting.send("GET", f"{HEALTH}?index={index}&wait=60s")
+    if end == "returns":
+        cluster.restart("n3")
+        assert site.targets()["n3"] == "alive"
+    else:
+        cluster.plugin("idle", on="n2").agent.force_leave("n3")
+        assert (list(site.targets()), site.have_n3()) == (["n1", "n2"], [])
+    assert waiting.reply().headers["X-Consul-Index"] != index
+
+
+def test_a_member_that_has_left_for_a_reboot_does_not_become_a_target(serf_cluster, tmp_path):
+    cluster = serf_cluster(3)
+    site = Site(cluster, tmp_path)
+    cluster.plugin("idle", on="n3").agent.registry.set_maintenance(
+        "", enable=True, until_restart=True
+    )
+    cluster.run(2)
+    cluster.leave("n3")
+    cluster.restart("n1")
+    assert (list(site.targets()), site.have_n3()) == (["n1", "n2"], [])
