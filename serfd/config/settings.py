@@ -22,6 +22,7 @@ from serfd.config.value_checks import (
     decode_key,
     parse_networks,
 )
+from serfd.text import is_printable
 
 LOG_LEVELS = ("TRACE", "DEBUG", "INFO", "WARN", "ERR")
 RPC_RIGHTS = ("none", "read", "register", "write", "admin")
@@ -48,7 +49,23 @@ _LIKELY_TAGS = ("interface", "profile", "protocol", "role", "services")
 
 ABOVE_TABLES = "Settings belong above the first [table] of the file"
 
+EXPECTED_MAX = 256
+"""The most services in `expected_instances`."""
+
 Positive = Annotated[int, Meta(ge=1)]
+
+
+def _check_expected(counts: dict[str, int]) -> None:
+    if len(counts) > EXPECTED_MAX:
+        raise ValueError(
+            f"expected_instances has {len(counts)} services, expected at most {EXPECTED_MAX}"
+        )
+    seen: dict[str, str] = {}
+    for name in counts:
+        if not (0 < len(name) <= 255 and is_printable(name)):
+            raise ValueError(f"expected_instances has {name[:80]!r}, which is no name of a service")
+        if (other := seen.setdefault(name.lower(), name)) != name:
+            raise ValueError(f"expected_instances has {other!r} and {name!r}, the same service")
 
 
 def _check_positive(settings: Struct, *durations: str) -> None:
@@ -405,6 +422,10 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     return_timeout: Seconds = Seconds(600.0)
     """Maintenance that no person began, as for a reboot, counts as an outage after this long."""
 
+    expected_instances: dict[str, Annotated[int, Meta(ge=0)]] = field(default_factory=dict)
+    """How many instances each service should have in the cluster. Fewer are a problem, and none is
+    an outage."""
+
     serve_when_all_fail: bool = False
     """If all instances of a service fail their checks, this node's readers serve them anyway."""
 
@@ -485,6 +506,7 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
                 'keys_from_file_only needs keyring_file, a file like ["KEY"], instead of '
                 "encrypt_key"
             )
+        _check_expected(self.expected_instances)
         for tag in self.tags:
             if not tag:
                 raise ValueError("tags: a tag needs a name, found an empty one")

@@ -135,6 +135,7 @@ class Daemon:
         agent.history.start(config.state_dir if self._surroundings.stores_history else "")
         agent.registry.start(config.services, config.state_dir)
         agent.remember_members(config.state_dir)
+        agent.expect_instances(config.expected_instances)
         if self.has_host:
             self.host.attach(self.plugins)
             self.host.hide_absence()
@@ -169,6 +170,7 @@ class Daemon:
             declare_services()
             agent.watches.serves_when_all_fail = config.serve_when_all_fail
             agent.registry.return_timeout = config.return_timeout
+            agent.expect_instances(config.expected_instances)
             await self._run_plugins()
             if changed or removed:
                 try:

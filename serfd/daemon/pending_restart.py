@@ -8,7 +8,8 @@ from serfd.problems import NodeProblem, ProblemSlot, Report
 _RELOADABLE = frozenset(
     {"log_level", "tags", "role", "leave_on_terminate", "skip_leave_on_interrupt", "plugins",
      "plugin_dirs", "own_process", "event_handlers", "rpc_tls", "services", "serve_when_all_fail",
-     "retry_join", "remote_maint", "return_timeout", "drop_in_dir", "rpc_anonymous", "rpc_users"}
+     "retry_join", "remote_maint", "return_timeout", "drop_in_dir", "rpc_anonymous", "rpc_users",
+     "expected_instances"}
 )  # fmt: skip
 
 _log = logging.getLogger("serfd.agent")

@@ -365,6 +365,32 @@ def test_a_service_that_is_down_does_not_vanish_when_the_daemon_restarts(
     expect(page.locator("service-list .row .state")).to_have_text(["critical"])
 
 
+@pytest.mark.long
+def test_a_service_that_is_expected_stays_listed_without_an_instance(
+    browser: Browser, agents: Agents
+) -> None:
+    port = free_port()
+    config = {
+        "expected_instances": {"shop": 3},
+        "plugins": {"http": {"listen": [f"127.0.0.1:{port}"]}},
+    }
+    agent = agents.start("serfd", "lb1", LOCAL, config=config)
+    agent.wait_until_ready()
+    with browser.new_context() as context:
+        dashboard = Dashboard(agent, port, context)
+        summary = dashboard.open("services").locator("service-list .summary")
+        expect(summary).to_have_text("shop 0 of 3 healthy")
+        problems = dashboard.open("problems")
+        expect(problems.locator("h1")).to_have_text("No problems")  # the cluster is starting
+        expect(problems.locator("h1")).to_have_text("1 service down", timeout=60_000 + TIMEOUT)
+        expect(problems.get_by_role("region", name="Services")).to_contain_text("shop: 0 of 3")
+        with connect(agent.rpc_addr) as client:
+            client.register("shop", port=80)
+        expect(summary).to_have_text("shop 1 of 3 healthy")
+        expect(problems.locator("h1")).to_have_text("1 warning")
+    assert dashboard.problems == []
+
+
 def test_members_services_and_their_events_have_links(dashboard: Dashboard, agents: Agents) -> None:
     name = "a?b=%#c"
     dashboard.agent.join(agents.start("serfd", name, LOCAL, config={"services": {"shop": {}}}))

@@ -4,7 +4,6 @@ import { removeButton, returnButton } from "./actions.js";
 import { get } from "./api.js";
 import { counted, dot, h, inNextFrame, setChildren, some } from "./dom.js";
 import { here, link } from "./place.js";
-import { isHealthy } from "./store.js";
 
 const PAUSE_MIN = 3000; // milliseconds between two surveys
 const PAUSE_PER_MEMBER = 30; // each member gets a question
@@ -81,15 +80,16 @@ export class ClusterProblems extends HTMLElement {
   }
 }
 
-/** Return the services with critical instances, those that are down first. */
-function servicesOf({ outages }, { byService }) {
-  const isCritical = ({ health }) => health === "critical";
+/** Return the services that are down or have critical instances, those that are down first. */
+function servicesOf({ outages }, store) {
   const down = new Set(outages.filter(({ kind }) => kind === "service").map(({ service }) => service));
-  return [...byService].map(([key, instances]) => {
-    const healthy = instances.filter(isHealthy).length;
+  const seen = new Set(outages.filter(({ kind }) => kind === "instance").map(({ service }) => service));
+  return [...new Set([...store.byService.keys(), ...down])].map((key) => {
+    const { name, instances, healthy, total } = store.tally(key);
+    const critical = instances.filter(({ health }) => health === "critical");
     const isDown = !healthy && down.has(key);
-    return { name: instances[0].name, total: instances.length, healthy, isDown, critical: instances.filter(isCritical) };
-  }).filter(({ critical }) => critical.length).sort((a, b) => b.isDown - a.isDown);
+    return { name, total, healthy, isDown, critical, hasVanished: isDown && !seen.has(key) };
+  }).filter(({ critical, hasVanished }) => critical.length || hasVanished).sort((a, b) => b.isDown - a.isDown);
 }
 
 /** Return what is wrong, each kind with its count. */
@@ -136,8 +136,10 @@ function service({ name, total, healthy, isDown, critical }) {
   const places = some(critical, ({ node, id }) =>
     link({ view: "problems", member: node, instance: id }, id === name ? node : `${id} on ${node}`));
   return finding("critical",
-    [link({ view: "services", name }, name), `: ${healthy} of ${total} healthy`],
-    [isDown && "It is down: repair an instance, or start another. ", "Critical: ", places]);
+    [link({ view: "services", name }, name), total ? `: ${healthy} of ${total} healthy` : ": no instance"],
+    critical.length
+      ? [isDown && "It is down: repair an instance, or start another. ", "Critical: ", places]
+      : "It is down: start an instance. If it is retired, set it to 0 in expected_instances.");
 }
 
 function failed(name, outages, results) {

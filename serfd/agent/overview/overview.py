@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Protocol
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
+from serfd.agent.outages.values import UNMET
 from serfd.agent.overview.deploys import DeploySurvey
 from serfd.agent.overview.reports import DeployStep, MemberReport, conclude, own_report
 from serfd.agent.overview.values import ClusterProblem, ClusterStatus
@@ -67,7 +68,10 @@ class Overview:
         members = list(agent.members())
         asked = [it.name for it in members if it.status in present or it.name == agent.name]
         status = conclude(members, await self._topic.survey(asked, _Ask()))
-        outages = list(agent.outages.current() or ())
+        # A service that another member expects is down here too, if this node lacks the setting.
+        unmet = [it for it in status.problems if it.kind == UNMET and it.is_outage]
+        if outages := agent.outages.with_reported({it.subject for it in unmet}) or []:
+            status = replace(status, problems=[it for it in status.problems if it not in unmet])
         # A member that has left for a reboot has not failed before it is overdue.
         excused = {it.name for it in members if it.status is Status.LEFT}
         excused -= {it.member for it in outages}
