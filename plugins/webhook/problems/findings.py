@@ -21,6 +21,7 @@ from serfd.hooks import (
     Status,
     readable,
 )
+from serfd.hooks._bundled import UNMET, vanished
 
 from ..formats.alertmanager import annotations_of
 from ..formats.sentences import NAMED_MAX, PLACES_MAX, plain
@@ -119,8 +120,14 @@ class Findings:
             self.of_resource(plugin, name, next(iter(members.values())), members)
             for (plugin, name), members in unheld.items()
         ]
-        for members in alike.values():
-            found += self._of_shared_problem(members, told)
+        for (kind, subject, is_outage), members in alike.items():
+            # An expectation is about the cluster, so it is one notice whichever members have it.
+            if kind != UNMET:
+                found += self._of_shared_problem(members, told)
+            elif is_outage:
+                found.append(self._of_outage(vanished(subject), None))
+            else:
+                found.append(self._of_problem(list(members.values())))
         return found
 
     def of_resource(
