@@ -81,6 +81,12 @@ class Ledger:
         succeeded = (each for each in self.of(service) if each.result == "succeeded")
         return next(filter(self.installs, succeeded), None)
 
+    def should_run(self, service: str) -> bool:
+        """Whether a job with `everywhere` and `converge` has installed the service."""
+        wanted = self.wanted(service)
+        job = self._jobs.get(wanted.job) if wanted else None
+        return job is not None and job.everywhere and job.converge
+
     def installs(self, record: Record) -> bool:
         """Whether a deploy installs a version, unlike a rolling restart of the same service.
 

@@ -6,6 +6,7 @@ A record's request has the arguments, which can be secret, so it never gets past
 from collections.abc import Callable, Mapping
 
 from serfd.hooks import Agent, DeployRecord, MemberStep, MemberVersion, ServiceDeploys
+from serfd.hooks._bundled import expect_service
 
 from .ledger import Ledger
 from .records import Entry, Record
@@ -31,9 +32,10 @@ class Showing:
         """`is_target(service)` returns whether deploys of a service include this member."""
         self._agent, self._ledger, self._is_target = agent, ledger, is_target
         self._reported: dict[str, tuple[ServiceDeploys, Callable[[], None]]] = {}
+        self._expected: dict[str, Callable[[], None]] = {}
 
     def update(self) -> None:
-        """Report each service anew whose records or version have changed."""
+        """Report each service anew whose records or version have changed, and what should run."""
         for service in self._ledger.services:
             own = {self._agent.name: self._version(service)} if self._is_target(service) else {}
             deploys = ServiceDeploys(service, own, list(map(shown, self._ledger.of(service))))
@@ -41,6 +43,10 @@ class Showing:
             if deploys != before:
                 self._reported[service] = deploys, self._agent.report_deploys(deploys)
                 retract()
+            if not self._ledger.should_run(service):
+                self._expected.pop(service, lambda: None)()
+            elif service not in self._expected:
+                self._expected[service] = expect_service(self._agent, service)
 
     def _version(self, service: str) -> MemberVersion:
         installed, wanted = self._ledger.installed(service), self._ledger.wanted(service)
