@@ -313,3 +313,15 @@ def test_a_voter_that_has_missed_the_end_of_a_start_does_not_keep_the_successor_
     world.cut |= {("a", "b"), ("b", "a"), ("c", "a")}
     world.want("a", "b")
     assert world.run(9) == ["b"]
+
+
+def test_at_a_clusters_start_a_better_candidate_gets_its_time_when_the_last_voter_has_come():
+    world = World()
+    world.tables = {name: Voter(name, 0) for name in NAMES}
+    world.cut = {(name, "c") for name in "ab"} | {("c", name) for name in "ab"}
+    world.want(*NAMES, order=tuple(NAMES), settled=())
+    assert world.run(5) == []
+    world.cut = {("a", "c"), ("c", "a")}  # c meets b first
+    assert world.run(1) == []
+    world.cut = set()
+    assert (world.run(1), len(world.starts)) == (["a"], 1)

@@ -131,7 +131,10 @@ class Succession:
         # When a cluster starts, a better candidate gets a term to become ready. Otherwise n2, which
         # is up a second before n1, would take the resource only to hand it over.
         if self._known.name not in view.settled and not self.last_holder and self._better():
-            return max(at, self._able_since + terms.term)
+            # One that is ready has had no chance before the lease was free: n1 and n2 wait for n3,
+            # which joins through n2 while n1 is busy.
+            since = self._free_since if self._hears_better_candidate() else self._able_since
+            return max(at, since + terms.term)
         return at
 
     def fit_rivals_first(self) -> float:
@@ -173,6 +176,14 @@ class Succession:
             for name in line[: line.index(self._known.name)]
             if (votes[name].role is not Role.VOTER if name in votes else name != self.last_holder)
         ]
+
+    def _hears_better_candidate(self) -> bool:
+        """Whether one of the better candidates answers, and has started the resource's plugin."""
+        known, votes = self._known, self._known.votes
+        return any(
+            name in votes and votes[name].role is Role.CANDIDATE and known.is_fresh(name)
+            for name in self._better()
+        )
 
     def _line(self) -> Sequence[str]:
         """Return the order in which the candidates bid: those that have just started come later.
