@@ -16,6 +16,8 @@ COMMITS = {
     "0.5.0": "5657c834",
     "0.6.0": "673aac37",
 }
+LAST = list(COMMITS)[-1]
+"""The version of the last release."""
 
 
 def extract(commit, folder, *paths):

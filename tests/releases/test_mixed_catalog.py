@@ -1,9 +1,10 @@
-"""A cluster with nodes of 0.4.0 shares its services both ways, also those of a large host."""
+"""A cluster with older nodes shares its services both ways, also those of a large host."""
 
 import pytest
 
 from serfd.client import connect
 from tests.interop.test_released_nodes import serfctl, start_release
+from tests.releases.sources import LAST
 from tests.system.processes import agents, until_is
 
 __all__ = ["agents", "start_release"]
@@ -32,10 +33,11 @@ def seen_by(agent):
     return seen
 
 
-def test_each_release_follows_the_services_of_the_other(agents, start_release):
+@pytest.mark.parametrize("release", ["0.4.0", LAST])
+def test_each_release_follows_the_services_of_the_other(agents, start_release, release):
     ours, theirs = instances("new", 5), instances("old", 5)
     new = agents.start("serfd", "new", config={"services": ours})
-    old = start_release("0.4.0", "old", config={"services": theirs})
+    old = start_release(release, "old", config={"services": theirs})
     old.join(new)
     expected = passing(ours | theirs)
     for agent in new, old:

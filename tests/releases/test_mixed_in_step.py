@@ -1,10 +1,11 @@
-"""`keep_in_step` on one of two real daemons, while the other runs 0.5.0."""
+"""`keep_in_step` on real daemons, of which one runs an older release."""
 
 import pytest
 
 from serfd.client import connect
 from tests.interop.test_released_nodes import start_release
-from tests.system.processes import SERFCTL, agents, run, until_is
+from tests.releases.sources import LAST
+from tests.system.processes import SERFCTL, agents, run, until, until_is
 
 __all__ = ["agents", "start_release"]
 
@@ -28,14 +29,17 @@ class Plugin:
 @pytest.mark.parametrize(
     "options", [{}, {"quorum": 0, "holder_tags": {"mirror": "yes"}}], ids=["alone", "lease"]
 )
-def test_a_drain_on_the_older_member_waits_for_the_call(agents, start_release, tmp_path, options):
+@pytest.mark.parametrize("release", ["0.5.0", LAST])
+def test_a_drain_on_the_older_member_waits_for_the_call(
+    agents, start_release, tmp_path, options, release
+):
     (target := tmp_path / "outside").touch()
     (folder := tmp_path / "mirror").mkdir()
     (folder / "mirror.py").write_text(MIRROR.format(target=target, options=options))
     web = {"services": {"web": {"port": 80}}}
     mirror = {"plugin_dirs": [str(folder)], "plugins": {"mirror": {}}, "tags": {"mirror": "yes"}}
     new = agents.start("serfd", "new", config=web | mirror)
-    old = start_release("0.5.0", "old", config=web)
+    old = start_release(release, "old", config=web)
     old.join(new)
     until_is("both instances", target.read_text, "new old")
 
@@ -44,3 +48,44 @@ def test_a_drain_on_the_older_member_waits_for_the_call(agents, start_release, t
     with connect(old.rpc_addr) as serf:
         serf.maintenance("", enable=False)
     until_is("both instances", target.read_text, "new old")
+
+
+INVENTORY = """
+from pathlib import Path
+from serfd.hooks import keep_in_step
+
+class Plugin:
+    def __init__(self, agent):
+        self.name = agent.name
+        more = {"give_up_after": 20} if agent.name == "new" else {}
+        keep_in_step(agent, self.update, quorum=2, name="inventory", **more)
+
+    def update(self, members):
+        with open("calls", "a") as calls:
+            print(self.name, file=calls)
+        if self.name == "new":
+            raise OSError("no route to the database")
+"""
+
+
+def test_a_failing_holder_lets_a_drain_of_0_6_0_pass_and_then_hands_over_to_it(
+    agents, start_release, tmp_path
+):
+    (calls := tmp_path / "calls").touch()
+    (folder := tmp_path / "inventory").mkdir()
+    (folder / "inventory.py").write_text(INVENTORY)
+    config = {"services": {"web": {"port": 80}}, "plugin_dirs": [str(folder)]}
+    config["plugins"] = {"inventory": {}}
+    new = agents.start("serfd", "new", config=config)  # it ranks first for this name of the lease
+    old = start_release("0.6.0", "old", config=config)
+    old.join(new)
+    until("the new member holds", lambda: "new" in calls.read_text())
+    before = len(calls.read_text())
+
+    words = "-enable", "-wait", "-service=web", "-delay=0s"
+    drained = run(SERFCTL, "maint", f"-rpc-addr={old.rpc_addr}", *words)
+    assert drained.returncode == 0, drained.stdout + drained.stderr
+    assert "old" not in calls.read_text()[before:]
+    until("the old member holds", lambda: "old" in calls.read_text()[before:])
+    status = SERFCTL, "status", f"-rpc-addr={new.rpc_addr}"
+    until("the problem ends", lambda: "out of step" not in run(*status).stdout)

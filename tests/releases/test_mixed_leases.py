@@ -1,9 +1,9 @@
-"""Many leases on real daemons of 0.4.0, which reads no bundles of ballots, and of today."""
+"""Many leases on real daemons of today, the last release, and 0.4.0, which reads no bundles."""
 
 import pytest
 
-from tests.releases.sources import ROOT, code_of
-from tests.system.processes import agents, all_see, until_is
+from tests.releases.sources import LAST, ROOT, code_of
+from tests.system.processes import agents, all_see, until, until_is
 
 __all__ = ["agents"]
 
@@ -12,8 +12,11 @@ pytestmark = [pytest.mark.daemon, pytest.mark.long]
 RESOURCES = [f"r{number}" for number in range(8)]
 
 
-def test_a_voter_that_is_rolled_back_renews_all_leases_and_takes_them_over(agents, tmp_path):
-    old, log, running = code_of("0.4.0", tmp_path / "old"), tmp_path / "log", {}
+@pytest.mark.parametrize("release", ["0.4.0", LAST])
+def test_a_voter_that_is_rolled_back_renews_all_leases_and_takes_them_over(
+    agents, tmp_path, release
+):
+    old, log, running = code_of(release, tmp_path / "old"), tmp_path / "log", {}
     log.touch()
 
     def start(name, code):
@@ -36,18 +39,22 @@ def test_a_voter_that_is_rolled_back_renews_all_leases_and_takes_them_over(agent
         for other in running.keys() - {name}:
             agent.join(running[other])
 
-    def were_started_on(*names):
-        expected = sorted(f"{each} {name}" for each in RESOURCES for name in names)
-        until_is("the starts", lambda: sorted(log.read_text().splitlines()), expected)
+    def starts():
+        return sorted(log.read_text().splitlines())
+
+    def starts_on(name):
+        return [f"{each} {name}" for each in RESOURCES]
 
     for name in "n1", "n2", "n3":
         start(name, ROOT)
-    were_started_on("n1")
+    # If n1 stalls for seconds while the cluster starts, n2 rightly holds before it.
+    until("n1 holds all", lambda: set(starts()).issuperset(starts_on("n1")))
+    log.write_text("")
     start("n2", old)
     # From now on, n1 needs a vote of n2 for each lease.
     running.pop("n3").kill()
     all_see([running["n1"]], n3="failed")
-    were_started_on("n1")
+    assert starts() == []
     start("n3", ROOT)
     running.pop("n1").kill()
-    were_started_on("n1", "n2")
+    until_is("the starts", starts, starts_on("n2"))

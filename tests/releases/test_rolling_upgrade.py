@@ -98,6 +98,11 @@ def lines_of(path):
     return path.read_text().splitlines() if path.exists() else []
 
 
+def runs_in(log):
+    """Return the job and the id of each run. All members give the same id to the same turn."""
+    return re.findall(r"Running job '(\S+)' \((\w+)\)", log)
+
+
 class Node:
     """A machine with both versions installed, and what it has been told to keep."""
 
@@ -119,6 +124,11 @@ class Node:
         self.notes = {}
         self.health = "passing"
         self.history = []
+        self.repeatable = set()
+        """The runs that this node may repeat, because 0.3.0 may have stopped without storing them.
+
+        test_stop_during_a_turn.py shows that, and that today's code stores every run.
+        """
 
     @property
     def agent(self):
@@ -141,6 +151,9 @@ class Node:
         self.check_history()
         before.signal(signal.SIGTERM)
         assert before.exit_code() == 1
+        if self.version == "0.3.0":
+            own = [run for run in runs_in(before.log()) if run[0] == f"only-{self.name}"]
+            self.repeatable.update(own[-1:])
         next_turn = (time.time() // TURN + 1) * TURN
         until("a turn passes while the node is down", lambda: time.time() > next_turn)
         log_end = len(before.log())
@@ -285,12 +298,11 @@ class Cluster:
             until(f"{node.name} has run every turn of its job", node.has_run_every_turn)
         until_is("the keys", self.nodes[0].seen_keys, {self.key: len(NAMES)})
         until_is("the holders", self.holders, {"n2"})
-        assert [run for run, count in self.runs().items() if count > 1] == []
+        allowed = Counter(run for node in self.nodes for run in node.repeatable)
+        assert [run for run, count in (self.runs() - allowed).items() if count > 1] == []
 
     def runs(self):
-        """Count the runs by job and id. All members give the same id to the same turn."""
-        logs = "".join(node.agent.log() for node in self.nodes)
-        return Counter(re.findall(r"Running job '(\S+)' \((\w+)\)", logs))
+        return Counter(run for node in self.nodes for run in runs_in(node.agent.log()))
 
     def wait_for_shared_job(self):
         earlier = self.runs()
@@ -303,7 +315,7 @@ class Cluster:
             until_is(f"the events that {node.name} handled", handled, self.events)
 
 
-@pytest.mark.parametrize("old", ["0.3.0", "0.4.0", "0.5.0"])
+@pytest.mark.parametrize("old", ["0.3.0", "0.4.0", "0.5.0", "0.6.0"])
 def test_a_rolling_upgrade_with_a_rollback_of_one_node_loses_nothing(agents, tmp_path, old):
     cluster = Cluster(agents, tmp_path, old)
     n1, n2, _, _, n5 = cluster.nodes
