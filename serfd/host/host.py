@@ -118,7 +118,7 @@ class PluginHost:
         without_waiting(self.first_tags.set(loaded, blocking=True))
 
     def hide_absence(self) -> None:
-        """Leave other members' questions to each attached plugin unanswered until it starts."""
+        """Let other members' queries and questions wait until each attached plugin has started."""
         for runner in self._runners.values():
             runner.hide_absence(self._agent)
 
@@ -209,7 +209,7 @@ class PluginHost:
 
     def _call_query_heard(self, runner: PluginRunner, query: Query) -> None:
         """Pass a query to a plugin's `query_heard` hook soon, whether or not another answers it."""
-        name, agent = runner.plugin.name, runner.plugin.agent
+        name = runner.plugin.name
         if self._hearing[name] >= QUERIES_MAX:
             self._hearing_log(
                 logging.WARNING, name, self._clock.seconds(),
@@ -218,9 +218,14 @@ class PluginHost:
             )  # fmt: skip
             return
         self._hearing[name] += 1
-        call = call_for(query)._replace(hook="query_heard")
-        heard = deferLater(self._clock, 0, runner.ask, call, agent.hook_timeout)
+        heard = Deferred.fromCoroutine(self._let_hear(runner, query))
         _ = heard.addCallback(lambda _: self._hearing.subtract((name,)))
+
+    async def _let_hear(self, runner: PluginRunner, query: Query) -> None:
+        await deferLater(self._clock, 0)  # a hook is never called inside the listener
+        await runner.await_start(query.deadline - self._clock.seconds())
+        call = call_for(query)._replace(hook="query_heard")
+        await runner.ask(call, runner.plugin.agent.hook_timeout)
 
     def _query_received(self, query: Query) -> None:
         if not self._answerers and query.name not in BUILT_IN_QUERIES:
@@ -242,8 +247,9 @@ class PluginHost:
     async def _ask(self, query: Query, asker: str | None) -> None:
         """Offer a query to one plugin after another, until one answers or its time is up.
 
-        A plugin that a reload is replacing is asked after the others, so that they do not wait for
-        its start. serfd's own answer comes last, and does not wait for such a plugin either.
+        A plugin that has yet to start, with the daemon or in place of another, is asked after the
+        others, so that they do not wait for it. serfd's own answer comes last, and does not wait
+        for such a plugin either.
         """
         try:
             await deferLater(self._clock, 0)  # a hook is never called inside the listener
@@ -251,14 +257,14 @@ class PluginHost:
             asked: set[str] = set()
             # The plugins are looked up after each wait, because a reload may have replaced them.
             while others := [each for each in self._answerers if each.plugin.name not in asked]:
-                runner = min(others, key=lambda each: each.is_taking_over)
-                if runner.is_taking_over and query.name in BUILT_IN_QUERIES:
+                runner = min(others, key=lambda each: each.is_awaited)
+                if runner.is_awaited and query.name in BUILT_IN_QUERIES:
                     break
                 left = query.deadline - self._clock.seconds()
                 if left <= 0:
                     return
-                if runner.is_taking_over:
-                    await runner.await_takeover()
+                if runner.is_awaited:
+                    await runner.await_start(left)
                     continue
                 asked.add(runner.plugin.name)
                 answer = await runner.ask(call, left)

@@ -6,11 +6,12 @@ Events wait in a mailbox and are delivered one at a time. Queries and timers do 
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping, Set
+from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, TimeoutError, succeed
 from twisted.internet.task import deferLater
 
 from serfd.agent.agent import Agent
@@ -205,7 +206,7 @@ class PluginRunner:
         """Why the plugin is down and must be started again; empty unless its start or process has
         failed."""
         self._held_queries: list[Deferred[None]] | None = None
-        """While the plugin takes over from a running one: the queries that wait for its start."""
+        """While the plugin `is_awaited`: the queries that wait for its start."""
         self._admit_absence: Callable[[], None] = lambda: None
         """Lets the node tell other members that the plugin is absent, if its start fails."""
         self._caller = self._make_caller(runtime)
@@ -235,8 +236,8 @@ class PluginRunner:
         return self._state in (PluginState.START_FAILED, PluginState.MISCONFIGURED)
 
     @property
-    def is_taking_over(self) -> bool:
-        """Whether the plugin replaces one that ran, and its first start has not ended yet."""
+    def is_awaited(self) -> bool:
+        """Whether queries wait for the plugin, because `hide_absence` is in effect."""
         return self._held_queries is not None
 
     def stats(self) -> PluginStats:
@@ -316,12 +317,14 @@ class PluginRunner:
 
         return self._call(call, limit).addCallback(answered)
 
-    async def await_takeover(self) -> None:
-        """Wait until `is_taking_over` is false, whether or not the plugin then runs."""
-        if self._held_queries is not None:
-            self._held_queries.append(started := Deferred[None]())
-            await started
-            await deferLater(self.clock, 0)  # lets the start finish
+    async def await_start(self, limit: float) -> None:
+        """Wait until `is_awaited` is false, even if the plugin then fails; at most `limit` s."""
+        if (held := self._held_queries) is None:
+            return
+        held.append(started := Deferred[None](held.remove))
+        with suppress(TimeoutError):
+            await started.addTimeout(max(0.0, limit), self.clock)
+        await deferLater(self.clock, 0)  # lets the start finish
 
     def request(self, call: HookCall) -> Deferred[HookResult]:
         """Pass an HTTP request to the plugin. The result is `FAILED` if the plugin does not run."""
@@ -345,20 +348,17 @@ class PluginRunner:
     # The plugin's life.
 
     def hide_absence(self, node: Agent) -> None:
-        """Leave other members' questions unanswered until the plugin's first start has ended.
+        """Hide from other members that the plugin does not run, until its first start has ended.
 
-        They repeat their questions, instead of concluding that this member lacks the plugin.
+        Their queries wait for that. Their questions get no answer, and so are repeated.
         """
+        self._held_queries = []
         node.set_starting(self.plugin.name, is_starting=True)
         self._admit_absence = partial(node.set_starting, self.plugin.name, is_starting=False)
 
     def take_over_from(self, old: "PluginRunner", node: Agent) -> None:
-        """If `old` runs, hide from other members that no plugin runs until this one has started.
-
-        Their queries wait for the start. Their questions get no answer, and so are repeated.
-        """
+        """If `old` runs, hide from other members that no plugin runs until this one has started."""
         if old.state in RUNNING:
-            self._held_queries = []
             self.hide_absence(node)
 
     def start(self) -> Deferred[None]:

@@ -661,3 +661,49 @@ def test_a_query_stops_waiting_for_a_plugin_that_will_not_run(
     agent.gate("start").callback(is_stopped)
     turns(clock)
     assert (agent.seen, agent.responses, host.busy()) == (["b load"], [], [])
+
+
+SLOW_START = """
+@hookimpl
+async def start(self): assert await self.agent.gate("start")
+@hookimpl
+def query(self, query): return "started"
+@hookimpl
+def query_heard(self, query): self.agent.seen.append(query.name)
+"""
+
+
+@pytest.fixture
+def starting(agent, clock, host, plugins):
+    """The daemon is still joining, so that it has not started its plugin."""
+    plugins.write("a", SLOW_START)
+    host.attach(plugins.load("a"))
+    host.hide_absence()
+
+
+@pytest.mark.usefixtures("both_modes", "starting")
+@pytest.mark.parametrize("succeeds", [False, True])
+def test_queries_wait_for_the_start_of_the_daemons_plugins(agent, clock, host, succeeds):
+    asked = [agent.query_happens("early")]
+    turns(clock)
+    _ = host.start()
+    asked.append(agent.query_happens("late"))
+    turns(clock)
+    agent.gate("start").callback(succeeds)
+    turns(clock)
+    assert agent.responses == [(each, b"started") for each in asked if succeeds]
+    assert (agent.seen, host.busy()) == (["early", "late"] if succeeds else [], [])
+
+
+@pytest.mark.usefixtures("starting")
+def test_a_query_waits_for_a_start_only_until_its_deadline(agent, clock, host):
+    agent.query_happens(deadline=3.0)
+    turns(clock)
+    assert host.busy() == ["a query"]
+    clock.advance(3)
+    turns(clock)
+    assert host.busy() == []
+    _ = host.start()
+    agent.gate("start").callback(True)
+    turns(clock)
+    assert (agent.responses, agent.seen) == ([], [])
