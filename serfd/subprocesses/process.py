@@ -21,6 +21,7 @@ from twisted.python.failure import Failure
 
 from serfd.config.durations import Seconds
 from serfd.denials import permission_hint
+from serfd.subprocesses.output_guard import OutputGuard
 from serfd.subprocesses.pid_file import PidFiles
 from serfd.subprocesses.shebang import (
     diagnosis,
@@ -37,6 +38,10 @@ KILL_AFTER = Seconds(5.0)
 OUTPUT_GRACE = Seconds(0.5)
 """Seconds to wait for the rest of the output after the program has ended. A background process that
 it left running may hold the output open forever."""
+
+GUARD_DELAY = Seconds(0.5)
+"""Seconds after which a program without a pid file gets an `OutputGuard`. Most checks and scripts
+have ended by then, and so cost no second process."""
 
 OUTPUT_LINES_MAX = 20
 """At most this many of a program's last lines are logged."""
@@ -116,7 +121,8 @@ def run_process(
     whole process group gets SIGTERM, and SIGKILL 5 s later; the same happens when the Deferred is
     cancelled. `output_max` is in bytes, for stdout and stderr each. A program that is still running
     when the reactor stops is left running, and so is what a program leaves in the background; their
-    further output is discarded.
+    further output is discarded. That also holds if this process crashes: with a `pid_file` from the
+    program's start, otherwise after `GUARD_DELAY`.
 
     Fails with OSError if the program cannot be started: FileNotFoundError if it does not exist or
     is not in the PATH of `env`, PermissionError if it is not executable; both name the program.
@@ -140,6 +146,7 @@ def run_process(
             reactor, found.program, found.argv, env, None, run, childFDs=_CHILD_FILES
         )
         if pid_file:
+            run.guard_output()
             pid_files.remember(pid_file, process.pid or 0, run.time_left)
 
     path = (script_of(argv) or argv[0]) if argv else ""
@@ -217,6 +224,15 @@ class _GroupLeader(Process):
             self.pid = start("/bin/sh", in_shell, environment)
 
 
+def _start_shell(
+    reactor: ProcessReactor, argv: Sequence[str], env: Mapping[str, str], files: Mapping[int, int]
+) -> Process:
+    """Start /bin/sh with these open files. Twisted reaps it."""
+    return _GroupLeader(  # type: ignore[no-untyped-call]
+        reactor, "/bin/sh", argv, env, None, ProcessProtocol(), childFDs=files
+    )
+
+
 def inherited_environment() -> dict[str, str]:
     """Return serfd's environment without the variables that are only for serfd itself."""
     inherited = {
@@ -285,6 +301,7 @@ class _Run(ProcessProtocol):
         self._timeout = timeout
         self._output_max = output_max
         self._output = {fd: bytearray() for fd in _OUTPUTS}
+        self._guard = OutputGuard(partial(_start_shell, reactor))
         self._began = reactor.seconds()
         self._timers: list[IDelayedCall] = []
         self._status: int | None = None
@@ -320,8 +337,15 @@ class _Run(ProcessProtocol):
         self._shutdown = self._reactor.addSystemEventTrigger(
             "before", "shutdown", self._reactor_stops
         )
+        self._later(GUARD_DELAY, self.guard_output)
         if (left := self.time_left) is not None:
             self._later(left, self._time_is_up)
+
+    def guard_output(self) -> None:
+        """See to it that the program's output has a reader even if this process crashes."""
+        if self._state is _State.RUNNING:
+            pipes = self._process.pipes
+            self._guard.stand_by([pipes[fd].fileno() for fd in _OUTPUTS if fd in pipes])
 
     def childDataReceived(self, childFD: int, data: bytes) -> None:
         """Keep the end of the output."""
@@ -414,9 +438,8 @@ class _Run(ProcessProtocol):
 
     def _pass_output_on(self) -> None:
         """Without a reader for its output, its next line would end what is left running."""
-        for fd in _OUTPUTS if self._state is _State.RUNNING else ():
-            if fd in self._process.pipes:
-                _read_on(self._reactor, self._process.pipes[fd].fileno())
+        self.guard_output()
+        self._guard.take_over()
 
     def _settle(self) -> None:
         """Finish, but after SIGTERM wait until the whole group has ended."""
@@ -429,6 +452,7 @@ class _Run(ProcessProtocol):
         if self._state is _State.OVER:
             return
         self._state = _State.OVER
+        self._guard.dismiss()
         if self._shutdown is not None:
             self._reactor.removeSystemEventTrigger(self._shutdown)
         for timer in self._timers:
@@ -449,18 +473,3 @@ class _Run(ProcessProtocol):
                 seconds=Seconds(self._reactor.seconds() - self._began),
             )
         )
-
-
-def _read_on(reactor: ProcessReactor, output: int) -> None:
-    """Let another process read and discard a pipe's data, even after this process has ended."""
-    try:
-        cat = _find(["cat"], f"{os.environ.get('PATH', '')}:{os.defpath}".lstrip(":"))
-        with open(os.devnull, "wb") as nowhere:
-            files = {_INPUT: output, **dict.fromkeys(_OUTPUTS, nowhere.fileno())}
-            os.set_blocking(output, True)
-            # It ends with the pipe's last writer, and Twisted reaps it.
-            _GroupLeader(  # type: ignore[no-untyped-call]
-                reactor, cat, ("cat",), {}, None, ProcessProtocol(), childFDs=files
-            )
-    except OSError as error:
-        log.warning("cannot discard the output of a program that is left running: %s", error)

@@ -13,7 +13,9 @@ import pytest
 from twisted.internet.task import Clock
 
 from serfd.config.durations import Seconds
+from serfd.subprocesses.pid_file import Program
 from serfd.subprocesses.process import run_process
+from tests.system.processes import until
 
 pytestmark = pytest.mark.slow  # together they take several seconds
 
@@ -28,9 +30,9 @@ from twisted.internet.task import LoopingCall, deferLater
 from serfd.subprocesses import process
 from serfd.subprocesses.process import run_process
 
-def run(*argv, stdin=b"", env=None, timeout=60.0, output_max=8192):
+def run(*argv, env=None, timeout=60.0, output_max=8192, **more):
     env = {"PATH": os.environ["PATH"]} if env is None else env
-    return run_process(reactor, argv, stdin=stdin, env=env, timeout=timeout, output_max=output_max)
+    return run_process(reactor, argv, env=env, timeout=timeout, output_max=output_max, **more)
 
 def sh(script, **options):
     return run("/bin/sh", "-c", script, **options)
@@ -69,6 +71,10 @@ async def until(condition):
     while not condition():
         assert time.monotonic() < end, "waited for too long"
         await deferLater(reactor, 0.01)
+
+def children():
+    with open(f"/proc/self/task/{os.getpid()}/children") as found:
+        return found.read().split()
 
 def open_files():
     return len(os.listdir("/proc/self/fd"))
@@ -368,6 +374,40 @@ def test_a_program_survives_the_reactors_stop(tmp_path):
     while not (tmp_path / "done").exists():
         assert time.monotonic() < deadline, "the program did not survive"
         time.sleep(0.02)
+
+
+@pytest.mark.parametrize("has_pid_file", [False, True])
+def test_a_program_that_prints_survives_a_crash_and_leaves_no_process(tmp_path, has_pid_file):
+    script = (
+        f"while [ ! -e {tmp_path}/go ]; do sleep 0.05; done; "
+        f"seq 100000 && seq 100000 >&2 && echo done > {tmp_path}/done"
+    )
+    pids = child(
+        f"""
+        sh({script!r}, pid_file={str(tmp_path / "pid") if has_pid_file else ""!r})
+        if not {has_pid_file}:
+            await until(lambda: len(children()) == 2)
+        print(json.dumps(children()), flush=True)
+        os._exit(0)
+        """
+    )
+    (tmp_path / "go").touch()
+    until("all have ended", lambda: not any(Program.started(int(it), None).birth for it in pids))
+    assert (tmp_path / "done").exists()
+
+
+def test_a_guarded_program_has_all_its_output_and_leaves_nothing_behind(tmp_path):
+    results = child(
+        f"""
+        before = open_files()
+        result = await sh("seq 100000; echo err >&2", pid_file={str(tmp_path / "pid")!r},
+                          output_max=10**6)
+        await until(lambda: not children())
+        lines = len(result.stdout.split())
+        print(json.dumps([lines, result.stderr.decode(), open_files() - before]))
+        """
+    )
+    assert results == [100_000, "err\n", 0]
 
 
 @pytest.mark.parametrize(
