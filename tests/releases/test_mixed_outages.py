@@ -1,0 +1,55 @@
+"""What is missing and what is expected, beside real daemons of earlier releases."""
+
+import json
+import signal
+
+import pytest
+
+from serfd.agent.outages.rules import STARTING_TIME
+from serfd.client import connect
+from tests.interop.test_released_nodes import serfctl, start_release
+from tests.system.processes import LIMIT, LOCAL, agents, until, until_is
+
+__all__ = ["agents", "start_release"]
+
+pytestmark = [pytest.mark.daemon, pytest.mark.long]
+
+
+def status_of(agent):
+    return json.loads(serfctl(agent, "status -all -format=json").stdout)
+
+
+@pytest.mark.parametrize(("release", "missed"), [("0.5.0", []), ("0.6.0", ["retired"])])
+def test_only_a_release_that_keeps_the_stored_members_up_leaves_them_valid(
+    agents, start_release, tmp_path, release, missed
+):
+    """The host goes while no daemon sees it, so nothing but the file could make it missing."""
+    config = {"state_dir": str(tmp_path / "state")}
+    first, retired = (
+        agents.start("serfd", "n1", LOCAL, config=config),
+        agents.start("serfd", "retired", LOCAL),
+    )
+    retired.join(first)
+    until("it is stored", (tmp_path / "state/members.json").exists)
+    first.kill()
+    retired.kill()
+    old = start_release(release, "n1", LOCAL, config=config)
+    old.signal(signal.SIGTERM)
+    old.exit_code()
+    first.restart()
+    assert status_of(first)["failed"] == missed
+
+
+def test_0_6_0_counts_towards_an_expectation_and_shows_that_it_is_not_met(agents, start_release):
+    new = agents.start("serfd", "new", LOCAL, config={"expected_instances": {"web": 2, "db": 1}})
+    old = start_release("0.6.0", "old", LOCAL)
+    old.join(new)
+    with connect(old.rpc_addr) as client:
+        client.register("web", port=80)
+    until_is(
+        "what 0.6.0 shows",
+        lambda: [(it["cause"], it["is_outage"]) for it in status_of(old)["problems"]],
+        [("db has no healthy instance", True), ("web has 1 of 2 expected instances", False)],
+        limit=STARTING_TIME + LIMIT,
+    )
+    assert serfctl(old, "status -all -strict").returncode == 1
