@@ -37,7 +37,7 @@ from .events.once import Once
 from .formats import alertmanager
 from .formats.own import Format
 from .formats.slack import Slack
-from .formats.template import TEXT_MAX, ContentType, Template
+from .formats.template import ContentType, Template
 from .peers import Peers
 from .posting import Poster
 from .problems.duty import Duty, SharedDuty
@@ -76,8 +76,12 @@ class Plugin:
         content_type: ContentType = "application/json"
         """The type of `body`; also `application/x-www-form-urlencoded` or `text/plain`."""
 
-        text_max: Annotated[int, Meta(ge=100)] = TEXT_MAX
-        """The most characters of a text in `body` that contains `$summary` or `$markdown`."""
+        text_max: Annotated[int, Meta(ge=100)] | None = None
+        """The most characters of a text in `body` that contains `$summary` or `$markdown`; if
+        unset, it is cut to 2,000 only if the receiver refuses it whole."""
+
+        states: Mapping[str, str] = {}
+        """The receiver's words for `firing` and `resolved`, which `$state` in `body` then gives."""
 
         labels: Mapping[str, str] = {}
         """For Alertmanager: more labels of each alert, the same on all members."""
@@ -262,9 +266,14 @@ def format_of(agent: Agent, settings: Plugin.Settings) -> Format:
                 spares_drained=SERVICE_CHANGED in settings.events,
             )  # fmt: skip
         case "json" if settings.body:
-            return Template(agent.name, settings.body, settings.content_type, settings.text_max)
+            return template_of(agent.name, settings)
         case "json":
             return Format(agent.name)
+
+
+def template_of(node: str, settings: Plugin.Settings) -> Template:
+    """Return the template in `body`. Raises ValueError."""
+    return Template(node, settings.body, settings.content_type, settings.text_max, settings.states)
 
 
 def check_format(settings: Plugin.Settings) -> None:
@@ -272,9 +281,11 @@ def check_format(settings: Plugin.Settings) -> None:
     if settings.body:
         if settings.format != "json":
             raise ValueError(f'body and format = "{settings.format}" exclude each other')
-        Template("", settings.body, settings.content_type)
+        template_of("", settings)
     elif settings.content_type != "application/json":
         raise ValueError("content_type needs a body")
+    elif settings.states:
+        raise ValueError("states needs a body")
     if settings.format == "alertmanager":
         alertmanager.check(settings.events, settings.labels, settings.alert_timeout)
     elif settings.labels:

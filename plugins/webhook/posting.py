@@ -4,6 +4,7 @@ import hmac
 import math
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
+from functools import partial
 from itertools import count
 from typing import Protocol, TypeAlias, TypeVar
 
@@ -30,6 +31,8 @@ HOOK_SHARE = 0.95
 it."""
 FAILURES_MAX = 3
 """When this many attempts to post have failed in a row, `serfctl status` lists a problem."""
+TOO_LONG = (400, 413, 422)
+"""The statuses with which receivers refuse a text for its length."""
 
 T = TypeVar("T")
 Check: TypeAlias = Callable[[Report], Awaitable[Report | None]]
@@ -114,7 +117,7 @@ class Poster:
                     if (checked := await check(report)) is None:
                         return
                     report = checked
-            reply = reply or await self._attempt(self.format.body(report), report.id, deadline)
+            reply = reply or await self._attempt_report(report, deadline)
             self._note(reply)
             if reply.is_accepted:
                 agent.metrics.count("posted")
@@ -145,11 +148,13 @@ class Poster:
 
     async def post_once(self, report: Report) -> bool:
         """Try once to post a report, bypassing the event queue; return if it was accepted."""
-        return await self._attempt_once(self.format.body(report), report.id, "posted")
+        return await self._attempt_once(partial(self._attempt_report, report), "posted")
 
     async def repeat(self, body: bytes) -> bool:
         """Try once to post alerts again, bypassing the event queue; return whether it worked."""
-        return await self._attempt_once(body, new_id(self._agent), "repeated")
+        return await self._attempt_once(
+            partial(self._attempt, body, new_id(self._agent)), "repeated"
+        )
 
     @property
     def is_refused(self) -> bool:
@@ -188,12 +193,14 @@ class Poster:
             self._failures, self._refusal = 0, None
             self._problem.set(None)
 
-    async def _attempt_once(self, body: bytes, id_: str, metric: str) -> bool:
+    async def _attempt_once(
+        self, attempt: Callable[[float], Awaitable[HttpReply]], metric: str
+    ) -> bool:
         if self._not_before > self._agent.reactor.seconds():
             return False
         deadline = self.deadline()
         await self._wait_for_rate()
-        reply = await self._attempt(body, id_, deadline)
+        reply = await attempt(deadline)
         self._note(reply)
         if reply.is_accepted:
             self._agent.metrics.count(metric)
@@ -246,6 +253,13 @@ class Poster:
         self._bucket.charge(now, 1.0)
         if missing > 0:
             await self._agent.sleep(missing / self._rate)
+
+    async def _attempt_report(self, report: Report, deadline: float) -> HttpReply:
+        reply = await self._attempt(self.format.body(report), report.id, deadline)
+        if reply.status in TOO_LONG and (shorter := self.format.shorter_body(report)):
+            await self._wait_for_rate()
+            return await self._attempt(shorter, report.id, deadline)
+        return reply
 
     async def _attempt(self, body: bytes, id_: str, deadline: float) -> HttpReply:
         agent, started = self._agent, self._agent.reactor.seconds()

@@ -4,11 +4,12 @@ import json
 
 import pytest
 
+from plugins.webhook.formats.sentences import NAMED_MAX
 from plugins.webhook.formats.template import Template
 from plugins.webhook.problems.changes import changes_of
 from plugins.webhook.problems.findings import Findings
 from plugins.webhook.reports import Report
-from plugins.webhook.timing import END_DELAY, LIFETIME, REPEAT_INTERVAL
+from plugins.webhook.timing import END_DELAY, LIFETIME, REPEAT_INTERVAL, RETRY_INTERVAL
 from serfd.hooks import PASSING_TIME, ConfigError, MemberProblem, NodeProblem
 from tests.plugins.agents import Idle, agent_in
 from tests.plugins.receivers import Receiver
@@ -129,6 +130,39 @@ def test_a_template_with_a_problems_variable_posts_each_problem(cluster, receive
         "firing critical job/backup on n4: run it",
         "firing warning file/disk on n4: free it",
     ]
+
+
+def test_a_template_has_the_receivers_words_for_the_states(cluster, receiver, table):
+    states = {"firing": "trigger", "resolved": "resolve"}
+    cluster.load("webhook", **table, body='["$state", "$key"]', states=states)
+    end = cluster.load(Part, on="n4").report(BACKUP)
+    cluster.run(SOON)
+    end()
+    cluster.run(END_DELAY + SOON)
+    (begun, key), ended = receiver.posts()
+    assert (begun, ended) == ("trigger", ["resolve", key])
+
+
+@pytest.mark.parametrize(
+    ("settings", "error"),
+    [
+        ({"states": {"firing": "up"}}, "states needs a body"),
+        ({"states": {"ended": "x"}, "body": '""'}, "states has the key 'ended', expected firing"),
+    ],
+)
+def test_states_that_would_have_no_effect_are_refused(cluster, table, settings, error):
+    with pytest.raises(ConfigError, match=error):
+        cluster.load("webhook", **table, **settings)
+
+
+def test_a_refused_post_of_one_of_several_problems_is_repeated_after_a_pause(
+    cluster, receiver, table
+):
+    cluster.load("webhook", **table, body='"$key"')
+    receiver.answer = 503, {}
+    cluster.set_service("n4", "shop", "critical")
+    cluster.run(SOON + 4 * RETRY_INTERVAL)
+    assert 4 <= len(receiver.posts()) <= 6
 
 
 def test_a_failed_member_and_its_service_are_one_message(cluster, table, told):
@@ -487,20 +521,27 @@ def test_a_label_of_problems_is_refused_only_with_them(cluster, table):
 
 
 @pytest.mark.parametrize("events", [["service-changed"], ["problems"]])
-def test_a_large_outage_fits_into_a_message_of_discord(cluster, receiver, table, events):
-    names = [f"service-{number}-{'x' * 40}" for number in range(20)]
+@pytest.mark.parametrize("limit", ["text_max", "refusal", None])
+def test_a_large_outage_is_cut_only_for_a_receiver_with_a_limit(
+    cluster, receiver, table, events, limit
+):
+    names = [f"service-{number}-{'x' * 60}" for number in range(20)]
     for name in names:
         cluster.set_service("n4", name)
     body = '{"content": "$node reports: $markdown"}'
+    table |= {"text_max": 2000} if limit == "text_max" else {}
     cluster.load("webhook", **table | {"events": events, "once": False}, body=body)
     cluster.run(SOON)
     receiver.posts()  # the instances that are there
+    receiver.answers = [(400, {})] if limit == "refusal" else []
     cluster.fail("n4")
     cluster.run(SOON)
-    content = receiver.post()["content"]
+    *refused, content = [post["content"] for post in receiver.posts()]
     *lines, rest = content.split("\n")
-    assert 1700 < len(content) <= 2000
+    assert [len(each) > 2000 for each in refused] == ([True] if limit == "refusal" else [])
+    assert 1500 < len(content) <= 2000 if limit else len(lines) == NAMED_MAX
     assert rest == f"… and {len(names) + 1 + (events == ['problems']) - len(lines)} more"
+    assert cluster.problems() == []
 
 
 def test_a_line_that_is_too_long_is_cut_inside_its_span_of_code(cluster, receiver, table):

@@ -27,6 +27,10 @@ class Format:
         """Return the body for an attempt that is made now."""
         return encode(fields_of(report, self.node))
 
+    def shorter_body(self, report: Report) -> bytes | None:
+        """Return a body for a receiver that may have found `body` too long, if there is one."""
+        return None
+
 
 def fields_of(report: Report, node: str) -> dict[str, Any]:
     """Return the fields of serfd's own format."""

@@ -7,6 +7,7 @@ value can end a string, whatever the template looks like.
 import json
 import re
 import string
+import sys
 from collections.abc import Callable, Mapping
 from typing import Any, Literal, NoReturn, TypeAlias
 from urllib.parse import quote_plus
@@ -21,8 +22,10 @@ ContentType: TypeAlias = Literal[
     "application/json", "application/x-www-form-urlencoded", "text/plain"
 ]
 
-TEXT_MAX = 2000
-"""The default of `text_max`: the characters that Discord accepts in a message."""
+SHORT_TEXT_MAX = 2000
+"""Without `text_max`, the characters of a text that the receiver has refused whole. This is what
+Discord accepts in a message."""
+STATES = ("firing", "resolved")
 
 LISTS = ("members", "changes", "problems")
 OF_ANY_POST = ("id", "time", "node", "event", "summary", "markdown", *LISTS)
@@ -47,24 +50,36 @@ class Template(Format):
     """Builds a post's body from the user's template; a variable that an event lacks is empty."""
 
     def __init__(
-        self, node: str, source: str, content_type: ContentType, text_max: int = TEXT_MAX
-    ) -> None:
-        """Parse the template `source`, and raise ValueError if it is invalid.
+        self, node: str, source: str, content_type: ContentType, text_max: int | None = None,
+        states: Mapping[str, str] = {},
+    ) -> None:  # fmt: skip
+        """Parse the template `source`, and raise ValueError if it or `states` is invalid.
 
         The error does not quote the template, which may contain a secret.
         """
         super().__init__(node)
         self._content_type = content_type
         self._text_max = text_max
+        self._states = states
+        if unknown := sorted(states.keys() - set(STATES)):
+            raise ValueError(f"states has the key {unknown[0]!r}, expected firing or resolved")
         self._parsed = _parse(source) if content_type == "application/json" else source
         _with_strings(self._parsed, self._check)
 
     def body(self, report: Report) -> bytes:
         """Return the body, in which each value is encoded as the content type requires."""
+        return self._body(report, self._text_max or sys.maxsize)
+
+    def shorter_body(self, report: Report) -> bytes | None:
+        """Return the body with texts of `SHORT_TEXT_MAX`, unless `text_max` is set or they fit."""
+        shorter = self._body(report, self._text_max or SHORT_TEXT_MAX)
+        return None if shorter == self.body(report) else shorter
+
+    def _body(self, report: Report, text_max: int) -> bytes:
         known = self._values(report)
 
         def values(source: str) -> dict[str, Any]:
-            return known | self._in_words(report, source, known)
+            return known | _in_words(report, source, known, text_max)
 
         match self._content_type:
             case "application/json":
@@ -92,27 +107,14 @@ class Template(Format):
             if name in (*OF_ONE_MEMBER, *OF_ONE_CHANGE, *OF_ONE_PROBLEM):
                 self.is_per_problem = True
 
-    def _in_words(self, report: Report, source: str, known: Mapping[str, Any]) -> dict[str, str]:
-        """Return the values of `$summary` and `$markdown` for the template string `source`.
-
-        They are shortened so that the filled-in string has at most `text_max` characters.
-        """
-        found = (each["named"] or each["braced"] for each in _Text.pattern.finditer(source))
-        names = [name for name in found if name in _IN_WORDS]
-        if not names:
-            return {}
-        # A text whose other variables exceed the limit, such as `$members`, is no chat message.
-        room = self._text_max - length_of(_filled(source, known, str))
-        length_max = (room if room > 0 else self._text_max) // len(names)
-        return {it: "\n".join(lines_of(report, _IN_WORDS[it], length_max)) for it in names}
-
     def _values(self, report: Report) -> dict[str, Any]:
         values = fields_of(report, self.node)
         if problems := values.setdefault("problems", []):
             labels = report.notices[0].labels
             values |= {"changes": [], "tags": {}, "name": labels.get("member")}
             values |= {name: labels.get(name) for name in ("service", "instance")}
-            return values | {name: problems[0][name] for name in (*OF_ONE_PROBLEM, "output")}
+            values |= {name: problems[0][name] for name in (*OF_ONE_PROBLEM, "output")}
+            return values | {"state": self._states.get(values["state"], values["state"])}
         for change in values.setdefault("changes", [])[:1]:
             values |= {"service": change["service"], "instance": change["id"]}
             values |= {"health": change["after"] or "gone", "output": change["output"]}
@@ -120,6 +122,23 @@ class Template(Format):
             return values | {"members": [], "tags": {}}
         first: dict[str, Any] = values["members"][0]
         return values | first | {f"tags.{tag}": value for tag, value in first["tags"].items()}
+
+
+def _in_words(
+    report: Report, source: str, known: Mapping[str, Any], text_max: int
+) -> dict[str, str]:
+    """Return the values of `$summary` and `$markdown` for the template string `source`.
+
+    They are shortened so that the filled-in string has at most `text_max` characters.
+    """
+    found = (each["named"] or each["braced"] for each in _Text.pattern.finditer(source))
+    names = [name for name in found if name in _IN_WORDS]
+    if not names:
+        return {}
+    # A text whose other variables exceed the limit, such as `$members`, is no chat message.
+    room = text_max - length_of(_filled(source, known, str))
+    length_max = (room if room > 0 else text_max) // len(names)
+    return {it: "\n".join(lines_of(report, _IN_WORDS[it], length_max)) for it in names}
 
 
 def _parse(source: str) -> Any:

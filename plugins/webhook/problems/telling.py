@@ -47,10 +47,12 @@ class MessageTeller:
         if replaced := _replaced(news, self._told.open):
             self._told.record(replaced)
             news = [each for each in news if each not in replaced]
-        if self._poster.format.is_per_problem and len(news) > 1:
-            news = news[:1]
+        now = news[:1] if self._poster.format.is_per_problem else news
+        if now and not await self._post(now):
+            return False
+        if len(now) < len(news):
             self._go_on()
-        return not news or await self._post(news)
+        return True
 
     async def _post(self, news: list[Notice]) -> bool:
         agent, failed = self._agent, self._failed
