@@ -27,6 +27,8 @@ class Notice(Struct, kw_only=True, omit_defaults=True):
     cause: str
     remedy: str
     is_outage: bool = True
+    due_to: str = ""
+    """The kind and the subject of the problem that this one follows from."""
     members: list[str] = field(default_factory=list)
     """The members that have the problem."""
     details: dict[str, str] = field(default_factory=dict)

@@ -162,7 +162,7 @@ def test_a_refused_post_of_one_of_several_problems_is_repeated_after_a_pause(
     receiver.answer = 503, {}
     cluster.set_service("n4", "shop", "critical")
     cluster.run(SOON + 4 * RETRY_INTERVAL)
-    assert 4 <= len(receiver.posts()) <= 6
+    assert 4 <= len(receiver.posts()) <= 8
 
 
 def test_a_failed_member_and_its_service_are_one_message(cluster, table, told):
@@ -528,7 +528,7 @@ def test_a_large_outage_is_cut_only_for_a_receiver_with_a_limit(
     names = [f"service-{number}-{'x' * 60}" for number in range(20)]
     for name in names:
         cluster.set_service("n4", name)
-    body = '{"content": "$node reports: $markdown"}'
+    body = json.dumps({"content": "$node reports: " + "." * 600 + "$markdown"})
     table |= {"text_max": 2000} if limit == "text_max" else {}
     cluster.load("webhook", **table | {"events": events, "once": False}, body=body)
     cluster.run(SOON)

@@ -50,6 +50,7 @@ class Alerts(Format):
             if with_remedies:
                 annotations |= {"cause": notice.cause, "remedy": notice.remedy}
                 annotations |= {"members": names_of(notice.members)} if notice.members else {}
+                annotations |= {"due_to": notice.due_to} if notice.due_to else {}
             ends = (
                 now + self._lifetime(notice) if notice.ended is None else notice.ended - BACKDATING
             )

@@ -18,6 +18,8 @@ class Format:
     """Whether members that change together need a post each."""
     is_per_problem = False
     """Whether problems that begin or end together need a post each."""
+    is_for_people = False
+    """Whether a person reads the posts, and so is spared the problems that follow from another."""
 
     def __init__(self, node: str) -> None:
         self.node = node
@@ -67,7 +69,7 @@ def _problem(notice: Notice) -> dict[str, Any]:
         "members": notice.members,
         "output": notice.details.get("output", ""),
         "since": timestamp(notice.began),
-    }
+    } | ({"due_to": notice.due_to} if notice.due_to else {})
 
 
 def _member(member: Member) -> dict[str, Any]:

@@ -1,7 +1,9 @@
 """Turns events and problems into the sentences that chat messages and alerts show."""
 
+import re
 import sys
 from collections.abc import Sequence
+from itertools import groupby
 from typing import Protocol
 
 from serfd.hooks import (
@@ -15,7 +17,7 @@ from serfd.hooks import (
     is_printable,
 )
 
-from ..notices import INSTANCE, PROBLEM, Notice
+from ..notices import INSTANCE, MEMBER, PROBLEM, Notice
 from ..reports import Report
 from .own import text_of
 
@@ -41,6 +43,8 @@ _VERBS = {
     "member-update": "has changed",
     "member-reap": "has been forgotten",
 }
+_INERT_WORD = re.compile(r"\(?'?[^\W_]+(['-][^\W_]+)*'?\)?[,.:;]?")
+"""A word in which no chat finds emphasis, a link, a mention or an emoji."""
 
 
 class Quote(Protocol):
@@ -81,10 +85,10 @@ def shortened(line: str, length_max: int, *, has_code: bool = False) -> str:
     return f"{start}…`" if has_code and start.count("`") % 2 else f"{start}…"
 
 
-def names_of(names: Sequence[str]) -> str:
+def names_of(names: Sequence[str], most: int = PLACES_MAX) -> str:
     """Return names as a list for people, such as `n1, n2, n3, n4, n5 and 7 more`."""
-    more = f" and {len(names) - PLACES_MAX} more" if len(names) > PLACES_MAX else ""
-    return ", ".join(map(plain, names[:PLACES_MAX])) + more
+    more = f" and {len(names) - most} more" if len(names) > most else ""
+    return ", ".join(map(plain, names[:most])) + more
 
 
 def _all_lines(report: Report, quote: Quote) -> list[str]:
@@ -132,26 +136,51 @@ def as_code(value: str, length_max: int = VALUE_MAX) -> str:
     return f"`{text or ' '}`"
 
 
+def _sentence(text: str, quote: Quote) -> str:
+    """Return a sentence of a problem. In Markdown, only the words that could be markup are code."""
+    if quote is not as_code:
+        return quote(text, SENTENCE_MAX)
+    words = plain(text, SENTENCE_MAX).replace("`", "'").split()
+    runs = groupby(words, key=lambda word: bool(_INERT_WORD.fullmatch(word)))
+    return " ".join(
+        " ".join(run) if is_inert else as_code(" ".join(run), SENTENCE_MAX)
+        for is_inert, run in runs
+    )
+
+
 def _lines_of_notices(notices: Sequence[Notice], quote: Quote) -> list[str]:
-    """Return a line of text for each notice of a problem; a service's instances share one line."""
+    """Return a line for each problem, or group of like ones. A remedy is given only once."""
     alike: dict[object, list[Notice]] = {}
     for each in notices:
-        service = each.labels.get("service") if each.name == INSTANCE else None
-        alike.setdefault((service or each.key, each.ended is None), []).append(each)
-    lines = []
+        alike.setdefault((each.name, _likeness(each), each.ended is None), []).append(each)
+    lines, remedies = [], {""}
     for first, *others in alike.values():
         state = "Outage" if first.is_outage else "Warning"
         where = f" on {quote(names_of(first.members))}" if first.name == PROBLEM else ""
         line = f"{state if first.ended is None else 'Ended'}{where}: "
-        line += quote(first.cause, SENTENCE_MAX)
+        line += _sentence(first.cause, quote)
         if first.ended is None and (output := first.details.get("output")):
             line += f": {quote(output)}"
         if others:
-            line += f" (also on {quote(names_of([it for n in others for it in n.members]))})"
-        if first.ended is None and first.remedy:
-            line += f". Remedy: {quote(first.remedy, SENTENCE_MAX)}"
+            most = NAMED_MAX if first.name == MEMBER else PLACES_MAX
+            line += f" (also {_sentence(names_of([*map(_place_of, others)], most), quote)})"
+        if first.ended is None and first.remedy not in remedies:
+            line += f". Remedy: {_sentence(first.remedy, quote)}"
+            remedies.add(first.remedy)
         lines.append(line)
     return lines
+
+
+def _likeness(notice: Notice) -> str:
+    """Return what the notices that share a line have in common."""
+    if notice.name == MEMBER:
+        return notice.cause.removeprefix(notice.subject)
+    return notice.labels.get("service", "") if notice.name == INSTANCE else notice.key
+
+
+def _place_of(notice: Notice) -> str:
+    member, instance = notice.labels.get("member", ""), notice.labels.get("instance")
+    return member if instance is None else f"{instance} on {member}"
 
 
 def _lines_of_changes(report: Report, quote: Quote) -> list[str]:

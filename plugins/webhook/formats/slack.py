@@ -17,6 +17,8 @@ class Slack(Format):
     chats, such as Mattermost, show only `text`, and read it as Markdown whatever `mrkdwn` says.
     """
 
+    is_for_people = True
+
     def body(self, report: Report) -> bytes:
         """Return the message, with a block for each line."""
         lines = [shortened(line, BLOCK_MAX) for line in lines_of(report, escaped)]

@@ -64,7 +64,12 @@ class Template(Format):
         if unknown := sorted(states.keys() - set(STATES)):
             raise ValueError(f"states has the key {unknown[0]!r}, expected firing or resolved")
         self._parsed = _parse(source) if content_type == "application/json" else source
+        self._variables: set[str] = set()
         _with_strings(self._parsed, self._check)
+        variables = self._variables
+        self.is_per_member = not variables.isdisjoint((*OF_ONE_MEMBER, *OF_ONE_CHANGE))
+        self.is_per_problem = self.is_per_member or not variables.isdisjoint(OF_ONE_PROBLEM)
+        self.is_for_people = not variables.isdisjoint(_IN_WORDS) and "problems" not in variables
 
     def body(self, report: Report) -> bytes:
         """Return the body, in which each value is encoded as the content type requires."""
@@ -102,10 +107,7 @@ class Template(Format):
                 raise ValueError(
                     f"body has the unknown variable ${name[:12]}, expected {', '.join(known)}"
                 )
-            if name in (*OF_ONE_MEMBER, *OF_ONE_CHANGE):
-                self.is_per_member = True
-            if name in (*OF_ONE_MEMBER, *OF_ONE_CHANGE, *OF_ONE_PROBLEM):
-                self.is_per_problem = True
+            self._variables.add(name)
 
     def _values(self, report: Report) -> dict[str, Any]:
         values = fields_of(report, self.node)

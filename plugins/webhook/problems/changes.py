@@ -64,6 +64,6 @@ def changes_of(
 def _updated(told: Notice, found: Notice) -> Notice:
     """Return a notice that goes on, with the words and the members that it has now."""
     return replace(
-        told, cause=found.cause, remedy=found.remedy, members=found.members,
+        told, cause=found.cause, remedy=found.remedy, due_to=found.due_to, members=found.members,
         details=told.details | found.details, gone_since=None,
     )  # fmt: skip

@@ -21,7 +21,7 @@ from serfd.hooks import (
     Status,
     readable,
 )
-from serfd.hooks._bundled import UNMET, vanished
+from serfd.hooks._bundled import UNMET, Causes, due_to_any, vanished
 
 from ..formats.alertmanager import annotations_of
 from ..formats.sentences import NAMED_MAX, PLACES_MAX, plain
@@ -154,14 +154,15 @@ class Findings:
             _NAMES[outage.kind], outage.problem, [outage.member] if outage.member else [],
             {label: value for label, value in labels.items() if value},
         )  # fmt: skip
+        if outage.kind == "instance" and missing is not None:
+            notice.due_to = due_to_any([readable(missing.name)])
         if self._as_alerts:
             notice.details = _annotations(outage, missing)
             return Finding(notice, not outage.is_pending)
         if not outage.is_overdue and outage.key not in (self._at_start or ()):
             self._note_event(notice)
         # The message about a missing member stands for its instances too.
-        is_implied = outage.kind == "instance" and missing is not None
-        return Finding(notice, not (outage.is_pending or is_implied))
+        return Finding(notice, not (outage.is_pending or notice.due_to))
 
     def _of_member(self, member: Member) -> Finding:
         cause, remedy = f"{plain(member.name)} has failed", "see serfctl status -all"
@@ -221,7 +222,7 @@ class Findings:
             yield self._of_problem(others)
 
     def _of_problem(self, found: Sequence[MemberProblem], **labels: str) -> Finding:
-        problem = found[0].problem
+        problem = min((each.problem for each in found), key=lambda each: bool(each.due_to))
         labels |= {"kind": problem.kind, "subject": problem.subject}
         notice = self._notice(PROBLEM, problem, [each.member for each in found], labels)
         return Finding(notice, any(each.due_in == 0 for each in found))
@@ -251,8 +252,29 @@ class Findings:
         return Notice(
             labels={**self._labels, **own}, kind=problem.kind, subject=problem.subject,
             cause=problem.cause, remedy=readable(problem.remedy), is_outage=problem.is_outage,
-            members=sorted(map(readable, members)), details={}, is_direct=is_direct,
+            due_to=readable(problem.due_to), members=sorted(map(readable, members)),
+            is_direct=is_direct,
         )  # fmt: skip
+
+
+def without_consequences(
+    found: Mapping[str, Finding], told: Mapping[str, Notice]
+) -> dict[str, Finding]:
+    """Return the findings, of which those that follow from another problem are not due.
+
+    A cause counts until its end has been told, which gives its consequences time to end too.
+    """
+    causes = Causes([*told.values(), *(each.notice for each in found.values())])
+
+    def is_no_news(notice: Notice) -> bool:
+        # A member that is away for maintenance has no notice, but explains as much.
+        is_due_to_absence = notice.due_to.startswith("member ") and not notice.is_outage
+        return is_due_to_absence or causes.explain(notice)
+
+    return {
+        key: each._replace(is_due=False) if is_no_news(each.notice) else each
+        for key, each in found.items()
+    }
 
 
 def _unheld_resource(problem: NodeProblem) -> tuple[str, str] | None:

@@ -34,7 +34,7 @@ from ..timing import (
 )
 from .changes import Changes, changes_of
 from .duty import Duty
-from .findings import Finding, Findings, Look
+from .findings import Finding, Findings, Look, without_consequences
 from .roles import Position, Role, role_in
 from .telling import AlertTeller, MessageTeller, Teller
 from .told import Told
@@ -165,8 +165,8 @@ class Rounds:
         look, changes = await self._compare()
         if wait := self._time_to_gather(changes.news):
             return wait
-        is_post_due = bool(changes.news) or self._teller.must_repeat(look)
-        if is_post_due and (self._may_be_cut_off or not agent.trust):
+        is_change_due = changes.news or changes.quiet or self._teller.must_repeat(look)
+        if is_change_due and (self._may_be_cut_off or not agent.trust):
             # n5 loses its network, alone or with its rack, and sees the others fail. When the
             # network returns, n5 can reach the receiver a moment before it has met them again.
             if not await self._poster.can_connect():
@@ -216,6 +216,8 @@ class Rounds:
             if (key := each.notice.key) not in found or not found[key].is_due:
                 found[key] = each
         findings.mute_flapping(found, told)
+        if self._poster.format.is_for_people:
+            found = without_consequences(found, told)
 
         def is_unknown(notice: Notice) -> bool:
             if notice.is_direct and "resource" in notice.labels and self._unheld is None:
@@ -241,7 +243,7 @@ class Rounds:
     async def _tell(self, look: Look, changes: Changes) -> bool:
         """Post the news, and record what has changed; return False if a post has failed."""
         if changes.quiet:
-            self.told.record(changes.quiet)
+            self.told.amend(changes.quiet)
         news = self._without_own_failure(changes.news)
         await self._findings.explain([each for each in news if each.ended is None])
         if may_act.is_stale(situation_of(self._agent)):

@@ -3,10 +3,10 @@
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Protocol
 
-from serfd.hooks import Agent
+from serfd.hooks import Agent, readable
 
 from ..formats.alertmanager import Alerts
-from ..notices import Notice
+from ..notices import MEMBER, Notice
 from ..posting import Poster
 from ..reports import PROBLEMS, Report, new_id
 from ..timing import PROBLEM_REPEAT_INTERVAL, REPEAT_INTERVAL, ROUND_INTERVAL
@@ -25,7 +25,13 @@ class Teller(Protocol):
 
 
 class MessageTeller:
-    """Tells a chat or a program once of each beginning and each end."""
+    """Tells a chat or a program once of each beginning and each end.
+
+    There is one exception. A link breaks, and n1 and n3 each post that the other has failed. It
+    works for a moment, in which they share what they have told, and breaks again. Now each finds
+    that it has not failed itself, and ends what the other has posted. So a reporter that refutes
+    its own failure also repeats all that it finds, and the last word is one side's whole view.
+    """
 
     def __init__(
         self, agent: Agent, poster: Poster, told: Told, go_on: Callable[[], object]
@@ -37,22 +43,40 @@ class MessageTeller:
         self._go_on = go_on
         self._failed: Report | None = None
         """The last report if it was not accepted, so that the next attempt has the same id."""
+        self._in_doubt: set[str] = set()
+        """The keys of the notices that another side of a partition may have ended."""
 
     def must_repeat(self, look: Look) -> bool:
-        """Return False: a message lasts."""
-        return False
+        """Whether a notice that goes on is in doubt."""
+        return bool(self._repetitions(look))
 
     async def tell(self, news: list[Notice], look: Look) -> bool:
         """Post the news, or its first notice if each needs a post of its own."""
         if replaced := _replaced(news, self._told.open):
-            self._told.record(replaced)
+            self._told.amend(replaced)
             news = [each for each in news if each not in replaced]
-        now = news[:1] if self._poster.format.is_per_problem else news
+        if any(map(self._refutes_own_failure, news)):
+            self._in_doubt = set(self._told.open)
+        self._in_doubt &= look.found.keys()
+        news = [*news, *self._repetitions(look)]
+        is_single = self._poster.format.is_per_problem
+        now = news[:1] if is_single else sorted(news, key=lambda each: each.rank)
         if now and not await self._post(now):
             return False
+        self._in_doubt -= {each.key for each in now}
         if len(now) < len(news):
             self._go_on()
         return True
+
+    def _refutes_own_failure(self, notice: Notice) -> bool:
+        """Whether a notice ends the failure of this node, which has been running all the time."""
+        agent = self._agent
+        is_mine = notice.name == MEMBER and notice.members == [readable(agent.name)]
+        return is_mine and notice.ended is not None and agent.uptime > notice.ended - notice.began
+
+    def _repetitions(self, look: Look) -> list[Notice]:
+        going_on = (it for key, it in self._told.open.items() if key in look.found)
+        return [each for each in going_on if each.key in self._in_doubt and not each.is_muted]
 
     async def _post(self, news: list[Notice]) -> bool:
         agent, failed = self._agent, self._failed

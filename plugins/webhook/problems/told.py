@@ -1,7 +1,11 @@
 """`Told`: the notices that the receiver has been told of, whichever member has posted them.
 
-Each entry has the time of its last change, and of two versions the later one counts. An ended
-notice leaves an entry without a notice, so that a member with an old copy cannot bring it back.
+Each entry has the time of the last post about it, and of two versions the later one counts, as it
+does for the receiver. A change that is not posted adds only a millisecond. Otherwise n5, while it
+is cut off, could reword a notice that n1 has ended meanwhile, and on its return make all members
+believe that the receiver still knows of the problem.
+
+An ended notice leaves an entry without a notice, so that an old copy cannot bring it back.
 The reporter keeps the entries on disk and exchanges them with the members that could take over.
 So neither a restart nor another reporter repeats a notice, or forgets to end it.
 """
@@ -73,15 +77,12 @@ class Told:
         self._file.problem.set(None)
 
     def record(self, notices: Iterable[Notice]) -> None:
-        """Replace the entries of these notices, which have begun, changed or ended."""
-        now = self._agent.wall_clock()
-        for notice in notices:
-            before = self._entries.get(key := notice.key)
-            # The clock of the last reporter may be ahead of this node's.
-            changed = now if before is None else max(now, before.changed + 0.001)
-            self._entries[key] = _Entry(changed, notice if notice.ended is None else None)
-        self._review()
-        self._file.save_soon()
+        """Replace the entries of notices that have just been posted."""
+        self._replace(notices, is_posted=True)
+
+    def amend(self, notices: Iterable[Notice]) -> None:
+        """Replace the entries of notices that have begun, changed or ended without a post."""
+        self._replace(notices, is_posted=False)
 
     async def exchange(self, members: Iterable[str], *, is_reply: bool = False) -> None:
         """Take over what these members know. Each that differs then fetches this node's entries."""
@@ -98,6 +99,17 @@ class Told:
             self._review()
             self._file.save_soon()
             self._learned()
+
+    def _replace(self, notices: Iterable[Notice], *, is_posted: bool) -> None:
+        now = self._agent.wall_clock()
+        for notice in notices:
+            before = self._entries.get(key := notice.key)
+            changed = now if before is None else before.changed + 0.001
+            if is_posted or notice.ended is not None:  # an end must be remembered from now on
+                changed = max(changed, now)  # the last reporter's clock may be ahead
+            self._entries[key] = _Entry(changed, notice if notice.ended is None else None)
+        self._review()
+        self._file.save_soon()
 
     def _answer(self, member: str, ask: _Ask) -> bytes:
         if ask.digest == self._digest:
