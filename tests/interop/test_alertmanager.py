@@ -163,3 +163,63 @@ def test_the_problem_of_a_member_without_the_plugin_fires(agents: Agents, tmp_pa
     assert (labels["alertname"], labels["member"]) == ("SerfProblem", "n2")
     assert "backup" in labels["subject"]
     assert ("exit status 3" in annotations["cause"], bool(annotations["remedy"])) == (True, True)
+
+
+def raised(serf_cluster, receiver, incident):
+    """Yield the labels of the alerts that an incident has raised after 20 s and 3 minutes."""
+    cluster = serf_cluster(3, fail_after="2s")
+    for name, service in ("n2", "web"), ("n3", "web"), ("n3", "mail"):
+        cluster.set_service(name, service, port=80)
+    db = {"gained": ["true"], "lost": ["true"], "quorum": "majority of 3"}
+    cluster.load("owner", on=cluster.names, things={"db": db})
+    cluster.run(PASSING_TIME)
+    url = f"http://{receiver.address}"
+    cluster.load("webhook", url=url, format="alertmanager", events=["problems"])
+    if incident == "host":
+        cluster.fail("n3")
+    for name in ("n2", "n3") if incident == "service" else ():
+        cluster.set_service(name, "web", "critical")
+        cluster.run(5)
+    for seconds in 20, 160:
+        cluster.run(seconds)
+        yield [alert["labels"] for alert in receiver.posts()[-1]]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("incident", "page"),
+    [
+        ("host", ["SerfMemberFailed", "SerfServiceDown"]),
+        ("service", ["SerfInstanceCritical", "SerfInstanceCritical", "SerfServiceDown"]),
+    ],
+)
+def test_with_the_rules_of_the_page_one_cause_pages_once(
+    serf_cluster, receiver, tmp_path, incident, page
+):
+    first, later = raised(serf_cluster, receiver, incident)
+    address = f"127.0.0.1:{free_port()}"
+    (rules,) = re.findall(r"^```yaml\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
+    hook = f"receivers: [{{name: on-call, webhook_configs: [url: 'http://{receiver.address}']}}]"
+    configuration = rules.replace(": 30s", ": 1s").replace(": 5m", ": 1s") + hook
+
+    def post(alerts):
+        body = json.dumps([{"labels": labels} for labels in alerts]).encode()
+        url, headers = f"http://{address}/api/v2/alerts", {"Content-Type": "application/json"}
+        try:
+            urllib.request.urlopen(
+                urllib.request.Request(url, body, headers), timeout=LIMIT
+            ).close()
+        except OSError:
+            return False  # not up yet
+        return True
+
+    def pages():
+        posts = (each.json["alerts"] for each in receiver.requests)
+        return [sorted(alert["labels"]["alertname"] for alert in alerts) for alerts in posts]
+
+    with running(tmp_path, *command(tmp_path, address, configuration)):
+        until("Alertmanager", lambda: post(first))
+        until_is("the pages", pages, [page])
+        # An unrelated warning shows when Alertmanager has dealt with the later alerts.
+        assert post([*later, {"alertname": "Other", "severity": "warning"}])
+        until_is("the pages", pages, [page, ["Other"]])
