@@ -5,7 +5,7 @@ from collections import deque
 from dataclasses import dataclass
 
 from tests.sweep.audits import Complaint
-from tests.sweep.outages.truth import Thing
+from tests.sweep.outages.truth import LINK, Thing
 
 PATIENCE = 120.0
 """Seconds that a thing may be down beyond its own limits, or well, before the rule applies."""
@@ -29,7 +29,7 @@ class Spell:
 
 
 class Audit:
-    """Compares alerts and rows with the true states, which it gets once a second."""
+    """Compares alerts, messages and rows with the true states, which it gets once a second."""
 
     def __init__(self, shares):
         self._shares = shares
@@ -48,7 +48,7 @@ class Audit:
     def is_all_well(self):
         """Whether every thing has been well for two minutes, so that no outage may be told."""
         due = self._due()
-        return len(due) == len(self._things) and not any(spell.is_down for _, spell in due)
+        return 0 < len(due) == len(self._things) and not any(spell.is_down for _, spell in due)
 
     def take(self, now, states, *, has_reporter):
         """Take what is true in this second."""
@@ -61,7 +61,7 @@ class Audit:
     def update(self, now, states):
         """Take what is true at this moment, which may lie between two calls of `take`."""
         self._now, self._states = now, states
-        self._things.update(states)
+        self._things.update(states.keys() - {LINK})
         self._spells = {
             thing: spell for thing, spell in self._spells.items()
             if thing in states and states[thing].is_down == spell.is_down
@@ -86,11 +86,24 @@ class Audit:
             state = "down" if spell.is_down else "well"
             if self._shares.judges(f"seconds {state}: the alert", can_post or not spell.is_down):
                 spell.is_alert_judged = True
-                self._compare(thing, spell, "alert", is_told=thing in told)
+                self._compare(thing, spell, "alert", is_told=_tells(told, thing))
         if self.is_all_well:
             for labels in firing:
                 if labels.get("severity") == "critical":
                     self._complain(f"false alert: all is well, but {labels} fires")
+
+    def chat(self, still_open):
+        """Judge the chat's last word about each thing. Only a reporter can change it."""
+        told = set(map(_thing_of_post, still_open))
+        can_post = len(self._without_reporter) <= BRIEF
+        for thing, spell in self._due():
+            state = "down" if spell.is_down else "well"
+            if self._shares.judges(f"seconds {state}: the chat's last word", can_post):
+                self._compare(thing, spell, "message", is_told=_tells(told, thing))
+        if self.is_all_well and can_post:
+            for post in still_open:
+                if post["severity"] == "critical":
+                    self._complain(f"false message: all is well, but not for {post['summary']}")
 
     def status(self, asker, status, starting):
         """Judge a member's `status -all`; the daemons of the hosts in `starting` are starting."""
@@ -100,7 +113,7 @@ class Audit:
             can_know = starting.isdisjoint(self._states[thing].hosts)
             if self._shares.judges(f"answers while {state}: the row in status -all", can_know):
                 spell.is_row_judged = True
-                self._compare(thing, spell, "row", f" on {asker}", is_told=thing in told)
+                self._compare(thing, spell, "row", f" on {asker}", is_told=_tells(told, thing))
         if self.is_all_well and not starting:
             for row in (*status.outages, *(one for one in status.problems if one.is_outage)):
                 self._complain(f"false row: all is well, but {asker} shows {row.cause}")
@@ -124,6 +137,22 @@ class Audit:
 
     def _complain(self, what):
         self.complaints.append(Complaint(self._now, what))
+
+
+def _tells(told, thing):
+    return any(each.kind == "member" for each in told) if thing == LINK else thing in told
+
+
+def _thing_of_post(post):
+    match post["kind"]:
+        case "member" | "service":
+            return Thing(post["kind"], post["subject"])
+        case "instance":
+            return Thing("instance", post["instance"], post["name"])
+        case "owner" | "quorum" if post["severity"] == "critical":
+            return Thing("resource", post["subject"].removeprefix("owner "))
+        case _:
+            return _thing_of_problem(post["kind"], post["subject"], post["cause"])
 
 
 def _thing_of_alert(labels):

@@ -48,7 +48,7 @@ class Deploys:
         """Note whether anything has changed, and repeat a deploy that has not reached all hosts."""
         site = self._site
         situation = [(it.daemon, it.is_in_touch, _is_broken(it)) for it in site.hosts.values()]
-        if situation != self._situation:
+        if situation != self._situation or site.link != "whole":
             self._situation, self._changed_at = situation, site.now
         hosts = [site.hosts[key] for key in self.outcomes]
         is_ready = all(it.is_in_touch and not _is_broken(it) for it in hosts)

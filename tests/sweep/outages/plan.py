@@ -1,5 +1,6 @@
 """A plan of a run with outages: the hosts, their configuration, and what breaks for how long."""
 
+import json
 from dataclasses import dataclass, field
 from random import Random
 
@@ -11,6 +12,9 @@ RETURN_TIMEOUT = 150.0
 """The hosts' setting `return_timeout`, in seconds."""
 STORY = 360.0
 """Seconds within which all faults begin."""
+CHAT = "chat.test"
+_FIELDS = "state severity kind subject cause name service instance summary"
+JUDGED = json.dumps({name: f"${name}" for name in _FIELDS.split()})
 _ABSENCES = ("crash", "reboot", "pause", "restart_daemon", "cut_off")
 
 
@@ -24,7 +28,7 @@ class OutagePlan:
     seed: int
     names: list[str]
     reporters: list[str]
-    """The hosts that post to Alertmanager."""
+    """The hosts that post to Alertmanager and to the chat."""
     candidates: list[str]
     """The hosts that may hold the resource `db`."""
     apps: list[str]
@@ -38,6 +42,8 @@ class OutagePlan:
     snapshots: bool = False
     give_up_after: float = 0.0
     """Seconds after which a holder whose start fails lets another try; 0 for never."""
+    chat: str = "judged"
+    """`judged`: the chat gets a post for each problem, with its fields; `slack`: as people do."""
     steps: list[Action] = field(default_factory=list)
 
     @classmethod
@@ -55,16 +61,18 @@ class OutagePlan:
             worker=rng.choice(names), backup_every=rng.choice((30.0, 30.0, 240.0)),
             snapshots=rng.random() < 0.5,
         )  # fmt: skip
-        draws = [plan._draw_outage] * rng.randint(2, 5) + [plan._draw_hindrance] * rng.randint(1, 4)
+        draws = [plan.draw_outage] * rng.randint(2, 5) + [plan._draw_hindrance] * rng.randint(1, 4)
         for draw in draws:
             step = Action(rng.uniform(0, STORY), *draw(rng))
             if plan._leaves_two_hosts(step):
                 plan.steps.append(step)
-        plan.steps.sort()
         plan.give_up_after = rng.choice((0.0, 0.0, 5.0, 60.0))
+        if rng.random() < 0.3:
+            plan.steps.append(Action(rng.uniform(0, STORY), *plan._draw_split(rng)))
+        plan.steps.sort()
         return plan
 
-    def _draw_outage(self, rng):
+    def draw_outage(self, rng):
         seconds = rng.uniform(5, 100) if rng.random() < 0.15 else rng.uniform(150, 450)
         host, engine = rng.choice(self.names), rng.choice(sorted(self.engines))
         end = rng.choice(("start", "start", "remove"))
@@ -80,6 +88,11 @@ class OutagePlan:
             ("cut_off", (seconds, *rng.sample(self.names, rng.choice((1, 1, 2))))),
             ("deploy", (20.0, rng.choice(self.apps))),
         ))  # fmt: skip
+
+    def _draw_split(self, rng):
+        side = rng.sample(self.names, rng.randint(1, len(self.names) // 2))
+        flaps, is_one_way = rng.choice((0, 1, 1, 3)), rng.random() < 0.3
+        return "split", (rng.uniform(300, 450), flaps, is_one_way, *side)
 
     def _draw_hindrance(self, rng):
         """Return what must neither hide an outage nor be taken for one that goes on."""
@@ -134,6 +147,10 @@ class OutagePlan:
                 "url": "http://alertmanager.test/api/v2/alerts", "format": "alertmanager",
                 "events": ["problems"], "once": True, "once_tags": {"alerts": "yes"},
             }  # fmt: skip
+            plugins["chat"] = {
+                "plugin": "webhook", "url": f"http://{CHAT}/", "events": ["problems"], "once": True,
+                "once_tags": {"alerts": "yes"},
+            } | ({"format": "slack"} if self.chat == "slack" else {"body": JUDGED})  # fmt: skip
         roles = {"db": self.candidates, "alerts": self.reporters}
         app = {"port": 81, "check": {"command": ["app"], "interval": "10s"}}
         return {

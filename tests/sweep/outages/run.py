@@ -72,6 +72,8 @@ class OutageRun:
         has_reporter = any(one.is_in_touch and not one.faults["receiver"] for one in reporters)
         audit.take(site.now, self._truth.states(), has_reporter=has_reporter)
         audit.alerts(site.alertmanager.firing())
+        if self.plan.chat == "judged":
+            audit.chat(site.chat.still_open())
         askers = sorted(site.hosts.keys() - self._unsettled())
         if askers and second % ASK_EVERY == 0:
             site.spawn(self._ask(askers[second // ASK_EVERY % len(askers)]))

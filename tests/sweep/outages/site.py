@@ -1,10 +1,9 @@
-"""Simulated hosts that really break, and the Alertmanager that their daemons post to."""
+"""Simulated hosts that really break, and the receivers that their daemons post to."""
 
 import json
 from collections import Counter
 from contextlib import ExitStack
 from datetime import datetime
-from functools import partial
 from math import inf
 from random import Random
 
@@ -21,6 +20,7 @@ from serfd.testing.virtual_daemon import VirtualDaemon
 from serfd.testing.virtual_machine import EPOCH, VirtualMachine, VirtualThreads
 from tests.plugins.containers.mock_engine import MockEngine
 from tests.sweep.outages.deploys import Deploys
+from tests.sweep.outages.plan import CHAT
 from tests.sweep.stand_ins import QuietDriver, TickingReactor
 
 CONTAINER = "web-1"
@@ -53,6 +53,31 @@ class Alertmanager:
                 verb = "raises" if end > now else "resolves"
                 self._site.record.note(reporter, verb, " ".join(value for _, value in labels))
             self._ends[labels], self._causes[labels] = end, alert["annotations"]["cause"]
+
+
+class Chat:
+    """Keeps all that is posted, and the last word about each problem."""
+
+    def __init__(self, site):
+        self._site = site
+        self.messages = []
+        """The texts, if the plan's chat is `slack`."""
+        self._last = {}
+
+    def still_open(self):
+        """Return the last post about each problem whose end has not been posted."""
+        return [post for post in self._last.values() if post["state"] == "firing"]
+
+    def post(self, reporter, body):
+        post = json.loads(body)
+        self._site.record.note(reporter, "tells the chat", post.get("summary") or post["text"])
+        if "text" in post:
+            self.messages.append(post["text"])
+        else:
+            is_resource = post["subject"] == "owner db" and post["severity"] == "critical"
+            self._last[
+                "resource" if is_resource else post["kind"], post["subject"], post["name"]
+            ] = post
 
 
 class Host:
@@ -142,7 +167,9 @@ class Site(Cluster):
         super().__init__(0, plan.seed, snapshots=plan.snapshots, replay=f"seed {plan.seed}")
         self.plan, self.log = plan, []
         self.hosts = {name: Host(self, name, folder / name) for name in plan.names}
-        self.alertmanager = Alertmanager(self)
+        self.alertmanager, self.chat = Alertmanager(self), Chat(self)
+        self.link = "whole"
+        """Between two parts of the site: `whole`, `flapping` or `broken`."""
         self.deploys = Deploys(self)
         self.daemons = []
         """Those that ended too: collecting one would run the `finally` of its coroutines."""
@@ -223,6 +250,29 @@ class Site(Cluster):
         self.after(seconds, cut.close)
         for key in keys:
             self._break(seconds, self.hosts[key], "network")
+
+    def split(self, seconds, flaps, is_one_way, *keys):
+        """The link between these hosts and the others breaks, after it has flapped `flaps` times.
+
+        Both sides still reach the receivers.
+        """
+
+        def break_link(flaps):
+            self.record.note(keys[0], "loses the link to", " ".join(others))
+            cut.enter_context(self.cut(keys, others) if is_one_way else self.partition(keys))
+            self.link = "flapping" if flaps else "broken"
+            if flaps:
+                self.after(broken := self._rng.uniform(15, 35), cut.close)
+                self.after(broken + self._rng.uniform(2, 25), break_link, flaps - 1)
+
+        def mend():
+            self.record.note(keys[0], "has the link again")
+            cut.close()
+            self.link = "whole"
+
+        cut, others = ExitStack(), [key for key in self.hosts if key not in keys]
+        break_link(flaps)
+        self.after(seconds, mend)
 
     def deploy(self, seconds, *victims):
         """An operator deploys `app`. For some seconds, the program fails on the victims."""
@@ -371,7 +421,7 @@ class Site(Cluster):
 
 
 class _Machine(VirtualMachine):
-    """Its programs, its container engine and its Alertmanager are those of a site."""
+    """Its programs, its container engine and its receivers are those of a site."""
 
     def __init__(self, site, process):
         super().__init__(site, process)
@@ -395,11 +445,11 @@ class _Machine(VirtualMachine):
 
 
 class _NoThreads(VirtualThreads):
-    """Calls functions directly, which saves time, and passes posts to the site's Alertmanager."""
+    """Calls functions directly, which saves time, and passes posts to the site's receivers."""
 
     def __init__(self, site, host):
         super().__init__()
-        self._post, self._host = partial(site.alertmanager.post, host.name), host
+        self._site, self._host = site, host
 
     def run(self, pool, function, /, *args, **kwargs):
         if not isinstance(getattr(function, "__self__", None), HttpPost):
@@ -408,5 +458,6 @@ class _NoThreads(VirtualThreads):
             return succeed(HttpReply("ConnectionRefusedError(111, 'Connection refused')"))
         if function.__name__ == "reach":
             return succeed(None)
-        self._post(args[0])
+        is_chat = function.__self__._connection.host == CHAT
+        (self._site.chat if is_chat else self._site.alertmanager).post(self._host.name, args[0])
         return succeed(HttpReply("status 200", 200))

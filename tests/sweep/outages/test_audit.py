@@ -8,7 +8,7 @@ from serfd.sim.truth import Shares
 from tests.sweep import plan_files
 from tests.sweep.outages.audit import PATIENCE, Audit
 from tests.sweep.outages.plan import OutagePlan
-from tests.sweep.outages.truth import WELL, State, Thing
+from tests.sweep.outages.truth import LINK, WELL, State, Thing
 
 WEB = Thing("service", "web")
 DOWN = State(is_down=True)
@@ -65,6 +65,24 @@ def test_an_overdue_return_stands_only_for_the_check_that_it_names(check, is_tol
     cause = f"this member has not returned from maintenance: check {check!r} is critical"
     audit.alerts([{"alertname": "SerfProblem", "kind": "return", "cause": cause}])
     assert (not audit.complaints) == is_told
+
+
+@pytest.mark.parametrize(
+    ("states", "kinds", "complaint"),
+    [
+        ({WEB: DOWN}, ["service"], ""),
+        ({WEB: DOWN}, [], "no message (service)"),
+        ({WEB: WELL}, ["service"], "false message (service)"),
+        ({LINK: DOWN}, ["member"], ""),
+        ({LINK: DOWN}, ["service"], "no message (link)"),
+    ],
+)
+def test_the_chats_last_word_must_be_true(states, kinds, complaint):
+    audit = Audit(Shares())
+    for now in 0, PATIENCE:
+        audit.take(now, states, has_reporter=True)
+    audit.chat([{"kind": kind, "subject": "web", "severity": "warning"} for kind in kinds])
+    assert "".join(what.partition(":")[0] for _, what in audit.complaints) == complaint
 
 
 def test_a_plan_can_be_stored(tmp_path):

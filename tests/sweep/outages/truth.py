@@ -11,7 +11,7 @@ class Thing(NamedTuple):
     """Something that should run."""
 
     kind: str
-    """`member`, `instance`, `service`, `check`, `resource`, `job` or `deploy`."""
+    """`member`, `instance`, `service`, `check`, `resource`, `job`, `deploy` or `link`."""
     name: str
     host: str = ""
     """The host of an instance."""
@@ -32,6 +32,8 @@ class State(NamedTuple):
 
 
 WELL = State(is_down=False)
+LINK = Thing("link", "between two sides")
+"""Each side takes the other for dead, so the failure of any member tells that it is broken."""
 
 
 class Truth:
@@ -55,8 +57,11 @@ class Truth:
             (self.attended_at if host.is_in_touch else self.absent_at)[key] = site.now
             if host.power != "on" or host.is_paused or host.faults["network"]:
                 self._lost_at[key] = site.now
-            if not host.faults["network"]:
+            if not host.faults["network"] and site.link == "whole":
                 self._was_stopped[key] = host.container == "stopped"
+        if site.link != "whole":  # the sides rightly disagree about all else
+            is_plain = site.link == "broken" and all(it.power == "on" for it in site.hosts.values())
+            return {LINK: State(is_down=True, hosts=tuple(site.hosts))} if is_plain else {}
         found = {Thing("member", key): self._member(host) for key, host in site.hosts.items()}
         for service, keys in ("app", plan.apps), ("web", plan.engines):
             hosts = [site.hosts[key] for key in keys]
