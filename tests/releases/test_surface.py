@@ -11,6 +11,10 @@ SUPERSEDED = {
     "setting plugins.script: timeout=60.0",
 }
 """Facts of 0.1.0 that 0.2.0 contradicts (docs/upgrading-older.md)."""
+CORRECTED = {
+    "setting plugins.webhook: text_max=2000",  # it cut the posts of templates from before 0.6.0
+}
+"""Facts of 0.6.0 that harmed users."""
 
 
 def breaks(released, current):
@@ -26,7 +30,7 @@ def breaks(released, current):
 @pytest.mark.slow
 def test_nothing_that_was_released_is_gone_or_changed(release):
     found = set(breaks(json.loads((release / "surface.json").read_text()), surface()))
-    assert found == (SUPERSEDED if release.name == "0.1.0" else set())
+    assert found == {"0.1.0": SUPERSEDED, "0.6.0": CORRECTED}.get(release.name, set())
 
 
 def test_additions_are_no_break_unless_they_are_required():
