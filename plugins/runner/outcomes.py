@@ -156,6 +156,8 @@ class Outcomes:
         job, outcome = self._jobs[name], self[name]
         if outcome.failure and job.drain:
             remedy = "this node may have the old version: correct the cause, and run the job again"
+            if job.converge:
+                remedy = "correct the cause; this ends when all have the last version that worked"
             return NodeProblem("deploy", outcome.failure, remedy, subject=name, may_pass=False)
         until = "the next successful run ends this"
         if outcome.failure:

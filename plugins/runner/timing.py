@@ -77,6 +77,9 @@ INQUIRY_INTERVAL: Final = 5.0
 """The time between two inquiries about a deploy that has not ended."""
 LOOSE_END_TIME: Final = 20.0
 """The time after which such inquiries end the entry of a member that does not know the deploy."""
+AFTERMATH_INTERVAL: Final = 15.0
+"""The time from a failed deploy to the first look whether `converge` has undone it, and between two
+such looks. Its problem lasts at least this long, so that it is posted."""
 HOLD_TIME: Final = 10.0
 """For how long a member that has just started keeps a service with `converge` withdrawn while it
 has not heard from the others."""

@@ -6,6 +6,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from plugins.runner.deploys.catch_up_rules import Course, Facts, course, keeps_hold
+from plugins.runner.deploys.peers import Standing, in_the_way
 from plugins.runner.deploys.roll_call import Verdict, judge
 from plugins.runner.deploys.steps import DeployState, Step, event_state, step_of_event
 from plugins.runner.messages import Done, Gate, Refused
@@ -15,6 +16,7 @@ from serfd.user_files import trimmed
 BEHIND = Facts(
     differs=True, can_converge=True, is_target=True, is_informed=True, has_waited=False,
     has_tried=False, is_attempting=False, others_serve=True, serves_minimum=True, is_free=True,
+    is_braked=False,
 )  # fmt: skip
 
 
@@ -32,6 +34,8 @@ BEHIND = Facts(
         ({"has_tried": True, "is_attempting": True}, Course.WAIT, True),
         ({"is_informed": False}, Course.WAIT, True),
         ({"is_informed": False, "has_waited": True}, Course.WAIT, True),
+        ({"is_braked": True}, Course.STOP, False),
+        ({"is_braked": True, "has_tried": True}, Course.GIVE_UP, False),
         ({"is_free": False}, Course.WAIT, True),
         ({"others_serve": False}, Course.SERVE, False),
         ({"others_serve": False, "serves_minimum": False}, Course.BEGIN, False),
@@ -40,6 +44,18 @@ BEHIND = Facts(
 def test_what_a_member_does_about_its_version(change, expected, is_held):
     facts = replace(BEHIND, **change)
     assert (course(facts), keeps_hold(facts)) == (expected, is_held)
+
+
+@pytest.mark.parametrize("standing", [*Standing, None])
+def test_who_is_in_the_way_of_a_member_that_would_stop_serving(standing):
+    both = ["a", "c"]
+    expected = {
+        Standing.WAITING: ["a"],
+        Standing.CLAIMING: both,
+        Standing.WORKING: both,
+        None: both,
+    }
+    assert in_the_way("b", {"a": standing, "c": standing}) == expected.get(standing, [])
 
 
 @pytest.mark.parametrize(

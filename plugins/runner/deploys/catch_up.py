@@ -1,14 +1,14 @@
 """`CatchUp`: compares what this member has installed of a service with what it should have.
 
 It should have the last deploy that has succeeded. A difference is a problem. With `converge`, the
-member also runs that deploy's job by itself, once.
+member also runs that deploy's job by itself, once; `peers.py` has the brakes on that.
 """
 
 from collections.abc import Mapping
 from functools import partial
-from typing import Final, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
-from serfd.hooks import Agent, NodeProblem, ProblemSlot, Selection, Status, Timer, Topic, Watch
+from serfd.hooks import Agent, NodeProblem, ProblemSlot, Selection, Status, Timer, Watch
 from serfd.hooks._bundled import may_act, situation_of
 
 from ..jobs import Job
@@ -18,12 +18,9 @@ from .catch_up_rules import Course, Facts, course, keeps_hold
 from .exchange import Exchange
 from .ledger import Ledger
 from .older_releases import adopt_older_parts
+from .peers import Peers, Standing
 from .records import Record
-from .steps import Step
 from .withdrawals import Withdrawals
-
-PENDING: Final = Topic("catch-up", str, bool)
-"""The question is a service's name; the answer is whether the member has yet to catch up."""
 
 
 class Deployer(Protocol):
@@ -31,6 +28,9 @@ class Deployer(Protocol):
 
     def is_target(self, job: Job) -> bool:
         """Whether a deploy with this job would include this member."""
+
+    def roster(self, job: Job) -> list[str]:
+        """Return the names of the living members that a deploy with this job would include."""
 
     def is_busy(self, service: str) -> bool:
         """Whether another deploy, a job's program or the plugin's stop prevents a deploy now."""
@@ -76,8 +76,40 @@ class CatchUp:
         self._obstacle = ""
         """Why the last attempt to catch up has ended before the job could run."""
         self._is_attempting = False
-        self.is_pending = False
-        """Whether this member is going to run the job by itself, or is doing so."""
+        self._course = Course.NOTHING
+        self._standing = Standing.DIFFERS
+        """What this member tells the others, apart from a claim and from a failed attempt."""
+        self._peers: Peers | None = None
+        self._asked_in_round = -1
+        """The value of `Exchange.rounds` when this member, being stopped, has last asked."""
+
+    def standing(self, deploy: str) -> Standing:
+        """Return where this member stands with the deploy that has this id."""
+        installed = self._ledger.installed(self._service)
+        if self._peers and self._peers.is_claiming:
+            return Standing.CLAIMING
+        if self._is_attempting or self._standing is Standing.WAITING:
+            return self._standing
+        if installed.id != deploy:
+            return Standing.DIFFERS if installed.id else self._standing
+        if installed.is_complete:
+            return Standing.CURRENT
+        return Standing.FAILED if installed.is_catch_up else Standing.DIFFERS
+
+    @property
+    def holds_others_up(self) -> bool:
+        """Whether members with serfd 0.6.0 that come after this one must not catch up now."""
+        return self._course not in (Course.NOTHING, Course.TELL)
+
+    async def have_all_converged(self) -> bool:
+        """Whether no deploy is under way, and all living members have the wanted version."""
+        target = self._target()
+        if not (target.record and target.job and self._peers):
+            return False
+        is_running = any(each.unfinished for each in self._ledger.of(self._service))
+        if is_running or self.standing(target.record.id) is not Standing.CURRENT:
+            return False
+        return await self._peers.are_current(partial(self._deployer.roster, target.job))
 
     def review_soon(self) -> None:
         """Compare the installed deploy with the wanted one in the reactor's next iteration."""
@@ -106,24 +138,37 @@ class CatchUp:
         if self._withdrawals.is_held(service) and not keeps_hold(facts):
             self._withdrawals.end_hold(service)
             facts = self._facts(target)  # its instances may serve now
-        decided = course(facts)
-        self.is_pending = decided.is_pending
+        self._course = decided = course(facts)
         if decided is Course.SERVE and target.job:
             self._obstacle = f"fewer than {target.job.healthy_min} other instances are healthy"
-        elif not self.is_pending:
+        elif not decided.is_pending:
             self._obstacle, self._failed_in_round = "", -1
         self._problem.set(self._problem_of(target, decided) if facts.is_target else None)
         is_held = self._withdrawals.is_held(service)
-        self._watch_members(is_waiting=self.is_pending or is_held)
+        self._watch_members(is_waiting=decided.is_pending or decided is Course.STOP or is_held)
         if is_held and not facts.has_waited and not self._timer.is_set:
             self._timer.set_at(self._patient_until)
-        if decided is Course.BEGIN and target.record and target.argv:
+        self._act(target, decided, is_informed=facts.is_informed)
+
+    def _act(self, target: _Target, decided: Course, *, is_informed: bool) -> None:
+        if self._is_attempting:
+            return
+        self._standing = Standing.CURRENT if decided is Course.NOTHING else Standing.DIFFERS
+        if not (target.record and target.job and target.argv and is_informed):
+            return
+        if decided is Course.BEGIN:
             self._is_attempting = True
-            _ = agent.as_task(self._attempt(target.record, target.argv))
+            self._standing = Standing.WAITING if self._serves() else Standing.REPAIRING
+            _ = self._agent.as_task(self._attempt(target.record, target.job, target.argv))
+        elif decided is Course.STOP and self._asked_in_round < self._exchange.rounds:
+            self._asked_in_round = self._exchange.rounds
+            _ = self._agent.as_task(self._ask_again(self._brakes(target.record)))
 
     def _target(self) -> _Target:
         if (wanted := self._ledger.wanted(self._service)) is None:
             return _Target()
+        if self._peers is None or self._peers.deploy != wanted.id:
+            self._peers = Peers(self._agent, self._exchange, wanted)
         job = self._jobs.get(wanted.job)
         argv, remedy = self._command(wanted, job)
         difference = self._difference(wanted, converges=argv is not None)
@@ -143,6 +188,7 @@ class CatchUp:
             and installed.is_catch_up,
             is_attempting=self._is_attempting,
             others_serve=acting_job is not None and self._do_others_serve(acting_job),
+            is_braked=bool(acting_job and target.record and self._brakes(target.record)),
             serves_minimum=bool(acting_job and acting_job.healthy_min) and self._serves(),
             is_free=acting_job is not None and self._is_free(),
         )
@@ -155,6 +201,9 @@ class CatchUp:
             remedy = "wait: it catches up by itself" + (self._obstacle and f"; {self._obstacle}")
         elif decided is Course.GIVE_UP:
             remedy = "its one attempt to catch up has failed: correct the cause, and deploy again"
+        elif decided is Course.STOP and target.record:
+            where = self._brakes(target.record)[0]
+            remedy = f"catching up has failed on {where}: correct the cause, and deploy again"
         return NodeProblem(
             "deploy", target.difference, remedy,
             subject=f"version of {self._service}", may_pass=decided.is_pending,
@@ -218,33 +267,50 @@ class CatchUp:
         is_busy = is_expected or self._deployer.is_busy(self._service)
         return not is_busy and self._exchange.rounds > self._failed_in_round
 
-    async def _attempt(self, wanted: Record, argv: list[str]) -> None:
+    def _has_something_to_lose(self, wanted: Record) -> bool:
+        """Whether this member serves, or would if it did not hold back a newer version."""
+        ledger, service = self._ledger, self._service
+        is_newer = ledger.installed(service).is_complete and not ledger.has_missed(wanted)
+        return self._serves() or (is_newer and self._withdrawals.is_held(service))
+
+    def _brakes(self, wanted: Record) -> list[str]:
+        """Return the members whose failures forbid this one to catch up."""
+        failed_on = self._peers.failed_on(wanted) if self._peers else []
+        return failed_on if failed_on and self._has_something_to_lose(wanted) else []
+
+    async def _attempt(self, wanted: Record, job: Job, argv: list[str]) -> None:
+        ledger, service = self._ledger, self._service
         try:
-            before = self._ledger.installed(self._service)
-            if await self._is_turn_of_others(wanted):
+            before = ledger.installed(service)
+            if not await self._has_turn(wanted, job):
                 await self._agent.sleep(ASK_INTERVAL)  # no event announces the end of their turn
                 return
-            is_overtaken = self._ledger.installed(self._service) != before  # by a new deploy
-            if not (is_overtaken or self._deployer.is_busy(self._service)):
+            # The questions take time, and may have brought newer records.
+            now_wanted = ledger.wanted(service) or wanted
+            is_overtaken = ledger.installed(service) != before or now_wanted.id != wanted.id
+            if not (is_overtaken or self._brakes(now_wanted) or self._deployer.is_busy(service)):
+                if self._standing is Standing.WAITING:
+                    self._standing = Standing.WORKING
                 self._obstacle = await self._deployer.run_alone(wanted, argv)
-                if self._ledger.installed(self._service) == before:
+                self._standing = Standing.DIFFERS
+                if ledger.installed(service) == before:
                     self._failed_in_round = self._exchange.rounds
         finally:
             self._is_attempting = False
             self.review_soon()
 
-    async def _is_turn_of_others(self, wanted: Record) -> bool:
-        """Whether `at_once` members before this one have yet to undo the same failed deploy.
+    async def _has_turn(self, wanted: Record, job: Job) -> bool:
+        """Ask the other members; one that serves nothing does not wait for them."""
+        assert self._peers is not None
+        peers, members = self._peers, partial(self._deployer.roster, job)
+        if self._standing is Standing.WAITING:
+            return await peers.has_place(members, job.at_once or 1)
+        if self._has_something_to_lose(wanted):
+            await peers.ask(members())  # for `_brakes`
+        return not self._serves()
 
-        A member that serves an old version, or nothing, does not wait for its turn.
-        """
-        agent, service = self._agent, self._service
-        failed = self._ledger.get(self._ledger.installed(service).id)
-        if failed is None or self._ledger.has_missed(wanted) or not self._serves():
-            return False
-        alive = {each.name for each in agent.members(status=Status.ALIVE)}
-        changed = [name for name, entry in failed.parts.items() if entry.step is Step.DONE]
-        places = self._jobs[wanted.job].at_once or 1
-        before = sorted(name for name in changed if name < agent.name and name in alive)[-places:]
-        asked = list(map(partial(agent.ask, topic=PENDING, question=service), before))
-        return [await each for each in asked].count(True) >= places
+    async def _ask_again(self, members: list[str]) -> None:
+        """Ask the members whose failures stop this one whether a deploy has repaired them."""
+        assert self._peers is not None
+        await self._peers.ask(members)
+        self.review_soon()

@@ -23,6 +23,8 @@ class Facts:
     is_attempting: bool
     others_serve: bool
     """Other members have `healthy_min` healthy instances, and at least one."""
+    is_braked: bool
+    """Catching up has failed on another member, and would take this one out of use too."""
     serves_minimum: bool
     """It has a healthy instance, and the job has a `healthy_min`."""
     is_free: bool
@@ -37,6 +39,8 @@ class Course(Enum):
     """Only an operator can give it the right version."""
     GIVE_UP = auto()
     """Its one attempt has failed."""
+    STOP = auto()
+    """It keeps what it has, because another member's attempt has failed."""
     WAIT = auto()
     SERVE = auto()
     """It waits, because `healthy_min` needs its instances."""
@@ -51,7 +55,8 @@ class Course(Enum):
 def keeps_hold(facts: Facts) -> bool:
     """Whether a service that the member has withdrawn at its start stays withdrawn."""
     is_decided = facts.is_informed or facts.has_waited
-    return not is_decided or (facts.differs and facts.can_converge and facts.others_serve)
+    catches_up = facts.differs and facts.can_converge and not facts.is_braked
+    return not is_decided or (catches_up and facts.others_serve)
 
 
 def course(facts: Facts) -> Course:
@@ -63,6 +68,8 @@ def course(facts: Facts) -> Course:
             return Course.GIVE_UP
         if not facts.can_converge:
             return Course.TELL
+        if facts.is_braked:
+            return Course.STOP
     if not facts.is_informed:
         return Course.WAIT
     if facts.serves_minimum and not facts.others_serve:

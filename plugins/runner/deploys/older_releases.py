@@ -1,17 +1,22 @@
-"""What deploys need only because members run, or have run, a serfd before 0.6.0."""
+"""What deploys need only because members run, or have run, an older serfd."""
 
 from collections.abc import Collection, Mapping
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
-from serfd.hooks import Agent, CommandError
+from serfd.hooks import Agent, CommandError, Topic
 
 from ..messages import RUN, Gate, Start
 from ..timing import OLD_ANSWER_TIME
 from .ledger import Ledger
 from .records import EXPECTED
 from .steps import DeployState, Step
+
+PENDING: Final = Topic("catch-up", str, bool)
+"""What 0.6.0 knows instead of a member's standing. The question is a service's name; the answer is
+whether the members after this one must wait before they catch up."""
 
 
 class OldMembers:

@@ -14,12 +14,15 @@ from ..outcomes import Outcomes
 from ..programs import Programs
 from ..run import Run, RunState
 from ..slots import REPORTS_MAX, Slots
+from .aftermath import Aftermath
 from .announcer import Announcer, entry_of
-from .catch_up import PENDING, CatchUp
+from .catch_up import CatchUp
 from .exchange import Exchange
 from .ledger import Ledger
 from .loose_ends import LooseEnds
+from .older_releases import PENDING
 from .part import Part
+from .peers import STANDING, Standing
 from .records import EXPECTED, TEXT_MAX, Entry, Record
 from .reporter import Reporter
 from .roll_call import RollCall
@@ -68,8 +71,10 @@ class Deploys:
         if not agent.take_over():  # or this is a reload, and the member was never away
             for each in self._catch_ups.values():
                 each.hold_back()
+        self._aftermath = Aftermath(agent, jobs, outcomes, self._catch_ups)
+        agent.answer(STANDING, lambda _, question: self._standing(*question))
         agent.answer(
-            PENDING, lambda _, it: it in self._catch_ups and self._catch_ups[it].is_pending
+            PENDING, lambda _, it: it in self._catch_ups and self._catch_ups[it].holds_others_up
         )
         agent.on_trust_change(self._report_interrupted)
         agent.watch(lambda it: it.name == agent.name, lambda _: self.review(), trusted=False)
@@ -79,14 +84,14 @@ class Deploys:
     def open(self, run: Run) -> None:
         """Begin the record of a deploy, unless it has one."""
         job, request, ledger = run.job, run.request, self._ledger
-        if ledger.get(run.id) is None and (roster := self._roster(job)):
+        if ledger.get(run.id) is None and (roster := self.roster(job)):
             service = job.drain.lower()
             record = Record(
                 id=run.id, job=run.name, service=service, time=ledger.next_time(service),
                 version=job.version_of(request.arguments)[:TEXT_MAX],
                 request=request.payload.decode() if job.converge else "",
                 parts=dict.fromkeys(roster, EXPECTED),
-                left_out=tuple(self._roster(job, Status.FAILED)),
+                left_out=tuple(self.roster(job, Status.FAILED)),
             )  # fmt: skip
             named_author = self._authors.get(run.id, "")
             ledger.put(record.with_author(request.author).with_author(named_author))
@@ -113,16 +118,17 @@ class Deploys:
     def review(self) -> None:
         """Update all that follows from the records of deploys and from this member's state."""
         self._loose_ends.plan()
+        self._aftermath.plan()
         self._showing.set_within(0)
         for each in self._catch_ups.values():
             each.review_soon()
 
     def announce(self, run: str, job: Job) -> None:
         """If this member goes first in a deploy, tell `serfctl run` whose results to wait for."""
-        me, roster = self._agent.me, self._roster(job)
+        me, roster = self._agent.me, self.roster(job)
         if not roster or roster[0] == me.name:
             self._announcer.roster(run, roster)
-            for name in self._roster(job, Status.FAILED):
+            for name in self.roster(job, Status.FAILED):
                 self._announcer.progress(
                     Progress(id=run, node=name, state="skipped", text="it has failed")
                 )
@@ -191,6 +197,11 @@ class Deploys:
         me = self._agent.me
         return Selection(tags=job.tags)(me) and self._is_target(me, job)
 
+    def roster(self, job: Job, status: Status = Status.ALIVE) -> list[str]:
+        """Return the sorted names of the members with this status that `job` deploys to."""
+        members = self._agent.members(status=status, tags=job.tags)
+        return sorted(each.name for each in members if self._is_target(each, job))
+
     def is_busy(self, service: str) -> bool:
         """Whether this member cannot begin a deploy of a service now.
 
@@ -242,11 +253,6 @@ class Deploys:
         record = self._ledger.get(run.id) or empty
         return Reporter(self._agent, self._ledger, record, self._announcer)
 
-    def _roster(self, job: Job, status: Status = Status.ALIVE) -> list[str]:
-        """Return the sorted names of the members with this status that `job` deploys to."""
-        members = self._agent.members(status=status, tags=job.tags)
-        return sorted(each.name for each in members if self._is_target(each, job))
-
     def _is_target(self, member: Member, job: Job) -> bool:
         has_instance = bool(self._agent.catalog.services_of(member, job.drain))
         return has_instance or job.everywhere or self._is_left_without_instance(member, job)
@@ -260,7 +266,7 @@ class Deploys:
 
     def _new_part(self, run: Run) -> Part:
         agent, job = self._agent, run.job
-        roster = self._roster(job)
+        roster = self.roster(job)
         in_turn = replace(job, at_once=job.at_once or 1, stop_on_failure=True)
         turn = Turn(
             agent, run, roster, slot=self._slots.take(run.id, in_turn, roster),
@@ -292,8 +298,12 @@ class Deploys:
         if run in self._interrupted:
             return DeployState.FAILED
         job = self._jobs.get(name)
-        has_part = job is not None and job.drain and self._agent.name in self._roster(job)
+        has_part = job is not None and job.drain and self._agent.name in self.roster(job)
         return DeployState.UNAWARE if has_part else DeployState.ABSENT
+
+    def _standing(self, service: str, deploy: str) -> Standing:
+        catch_up = self._catch_ups.get(service)
+        return catch_up.standing(deploy) if catch_up else Standing.CURRENT
 
     def _end_interrupted(self) -> None:
         """At the plugin's start, mark as failed the deploys that a crash has interrupted here."""

@@ -1,0 +1,42 @@
+"""`Aftermath`: ends the problem of a failed deploy when `converge` has undone that deploy."""
+
+from collections.abc import Mapping
+
+from serfd.hooks import Agent, Timer
+from serfd.hooks._bundled import may_act, situation_of
+
+from ..jobs import Job
+from ..outcomes import Outcomes
+from ..timing import AFTERMATH_INTERVAL
+from .catch_up import CatchUp
+
+
+class Aftermath:
+    """Asks the other members for their versions while this one has such a problem."""
+
+    def __init__(
+        self, agent: Agent, jobs: Mapping[str, Job], outcomes: Outcomes,
+        catch_ups: Mapping[str, CatchUp],
+    ) -> None:  # fmt: skip
+        """`catch_ups` has the `CatchUp` of each service, by its name in lower case."""
+        self._agent, self._outcomes = agent, outcomes
+        self._catch_ups = {
+            name: catch_ups[job.drain.lower()] for name, job in jobs.items() if job.converge
+        }
+        self._timer = Timer.in_plugin(agent, self._look)
+        self.plan()
+
+    def plan(self) -> None:
+        """Look again after `AFTERMATH_INTERVAL`, if a deploy with `converge` is a problem here."""
+        if any(self._outcomes[name].failure for name in self._catch_ups):
+            self._timer.set_within(AFTERMATH_INTERVAL)
+
+    async def _look(self) -> None:
+        self.plan()
+        if not may_act.may_take_turns(situation_of(self._agent)):
+            return
+        for name, catch_up in self._catch_ups.items():
+            outcome = self._outcomes[name]
+            is_undone = outcome.failure and await catch_up.have_all_converged()
+            if is_undone and self._outcomes[name] == outcome:  # no deploy has failed meanwhile
+                self._outcomes.resolve(name, "has left no member with a wrong version")
