@@ -49,7 +49,7 @@ from .deploys.showing import shown
 from .dispatcher import Dispatcher
 from .failures import Refusals
 from .jobs import Job, job_file
-from .messages import DONE, PROGRESS, RUN, Done, Gate, Progress, Refused, Report, unknown_keys
+from .messages import DONE, PROGRESS, RUN, STOP, Done, Gate, Progress, Refused, Report, unknown_keys
 from .outcomes import Outcomes
 from .programs import Programs, StartProgram
 from .requests import Requests
@@ -155,9 +155,11 @@ class Plugin:
 
     @hookimpl
     def query(self, query: Query) -> None:
-        """Run a job that a query asks for; the answer follows when the job has ended."""
+        """Run the job that a query asks for, or stop a deploy."""
         if query.name == RUN:
             self._requests.by_query(query)
+        elif query.name == STOP:
+            self._requests.stop_deploy(query)
 
     @hookimpl
     def user_event(self, event: UserEvent) -> None:

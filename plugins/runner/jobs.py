@@ -108,6 +108,10 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     healthy_timeout: Seconds = Seconds(120.0)
     """With `drain`: the job has failed if that takes so much longer than `healthy_for`."""
 
+    stable_for: Seconds = Seconds(0.0)
+    """With `drain`: a deploy fails if an instance that it has finished turns critical or vanishes
+    before the last one has served for this long."""
+
     drain_delay: Seconds = Seconds(2.0)
     """With `drain`: the time for requests in flight, after all readers have dropped an instance."""
 
@@ -166,7 +170,7 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     def _check_drain(self) -> None:
         if self.drain and (self.once or self.runs_at_boot):
             raise ValueError("drain concerns all members in turn: it excludes `once` and @reboot")
-        keys = ("healthy_for", "healthy_timeout", "drain_delay", "drain_timeout")
+        keys = ("healthy_for", "healthy_timeout", "stable_for", "drain_delay", "drain_timeout")
         for key in keys:
             if not 0 <= getattr(self, key) <= DRAIN_TIME_MAX:
                 raise ValueError(f"{key} must be between 0 s and a day")

@@ -23,6 +23,8 @@ DONE: Final = "run-done"
 `at_once` or `drain`."""
 PROGRESS: Final = "run-progress"
 """The name of the user events that tell how far a rolling deploy has come."""
+STOP: Final = "run-stop"
+"""The name of the queries that stop a rolling deploy."""
 LATEST_KEPT: Final = 256
 """How many ids of the latest signed requests are kept however old they are, because setting the
 clock back would let those requests be replayed."""
@@ -57,6 +59,14 @@ class Start(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """When the request was signed, in seconds since 1970."""
 
 
+class Stop(Struct, frozen=True, kw_only=True):
+    """A request to stop a deploy. Repeating one changes nothing, so it needs no time."""
+
+    stop: Id
+    """The id of the deploy. Without a key `id`, the message cannot pass for a report."""
+    author: Annotated[str, Meta(max_length=64)] = ""
+
+
 class Done(Struct, frozen=True, kw_only=True):
     """A member's report that its part of a run has ended. Repeating one changes nothing."""
 
@@ -68,8 +78,9 @@ class Done(Struct, frozen=True, kw_only=True):
 class Progress(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Says what one member is doing in a rolling deploy.
 
-    If `total` is set, it instead names some of the `total` members that take part. If `author` is
-    set, it only says who has asked for the deploy: older members refuse a request with that key.
+    If `total` is set, it instead names some of the `total` members that take part, and `text` is
+    the name of the service. If `author` is set, it only says who has asked for the deploy: older
+    members refuse a request with that key.
     """
 
     id: Id

@@ -66,6 +66,17 @@ class Requests:
         if run is not None and not run.is_answered:
             overdue.set(max(0.0, query.deadline - agent.reactor.seconds() - BEFORE_DEADLINE))
 
+    def stop_deploy(self, query: Query) -> None:
+        """Take a query that stops a deploy. A member that does not know the deploy is silent."""
+        try:
+            answer = self._deploys.stop_on_request(query.payload) if self._deploys else None
+        except Refused as error:
+            self._refusals.log("request", error)
+            answer = {"error": f"refused: {error}"}
+        if answer is not None:
+            sent = self._agent.respond(query, _short(answer))
+            watch(self._agent, sent, "Failed to answer a request to stop a deploy")
+
     def by_event(self, payload: bytes, ltime: int) -> None:
         """Take a request that is a user event, to which nobody expects an answer."""
         self._accept(payload, f"event {ltime}", "", lambda outcome: None)

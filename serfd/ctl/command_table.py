@@ -101,9 +101,16 @@ COMMANDS = {
             "deploys.deploys",
             "Lists each member's version of a service, and the last deploys",
             arguments="[SERVICE]",
-            about="A deploy is a job of the plugin `runner` with `drain`. Any member can answer.",
+            about="A deploy is a job of the plugin `runner` with `drain`. Any member can answer.\n"
+            "After -stop, members that have not begun do not; a running program ends by itself.\n"
+            "That needs the secret of the plugin, from a file or from SERFD_RUNNER_SECRET.",
             example="serfctl deploys web",
-            options=(_FORMAT, *AGENT_OPTIONS),
+            options=(
+                Option("stop", "SERVICE", "stop the running deploy of this service"),
+                Option("secret-file", "FILE", "with -stop: the plugin's `secret`, in a file"),
+                _FORMAT,
+                *AGENT_OPTIONS,
+            ),
             error_prefix="Error querying agent: ",
         ),
         Command(

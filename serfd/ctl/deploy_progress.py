@@ -32,8 +32,15 @@ class Deploy:
         self._total: int | None = None
         self._steps: dict[str, int] = {}
         self._ended: set[str] = set()
+        self._gone: set[str] = set()
         self._reported: set[str] = set()
         self._drained: set[str] = set()
+        self._unhealthy: dict[str, str] = {}
+        """What is wrong with the instances of members that had finished, by the members' names."""
+        self._service = ""
+        """Empty if the first member runs a serfd before 0.7.0."""
+        self._busy = ""
+        """The service of another deploy, because of which a member has refused this one."""
 
     @property
     def is_known(self) -> bool:
@@ -42,7 +49,7 @@ class Deploy:
 
     def naming(self, author: str) -> bytes:
         """Return the payload of the event that tells the members who has asked for the deploy."""
-        body = json.dumps({"id": self._id, "author": author[:64]}, ensure_ascii=False)
+        body = json.dumps({"id": self._id, "author": author}, ensure_ascii=False)
         return sealed(body.encode(errors="replace"), self._secret)
 
     def members(self, *, otherwise: set[str]) -> set[str]:
@@ -59,6 +66,8 @@ class Deploy:
 
     def answered(self, member: str, outcome: Mapping[str, Any]) -> None:
         """Take a member's answer to the query."""
+        self._unhealthy.update(outcome.get("unhealthy", {}))
+        self._busy = str(outcome.get("busy", self._busy))
         if not outcome.get("running"):
             self._ended.add(member)
             self._set_drained(member, is_drained="withdrawn" in outcome)
@@ -67,6 +76,7 @@ class Deploy:
         """Take an event; return the member, state and text of each piece of news in it."""
         if record["Event"] != "user":
             gone = self._members.intersection(map(member_name, record["Members"])) - self._ended
+            self._gone |= gone
             how = "failed" if record["Event"] == "member-failed" else "left"
             return [(name, "failed", f"it has {how}") for name in sorted(gone)]
         try:
@@ -75,11 +85,23 @@ class Deploy:
             return []  # anybody can send an event of this name
 
     def warning(self) -> str:
-        """Return a further line if instances are withdrawn."""
-        if not self._drained:
-            return ""
-        names = escape_line(", ".join(sorted(self._drained)))
-        return f"\nIn maintenance: instances on {names}; serfctl status there says why"
+        """Return further lines if instances are withdrawn, or have not stayed healthy."""
+        lines = []
+        if self._unhealthy:
+            names = ", ".join(f"{name} ({it})" for name, it in sorted(self._unhealthy.items()))
+            lines.append(f"No longer healthy after their deploy: instances on {names}")
+        if self._drained:
+            names = ", ".join(sorted(self._drained))
+            lines.append(f"In maintenance: instances on {names}; serfctl status there says why")
+        return "".join(f"\n{escape_line(line)}" for line in lines)
+
+    def stop_hint(self) -> str:
+        """Return a further line if this deploy goes on, or the one that was in its way."""
+        if self._busy:
+            return f"\nTo stop the other deploy: serfctl deploys -stop {escape_line(self._busy)}"
+        if self._service and not self.is_over(self._ended | self._gone):
+            return f"\nTo stop the deploy: serfctl deploys -stop {escape_line(self._service)}"
+        return ""
 
     def _progressed(self, text: str) -> list[tuple[str, str, str]]:
         progress = json.loads(opened(text.encode(), self._secret))
@@ -88,6 +110,7 @@ class Deploy:
         if "total" in progress:
             self._members.update(map(str, progress.get("members", ())))
             self._total = int(progress["total"])
+            self._service = str(progress.get("text", self._service))
             return []
         name, state = str(progress["node"]), str(progress.get("state", "working"))
         step = int(progress.get("step", 0))

@@ -7,6 +7,7 @@ secret, a message is the JSON alone.
 from __future__ import annotations
 
 import hmac
+import os
 
 from serfd.ctl.invocation import read_secret, variable
 
@@ -24,6 +25,12 @@ def given_secret(given: Parsed) -> str:
     if path := given.text("secret-file"):
         return read_secret(path, "the secret of the plugin runner")
     return variable("SERFD_RUNNER_SECRET")
+
+
+def author() -> str:
+    """Return who types the command, and on which machine, for the record of a deploy."""
+    user = os.environ.get("SUDO_USER") or os.environ.get("USER") or f"uid {os.getuid()}"
+    return f"{user} on {os.uname().nodename}"[:64]
 
 
 def sealed(body: bytes, secret: str) -> bytes:

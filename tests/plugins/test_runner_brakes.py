@@ -1,9 +1,13 @@
 """A deploy has brakes: it can be stopped, and what serfd does by itself makes nothing worse."""
 
+import json
+
 import pytest
 
 from plugins.runner.timing import AFTERMATH_INTERVAL, EXCHANGE_INTERVAL
-from tests.plugins.test_runner_records import Site
+from serfd.ctl.commands.deploys import deploys_text
+from serfd.ctl.job_secret import sealed
+from tests.plugins.test_runner_records import SECRET, Site
 
 pytestmark = pytest.mark.slow
 
@@ -12,8 +16,9 @@ pytestmark = pytest.mark.slow
 def site(serf_cluster):
     def site(webs=3, **job):
         site = Site(serf_cluster(webs + 1), **job)
-        site.deploy(1, seconds=6 * webs + int(job.get("stable_for", 0)))
-        assert site.served() == dict.fromkeys(site.webs, 1)
+        site.deploy(1, seconds=0)
+        run_until(site, lambda: site.served() == dict.fromkeys(site.webs, 1))
+        site.cluster.run(2 + int(job.get("stable_for", "0s")[:-1]))
         return site
 
     return site
@@ -100,3 +105,115 @@ def test_a_failed_deploy_is_a_problem_until_all_have_the_right_version(site):
     run_until(site, lambda: site.served() == dict.fromkeys(site.webs, 1))
     site.cluster.run(AFTERMATH_INTERVAL + 1)
     assert [site.problems(name) for name in site.webs] == [[]] * 4
+
+
+# Stopping
+
+
+def stop(site, request, secret=SECRET):
+    body = json.dumps({"stop": json.loads(request[65:])["id"], "author": "ada"}).encode()
+    answers = site.cluster.query("run-stop", sealed(body, secret), timeout=0.5)
+    return {name: json.loads(it) for name, it in answers.items()}
+
+
+def last_deploy(site):
+    return site.listing().services[0].deploys[0]
+
+
+@pytest.mark.parametrize(("running", "later"), [("n2", ["n3", "n4"]), ("n4", [])])
+def test_after_a_stop_the_running_program_ends_and_no_other_begins(site, running, later):
+    site = site()
+    request = site.deploy(2, seconds=0)
+    run_until(site, lambda: (running, 2) in site.runs)
+    answers = stop(site, request)
+    assert answers[running] == {"state": "finishing"}
+    site.cluster.run(15)
+    assert site.served() == dict.fromkeys(site.webs, 2) | dict.fromkeys(later, 1)
+    assert last_deploy(site).result == "failed"
+    assert f"{running} failed (stopped by ada)" in deploys_text(
+        site.http("GET", "/v1/cluster/deploys")
+    )
+    assert site.problems(running)[0].cause.endswith("stopped by ada")
+    site.deploy(1)
+    assert (last_deploy(site).result, site.problems(running)) == ("succeeded", [])
+
+
+def test_a_stop_returns_the_member_that_is_draining_and_converge_takes_the_rest_back(site):
+    site = site(converge=True)
+    request = site.deploy(2, seconds=0)
+    run_until(site, lambda: site.served() == {"n2": 2, "n4": 1})
+    assert stop(site, request)["n3"] == {"state": "stopped"}
+    site.cluster.run(10)
+    assert site.runs == [("n2", 2), ("n2", 1)]
+    assert site.served() == dict.fromkeys(site.webs, 1)
+
+
+@pytest.mark.parametrize("secret", ["", SECRET.upper()])
+def test_a_stop_needs_the_secret(site, secret):
+    site = site(2)
+    answers = stop(site, site.deploy(2, seconds=0.5), secret)
+    assert [it["error"][:8] for it in answers.values()] == ["refused:"] * 2
+    site.cluster.run(10)
+    assert site.served() == dict.fromkeys(site.webs, 2)
+
+
+# stable_for
+
+
+def turn_critical(site, name):
+    _ = site.agent(name).update_tags({"health": "critical"})
+
+
+def vanish(site, name):
+    _ = site.agent(name).registry.deregister("web")
+
+
+def die(site, name):
+    site.cluster.fail(name)
+
+
+@pytest.mark.parametrize("fault", [turn_critical, vanish, die])
+def test_a_deploy_does_not_go_on_over_an_instance_that_has_died(site, fault):
+    site = site(stable_for="5s", healthy_for="10s")  # time to notice a dead member
+    site.deploy(2, seconds=0)
+    run_until(site, lambda: ("n3", 2) in site.runs)
+    fault(site, "n2")
+    site.cluster.run(20)
+    assert site.served() == {"n3": 2, "n4": 1}
+    deploy = last_deploy(site)
+    assert (deploy.result, "web on n2 has" in deploy.members["n3"].text) == ("failed", True)
+
+
+@pytest.mark.parametrize("at_once", [1, 2])
+@pytest.mark.parametrize("victim", ["n2", "n4"])
+def test_a_version_that_dies_before_the_last_has_served_long_enough_is_taken_back(
+    site, victim, at_once
+):
+    site = site(stable_for="20s", converge=True, at_once=at_once)
+    site.deploy(2, seconds=0)
+    run_until(site, lambda: site.served() == dict.fromkeys(site.webs, 2))
+    site.cluster.run(18)
+    turn_critical(site, victim)
+    run_until(site, lambda: (victim, 1) in site.runs)
+    _ = site.agent(victim).update_tags({"health": "passing"})
+    run_until(site, lambda: site.served() == dict.fromkeys(site.webs, 1))
+    assert last_deploy(site).result == "failed"
+
+
+def test_only_the_last_member_waits_and_maintenance_is_no_fault(site):
+    site = site(stable_for="20s")
+    site.deploy(2, seconds=15)
+    assert site.served() == dict.fromkeys(site.webs, 2)
+    _ = site.agent("n2").registry.set_maintenance("web", enable=True)
+    site.cluster.run(10)
+    assert last_deploy(site).result == "running"
+    site.cluster.run(8)
+    assert last_deploy(site).result == "succeeded"
+
+
+def test_without_stable_for_the_later_members_name_the_instance(site):
+    site = site()
+    site.cluster.plugin("idle").agent.later(6, turn_critical, site, "n2")
+    answers = site.cluster.query("run", site.request(2), timeout=20)
+    assert json.loads(answers["n4"])["unhealthy"] == {"n2": "critical"}
+    assert last_deploy(site).result == "succeeded"

@@ -35,9 +35,9 @@ class Announcer:
         self._agent = agent
         self._gate = gate
 
-    def roster(self, run: str, members: Sequence[str]) -> None:
-        """Name the members of a run, in as many events as that takes."""
-        part = empty = Progress(id=run, total=len(members))
+    def roster(self, run: str, service: str, members: Sequence[str]) -> None:
+        """Name the service and the members of a deploy, in as many events as that takes."""
+        part = empty = Progress(id=run, text=service, total=len(members))
         for name in members:
             more = replace(part, members=(*part.members, name))
             if part.members and not _fits(more):

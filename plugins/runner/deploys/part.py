@@ -19,12 +19,15 @@ from ..programs import Programs
 from ..run import Run
 from ..timing import ASK_INTERVAL, QUIET_TIME, RETURN_TIME
 from .reporter import Reporter
+from .stability import Stability
 from .steps import TRANSITIONS, DeployState, Step, roll_call_state, time_limits
 from .turn import OwnTurn, Stopped, Turn
 from .withdrawals import Withdrawals, at_step, named
 
 ERROR_MAX: Final = 400
 """The most bytes that an answer spends on the reason why a deploy has failed."""
+UNHEALTHY_MAX: Final = 3
+"""The most members that an answer names because their instances have not stayed healthy."""
 
 
 class Part:
@@ -64,6 +67,12 @@ class Part:
         self._awaited = ""
         """What the current step of the deploy waits for, in words for progress reports and
         errors."""
+        self._objection = ""
+        """Why this part will fail; it goes on for now, because its program has started."""
+        self._has_returned = False
+        """Whether this member's own instances are among those that must stay healthy."""
+        self._stability = Stability(agent, self._service, self._finished)
+        self._is_watching = bool(job.stable_for) and not reporter.is_catch_up
         self._said_at = 0.0
         self._deadline = Timer.in_plugin(agent, self._overdue)
         self._notice = Timer.in_plugin(agent, lambda: self._say(self._awaited))
@@ -100,7 +109,7 @@ class Part:
                 self._end(Step.FAILED)
             elif not self._step.is_final:
                 await self._unless_aborted(self._check_and_return())
-                self._end(Step.DONE)
+                self._end(Step.FAILED if self._objection else Step.DONE, self._objection)
         except Stopped as error:
             self._end(Step.SKIPPED, str(error))
         except (CommandError, LookupError, ValueError) as error:
@@ -114,6 +123,19 @@ class Part:
     def abort(self, why: str) -> None:
         """Fail the deploy on this member for the reason `why`; a started program keeps running."""
         self._end(Step.FAILED, why)
+        if self._work is not None:
+            self._work.cancel()
+
+    def stop(self, why: str) -> None:
+        """End the deploy for the reason `why`, without leaving this member half done.
+
+        If the job's program has started, the member still returns its instances when they are
+        healthy. Its part then fails, which stops the members after it, whatever their release.
+        """
+        if self.has_run:
+            self._objection = self._objection or why
+            return
+        self._end(Step.SKIPPED, why)
         if self._work is not None:
             self._work.cancel()
 
@@ -151,6 +173,10 @@ class Part:
         """Wait for this member's turn, and drain the service once enough others are healthy."""
         agent, job, turn = self._agent, self._job, self._turn
         await turn.wait(is_repair=self._is_repair)
+        if self._is_watching:
+            self._stability.watch(self.stop)
+            while self._stability.faults():  # either their news is late, or `stop` is called soon
+                await agent.sleep(ASK_INTERVAL)
         self._say(f"draining {self._what()}")
         patient_until = agent.reactor.seconds() + RETURN_TIME
         while not await self._drain():
@@ -202,6 +228,35 @@ class Part:
             self._withdrawal, healthy_for=job.healthy_for, progress=self._show,
             timeout=2 * DRAIN_TIME_MAX,  # the deadlines of the two steps end it
         )  # fmt: skip
+        if self._step is Step.CHECKING and (self._objection or self._is_watching):
+            self._enter(Step.RETURNING)  # so that a failure leaves its instances in service
+        is_last = all(
+            self._reporter.step_of(it) is not Step.WAITING for it in self._turn.unfinished
+        )
+        if self._is_watching and is_last and not self._objection:
+            await self._see_that_all_stay_healthy()
+
+    async def _see_that_all_stay_healthy(self) -> None:
+        agent, job = self._agent, self._job
+        self._deadline.cancel()
+        self._has_returned = True
+        self._say(
+            f"watching that {job.drain} stays healthy for {job.stable_for:g} s", is_drained=False
+        )
+        until = agent.reactor.seconds() + job.stable_for
+        while not (self._objection or self._turn.has_failed):
+            if agent.reactor.seconds() >= until and not self._stability.faults():
+                return
+            await agent.sleep(ASK_INTERVAL)
+
+    def _finished(self) -> list[str]:
+        """Return the members that have run the job and returned their instances."""
+        turn, me = self._turn, self._agent.name
+        ended = (name for name in turn.roster if name != me and name not in turn.unfinished)
+        others = [
+            it for it in ended if self._reporter.step_of(it) not in (Step.FAILED, Step.SKIPPED)
+        ]
+        return [*others, me] if self._has_returned else others
 
     # The end.
 
@@ -211,6 +266,7 @@ class Part:
         agent, last = self._agent, self._step
         self._enter(step)
         self._turn.close()
+        self._stability.close()
         if step is not Step.DONE:
             self._leave_after_failure(last)
         outcome = dict(self._result)
@@ -225,12 +281,15 @@ class Part:
             outcome["withdrawn"] = withdrawn[:100]
             text += f"; {withdrawn} stays in maintenance"
         if step is Step.DONE:
+            if faults := list(self._stability.faults().items())[-UNHEALTHY_MAX:]:
+                outcome["unhealthy"] = {name[:64]: fault for name, fault in faults}
             self._reporter.install(is_complete=True)
             self._outcomes.deploy_succeeded(self.run.name)
         elif not self.is_catch_up or last not in (Step.WAITING, Step.DRAINING):
             # A service that stays withdrawn is a problem already. After a failure in RETURNING,
             # this member serves the new version, and the fault lies with a reader.
-            is_problem = not (self._withdrawals.of(self._service) or last is Step.RETURNING)
+            blames_a_reader = last is Step.RETURNING and not self._objection
+            is_problem = not (self._withdrawals.of(self._service) or blames_a_reader)
             if self.is_catch_up or (self._job.converge and self._reporter.newer):
                 is_problem = False  # `CatchUp` says so if this member differs
             self._outcomes.deploy_failed(self.run.name, self.run.id, text, is_problem=is_problem)

@@ -72,6 +72,10 @@ class Reporter:
         """Wait until the disk has what was written. A failure of the disk is a problem already."""
         await self._ledger.file.save_in_time()
 
+    def step_of(self, member: str) -> Step:
+        """Return the last that this member has heard of another one's step."""
+        return (self._ledger.get(self.record.id) or self.record).parts.get(member, EXPECTED).step
+
     @property
     def newer(self) -> Record | None:
         """The deploy that has succeeded since this one, and is the one to have; or None."""

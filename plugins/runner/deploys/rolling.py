@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from serfd.hooks import Agent, BoundedMap, Member, Selection, Status, Timer, Trust
 
 from ..jobs import Job
-from ..messages import Gate, Progress
+from ..messages import Gate, Progress, Refused, Stop
 from ..outcomes import Outcomes
 from ..programs import Programs
 from ..run import Run, RunState
@@ -127,13 +127,15 @@ class Deploys:
         """If this member goes first in a deploy, tell `serfctl run` whose results to wait for."""
         me, roster = self._agent.me, self.roster(job)
         if not roster or roster[0] == me.name:
-            self._announcer.roster(run, roster)
+            self._announcer.roster(run, job.drain, roster)
             for name in self.roster(job, Status.FAILED):
                 self._announcer.progress(
                     Progress(id=run, node=name, state="skipped", text="it has failed")
                 )
         elif me.name in roster and self._is_left_without_instance(me, job):
-            self._announcer.roster(run, roster)  # the first member may not know of this one
+            self._announcer.roster(
+                run, job.drain, roster
+            )  # the first member may not know of this one
 
     def refuse_if_busy(self, run: Run, *, running: str = "") -> bool:
         """Refuse a deploy if another is under way on this member; return whether it was refused.
@@ -156,10 +158,28 @@ class Deploys:
         elif record is not None:
             why += (f": version {record.version}" if record.version else "") + record.by_author
         self._agent.logger.warning("Job %r (%s) is not run: %s", run.name, run.id, why)
-        run.answer(error=why)
+        if rival is None or rival.is_catch_up:
+            run.answer(error=why)
+        else:  # so that serfctl can say how to stop that deploy
+            run.answer(error=why, busy=rival.run.job.drain)
         self._outcomes.deploy_failed(run.name, run.id, why)
         self._reporter(run).say(Step.FAILED, why, is_drained=False)
         return True
+
+    def stop_on_request(self, payload: bytes) -> dict[str, Any] | None:
+        """Stop this member's part in the deploy that a `Stop` names; return the answer, if any.
+
+        Whoever may start the job may stop it. Raises Refused.
+        """
+        request, is_signed = self._gate.open(payload, Stop)
+        parts = (it for it in self._parts.values() if it.run.id == request.stop)
+        if (part := next((it for it in parts if not it.is_catch_up), None)) is None:
+            return {"state": "ended"} if self._ledger.get(request.stop) else None
+        if not (is_signed or part.run.job.unsigned):
+            raise Refused("it is not signed")
+        state = "finishing" if part.has_run else "stopped"
+        part.stop(f"stopped by {request.author or 'request'}")
+        return {"state": state}
 
     def stop(self) -> None:
         """Fail the deploys under way on this member, because the plugin stops.

@@ -29,6 +29,8 @@ class OwnTurn:
     """Replaces `Turn` for a member that catches up with a missed deploy, and waits for nobody."""
 
     roster: Sequence[str] = ()
+    unfinished: Collection[str] = ()
+    has_failed = False
 
     async def wait(self, *, is_repair: bool) -> None:
         """Return at once."""
@@ -61,6 +63,16 @@ class Turn:
         self._doubted_since: dict[str, float] = {}
         """Since when each member has been silent or unaware of the run, on the reactor's clock."""
         self._old = OldMembers(agent, gate, run.name)
+
+    @property
+    def unfinished(self) -> Collection[str]:
+        """The other members that have not ended their parts."""
+        return self._slot.unfinished
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the deploy has failed on another member."""
+        return bool(self._slot.failure)
 
     async def wait(self, *, is_repair: bool) -> None:
         """Return when this member's turn has come, and all unfinished members know of the deploy.
@@ -167,7 +179,7 @@ class Turn:
         With `ok` the deploy goes on without that member; otherwise it stops.
         """
         if member == self.roster[0]:
-            self._announcer.roster(self._run.id, self.roster)
+            self._announcer.roster(self._run.id, self._run.job.drain, self.roster)
         report = Progress(id=self._run.id, node=member, state="failed", text=why)
         self._announcer.progress(report)
         self._announcer.done(self._run.id, member, ok=ok)

@@ -28,6 +28,10 @@ _STATES = {
 def deploys(given: Parsed) -> str:
     """Ask all members for their versions, and list those with the last deploys."""
     as_json = wants_json(given)
+    if given.text("stop"):
+        from serfd.ctl.commands.stop_deploy import stop_deploy
+
+        return stop_deploy(given)
     if given.arguments[1:]:
         raise Misuse("At most one service may be specified.")
     with connect(given, "the members to answer") as client:
@@ -74,7 +78,8 @@ def _remarks(deploy: Mapping[str, Any]) -> Iterator[str]:
     groups: dict[str, list[str]] = {}
     for name, each in deploy["members"].items():
         if each["step"] != "done":
-            why = f" ({each['text']})" if each["step"] == "failed" and each.get("text") else ""
+            has_reason = each["step"] in ("failed", "skipped") and each.get("text")
+            why = f" ({each['text']})" if has_reason else ""
             groups.setdefault(f"{each['step']}{why}", []).append(name)
     for name in deploy["left_out"]:
         if name not in deploy["catch_ups"] and name not in deploy["members"]:

@@ -20,7 +20,7 @@ from serfd.ctl.invocation import (
     say,
     wants_json,
 )
-from serfd.ctl.job_secret import given_secret, sealed
+from serfd.ctl.job_secret import author, given_secret, sealed
 from serfd.ctl.output import json_text, payload_text
 from serfd.text import escape_line, escape_lines
 
@@ -62,7 +62,7 @@ def run(given: Parsed) -> str:
                     results.heard(render(deploy.news, record))
                     if deploy.is_known and not was_known:
                         with suppress(ConnectionClosed):  # the records that have come still count
-                            client.tell(event(PROGRESS, deploy.naming(_author()), coalesce=False))
+                            client.tell(event(PROGRESS, deploy.naming(author()), coalesce=False))
                 if deploy.is_known:  # so that it can still say what is drained
                     signal.signal(signal.SIGTERM, signal.default_int_handler)
                 if deploy.is_over(outcomes):
@@ -76,7 +76,9 @@ def run(given: Parsed) -> str:
             if not results.are_complete:
                 complain("The agent closed the connection: these are the results until then.")
         except KeyboardInterrupt:
-            raise Failure("Interrupted; the job continues" + deploy.warning()) from None
+            raise Failure(
+                "Interrupted; the job continues" + deploy.warning() + deploy.stop_hint()
+            ) from None
         finally:
             signal.signal(signal.SIGTERM, on_terminate)
             results.stop_waiting(0)
@@ -96,9 +98,9 @@ def _summary(outcomes: Mapping[str, Any], deploy: Deploy) -> str:
     finished = sum(outcomes[name].get("exit") == 0 for name in expected)
     if finished < len(expected):
         share = f"{finished} of {len(expected)} members"
-        raise Failure(f"The deploy has finished on {share}{deploy.warning()}")
+        raise Failure(f"The deploy has finished on {share}{deploy.warning()}{deploy.stop_hint()}")
     if bad and not (deploy.is_known and good):
-        raise Failure(f"{bad} of {good + bad} members failed")
+        raise Failure(f"{bad} of {good + bad} members failed{deploy.stop_hint()}")
     if not good:
         raise Failure("No member has finished the job")
     return f"Members that have finished the job: {good}{deploy.warning()}\n"
@@ -202,12 +204,6 @@ def _status(code: int | None) -> str:
     return f"exit status {int(code)}" if code >= 0 else f"ended by signal {-int(code)}"
 
 
-def _author() -> str:
-    """Return who types the command, and on which machine, for the record of a deploy."""
-    user = os.environ.get("SUDO_USER") or os.environ.get("USER") or f"uid {os.getuid()}"
-    return f"{user} on {os.uname().nodename}"
-
-
 def _alive(members: Sequence[Mapping[str, Any]]) -> set[str]:
     return {str(member["Name"]) for member in members if member["Status"] == "alive"}
 
@@ -215,7 +211,11 @@ def _alive(members: Sequence[Mapping[str, Any]]) -> set[str]:
 def _outcome(answer: Mapping[str, Any]) -> dict[str, Any]:
     outcome = json.loads(payload_text(answer))
     outcome_text("", outcome)  # raises an error if the shape is wrong
-    return dict(outcome)
+    return (
+        {**outcome, "unhealthy": dict(outcome["unhealthy"])}
+        if "unhealthy" in outcome
+        else dict(outcome)
+    )
 
 
 def _arguments(words: list[str]) -> dict[str, str]:

@@ -183,3 +183,57 @@ def test_a_deploy_that_does_not_finish_names_what_is_drained(deploy, end, line):
     assert code == 1
     assert line in out.splitlines()
     assert err.endswith(f"The deploy has finished on 0 of 2 members\n{HINT}")
+
+
+def test_instances_that_have_not_stayed_healthy_are_named(deploy):
+    good = {"exit": 0, "seconds": 1, "tail": ""}
+    code, out, _ = deploy(answer("n1", **good), answer("n2", **good, unhealthy={"n1": "critical"}))
+    assert code == 0
+    assert out.endswith("No longer healthy after their deploy: instances on n1 (critical)\n")
+
+
+@pytest.mark.parametrize(
+    ("outcome", "hint"),
+    [
+        ({"id": "0" * 16, "running": True}, "To stop the deploy: serfctl deploys -stop web"),
+        ({"error": "busy", "busy": "api"}, "To stop the other deploy: serfctl deploys -stop api"),
+        ({"error": "broken"}, "The deploy has finished on 0 of 2 members"),
+    ],
+)
+def test_the_command_that_stops_a_deploy_is_named_while_one_runs(deploy, outcome, hint):
+    named = {**ROSTER[0], "text": "web"}
+    code, _, err = deploy(named, answer("n1", **outcome), answer("n2", **outcome))
+    assert (code, err.splitlines()[-1]) == (1, hint)
+
+
+# deploys -stop
+
+
+def stopped(run, steps, **answers):
+    deploy = {"id": "0" * 16, "members": {name: {"step": it} for name, it in steps.items()}}
+    listing = {"Deploys": {"services": [{"service": "web", "deploys": [deploy]}]}}
+    records = [record(3, name, "response", json.dumps(it).encode()) for name, it in answers.items()]
+    said = HELLO + reply(2, "", listing) + reply(3) + b"".join(records) + done(3)
+    with RecordedAgent(said) as agent:
+        return run("deploys", "-rpc-addr", agent.address, "-stop", "Web")
+
+
+def test_a_stop_says_what_each_unfinished_member_does(run):
+    steps = {"n1": "done", "n2": "running", "n3": "waiting", "n4": "waiting"}
+    answers = {"n1": {"state": "ended"}, "n2": {"state": "finishing"}, "n3": {"state": "stopped"}}
+    assert stopped(run, steps, **answers) == (
+        0,
+        "n2: has begun, and finishes its part\nn3: does not run the job\n"
+        "n4: no answer; with a serfd before 0.7.0, it stops when another member does\n"
+        "The deploy of Web is stopped\n",
+        "",
+    )
+
+
+def test_a_stop_that_has_no_effect_fails(run):
+    assert stopped(run, {"n1": "done"}) == (1, "", "No deploy of Web is running\n")
+    assert stopped(run, {"n1": "waiting"}, n1={"error": "refused: it is not signed"}) == (
+        1,
+        "n1: refused: it is not signed\n",
+        "No member has stopped the deploy of Web\n",
+    )

@@ -1,0 +1,67 @@
+"""`Stability`: watches the instances that a deploy has finished, for a job with `stable_for`.
+
+The member whose turn it is does the watching, and the last one goes on for `stable_for`.
+"""
+
+from collections.abc import Callable, Iterable
+from typing import Literal
+
+from serfd.hooks import Agent, Status, Timer
+
+from ..timing import ASK_INTERVAL, RETURN_TIME
+
+Fault = Literal["critical", "gone"]
+
+
+class Stability:
+    """Notices when an instance on a member that has finished a deploy is critical or gone."""
+
+    def __init__(self, agent: Agent, service: str, finished: Callable[[], Iterable[str]]) -> None:
+        """`finished()` returns the names of the members whose instances must stay healthy."""
+        self._agent, self._service, self._finished = agent, service, finished
+        self._since: dict[str, float] = {}
+        """Since when each member is watched, on the reactor's clock."""
+        self._served: dict[str, int] = {}
+        """The number of instances of each member when it was last seen to serve."""
+        self._failed: Callable[[str], None]
+        self._timer = Timer.in_plugin(agent, self._look)
+
+    def faults(self) -> dict[str, Fault]:
+        """Return what is wrong now with the instances of finished members, by their names."""
+        return {name: fault for name in sorted(self._finished()) if (fault := self._fault(name))}
+
+    def watch(self, failed: Callable[[str], None]) -> None:
+        """Call `failed(why)` at the first fault."""
+        self._failed = failed
+        self._timer.set(0)
+
+    def close(self) -> None:
+        """Stop watching."""
+        self._timer.cancel()
+
+    def _look(self) -> None:
+        now, faults = self._agent.reactor.seconds(), self.faults()
+        for name in self._finished():
+            self._since.setdefault(name, now)
+        for name, fault in faults.items():
+            # The report of a member's end may overtake the news of its instances.
+            if name in self._served or now - self._since[name] >= RETURN_TIME:
+                what = "turned critical" if fault == "critical" else "vanished"
+                self._failed(
+                    f"an instance of {self._service} on {name} has {what} after its deploy"
+                )
+                return
+        self._timer.set(ASK_INTERVAL)
+
+    def _fault(self, name: str) -> Fault | None:
+        member = self._agent.member(name)
+        if member is None or member.status is not Status.ALIVE:
+            return "gone"
+        instances = self._agent.catalog.instances([member], self._service)
+        if any(each.health == "critical" for each in instances):
+            return "critical"
+        if len(instances) < self._served.get(name, 1):
+            return "gone"
+        if any(each.is_healthy for each in instances):
+            self._served[name] = len(instances)
+        return None

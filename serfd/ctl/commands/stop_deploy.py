@@ -1,0 +1,76 @@
+"""`deploys -stop`: asks the members of a service's running deploy to go no further."""
+
+from __future__ import annotations
+
+import json
+
+from serfd.client.commands import query
+from serfd.ctl.invocation import Failure, Misuse, connect, render, say, wants_json
+from serfd.ctl.job_secret import author, given_secret, sealed
+from serfd.ctl.output import json_text, payload_text
+from serfd.text import escape_line
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from typing import Any
+
+    from serfd.options import Parsed
+
+STOP = "run-stop"
+"""The name of the query."""
+_STATES = {
+    "stopped": "does not run the job",
+    "finishing": "has begun, and finishes its part",
+    "ended": "has ended its part",
+}
+_SILENT = "no answer; with a serfd before 0.7.0, it stops when another member does"
+
+
+def stop_deploy(given: Parsed) -> str:
+    """Stop each deploy of the service that has not ended, and print what its members answer."""
+    if given.arguments:
+        raise Misuse("With -stop, the service is the value of that option.")
+    service, secret = given.text("stop"), given_secret(given)
+    answers: dict[str, dict[str, Any]] = {}
+    with connect(given, "the members to answer") as client:
+        running = render(lambda body: _unfinished(body, service.lower()), client.call("deploys"))
+        if not running:
+            raise Failure(f"No deploy of {escape_line(service)} is running")
+        for deploy, members in running.items():
+            body = json.dumps({"stop": deploy, "author": author()}, ensure_ascii=False)
+            for record in client.answers(
+                query(STOP, sealed(body.encode(errors="replace"), secret))
+            ):
+                if (name := str(record.get("From"))) in members:
+                    members.remove(name)
+                    answers[name] = render(lambda it: dict(json.loads(payload_text(it))), record)
+                if not members:
+                    break
+            answers |= {name: {"error": _SILENT} for name in members}
+    answers = dict(sorted(answers.items()))
+    as_json = wants_json(given)
+    say(json_text(answers) if as_json else "".join(map(_line, answers, answers.values())))
+    if not any(each.get("state") in ("stopped", "finishing") for each in answers.values()):
+        raise Failure(f"No member has stopped the deploy of {escape_line(service)}")
+    return "" if as_json else f"The deploy of {escape_line(service)} is stopped\n"
+
+
+def _unfinished(body: Mapping[str, Any], service: str) -> dict[str, set[str]]:
+    """Return the members that have not ended their parts, by the ids of the service's deploys."""
+    found = {
+        str(deploy["id"]): {
+            str(name)
+            for name, each in deploy["members"].items()
+            if each["step"] not in ("done", "failed", "skipped")
+        }
+        for known in body["Deploys"]["services"]
+        if known["service"] == service
+        for deploy in known["deploys"]
+    }
+    return {deploy: members for deploy, members in found.items() if members}
+
+
+def _line(name: str, answer: Mapping[str, Any]) -> str:
+    how = str(answer.get("error", answer.get("state")))
+    return escape_line(f"{name}: {_STATES.get(how, how)}") + "\n"
