@@ -8,6 +8,7 @@ from serfd.events import Status, Trust
 from serfd.formats import unknown_from_members, unknown_in_file
 from serfd.gossip.symptoms import DEAF_PROBES, Symptoms
 from serfd.problems import NodeProblem, due_to_any, urgency, with_printable_text
+from serfd.storage.full_disk import with_full_disk
 from serfd.text import cut, escape_line
 
 if TYPE_CHECKING:  # a plugin's own process needs no core
@@ -96,7 +97,8 @@ class ProblemList:
         of_process = self._of_process(is_slowness_explained=shared is not None)
         of_node = (*of_network, *self._of_view(), *self._of_formats(), *of_process)
         found = map(self._printable, (*of_node, *of_plugins))
-        return sorted((*found, *self._reported.values()), key=urgency)
+        listed = with_full_disk((*found, *self._reported.values()), escape_line(self._node.name))
+        return sorted(listed, key=urgency)
 
     def on_loopback(self) -> NodeProblem | None:
         """Return a problem if this node is on loopback although members run on other machines."""
