@@ -71,6 +71,8 @@ class ProblemList:
         found."""
         self.is_starved: Callable[[], bool] = lambda: False
         """Whether the machine keeps the process off the CPU again and again; set by the daemon."""
+        self.since_stall: Callable[[str], float] = lambda plugin: 0.0
+        """The seconds since a plugin, or with "" the machine, last stalled the daemon. Likewise."""
 
     @property
     def symptoms(self) -> Symptoms:
@@ -99,6 +101,15 @@ class ProblemList:
         found = map(self._printable, (*of_node, *of_plugins))
         listed = with_full_disk((*found, *self._reported.values()), escape_line(self._node.name))
         return sorted(listed, key=urgency)
+
+    def quiet_for(self, problem: NodeProblem) -> float:
+        """Return the seconds since a listed problem was last observed; 0 if it goes on now.
+
+        Stalls and suspicions are over in a moment, but stay listed for some minutes.
+        """
+        if problem.kind == "stall":
+            return self.since_stall(problem.subject)
+        return self.symptoms.since_accusation if problem.kind == "suspected" else 0.0
 
     def on_loopback(self) -> NodeProblem | None:
         """Return a problem if this node is on loopback although members run on other machines."""

@@ -110,6 +110,7 @@ class Daemon:
             host.watchdog.keep_fed(*self.keep_fed)
         agent.plugins = host.stats
         agent.problem_list.is_starved = lambda: host.watchdog.is_starved
+        agent.problem_list.since_stall = host.since_stall
         agent.before_leave = host.prepare_leave
         return host
 

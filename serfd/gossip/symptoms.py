@@ -82,6 +82,11 @@ class Symptoms:
         ]
         return sorted(set(recent)) if len(recent) == ACCUSATIONS else []
 
+    @property
+    def since_accusation(self) -> float:
+        """Seconds since the last accusation that `accusers` counts; 0 if there are no accusers."""
+        return self._context.time.now - self._accusations[-1][0] if self.accusers else 0.0
+
     def failed(self, name: str, judge: str, accusers: Sequence[str], *, is_cut_off: bool) -> None:
         """Keep an explanation of how the member `name` was declared failed by `judge`.
 

@@ -174,6 +174,16 @@ class PluginHost:
                 found[name] = structs.replace(old.stats(), state="stopping")
         return list(found.values())
 
+    def since_stall(self, plugin: str) -> float:
+        """Return the seconds since the last stall that is listed for a plugin; 0 if none is.
+
+        An empty name stands for the machine, which has kept the daemon off the CPU.
+        """
+        if not plugin:
+            return self.watchdog.since_starved
+        runner = self._runners.get(plugin)
+        return 0.0 if runner is None else runner.since_stall or 0.0
+
     def busy(self) -> list[str]:
         """Return the names of the plugins with a hook running or due; empty if all are idle."""
         busy = [name for name, runner in self._runners.items() if runner.is_busy]

@@ -240,12 +240,17 @@ class PluginRunner:
         """Whether queries wait for the plugin, because `hide_absence` is in effect."""
         return self._held_queries is not None
 
+    @property
+    def since_stall(self) -> float | None:
+        """Seconds since the plugin last blocked the daemon; None if it has not done so lately."""
+        seconds = self.clock.seconds() - self._tally.stalled_at
+        return seconds if self._tally.stalls and seconds < STALL_SHOWN else None
+
     def stats(self) -> PluginStats:
         """Return the plugin's state and counters, as `serfctl plugins` shows them."""
         is_failing = max(self._events.length, self._queries.length) >= FAILURES_MAX
         timer_error = next(iter(self._tally.failing_timers.values()), "")
         child = self.plugin.child
-        since_stall = self.clock.seconds() - self._tally.stalled_at
         return PluginStats(
             name=self.plugin.name,
             state="failing" if is_failing or timer_error else SHOWN[self._state],
@@ -261,7 +266,7 @@ class PluginRunner:
             last_error=timer_error or self._tally.last_error,
             stalls=self._tally.stalls,
             stalled_hook=self._tally.stalled_hook,
-            is_stalling=self._tally.stalls > 0 and since_stall < STALL_SHOWN,
+            is_stalling=self.since_stall is not None,
             own_process=child is not None,
             pid=0 if child is None else child.pid,
             restarts=self._tally.restarts,

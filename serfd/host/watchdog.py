@@ -184,6 +184,11 @@ class Watchdog:
         times = self._starved_at
         return len(times) == STARVED_STEPS and self._seconds() - times[0] < STALL_SHOWN
 
+    @property
+    def since_starved(self) -> float:
+        """Seconds since the machine last held up plugin code; 0 unless the process `is_starved`."""
+        return self._seconds() - self._starved_at[-1] if self.is_starved else 0.0
+
     def begin(self, plugin: str, call: HookCall, time_max: float) -> Step:
         """Begin to time a run of plugin code, which is interrupted after `time_max` seconds."""
         step = Step(plugin, call, time_max, self._seconds())

@@ -13,6 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from serfd.agent.problem_feed.values import delay_of
+from serfd.agent.problem_list import ProblemList
 from serfd.agent.view.may_act import may_be_cut_off
 from serfd.events import Trust
 from serfd.net.timer import Timer
@@ -53,6 +54,16 @@ class _Known(NamedTuple):
     since: float
     has_subject: bool
     """False if the beacon has named the problem after its first cause."""
+    last_seen: float | None
+    """When a problem that is only remembered was last observed; None for one that goes on."""
+
+    def is_announced(self, now: float) -> bool:
+        """Whether the problem has lasted long enough to be announced."""
+        if self.last_seen is None:
+            return now - self.since >= QUIET_SHARE * delay_of(self.problem)
+        # Listeners let an announced problem grow older by themselves. So one that comes in
+        # moments, such as a stall, is announced only when it has recurred for its whole delay.
+        return max(0.0, self.last_seen - self.since) >= delay_of(self.problem)
 
 
 class _Agent(Protocol):
@@ -62,6 +73,8 @@ class _Agent(Protocol):
     def name(self) -> str: ...
     @property
     def trust(self) -> Trust: ...
+    @property
+    def problem_list(self) -> ProblemList: ...
     def problems(self) -> list[NodeProblem]: ...
     def report_problem(self, problem: NodeProblem) -> Callable[[], None]: ...
     def announce_signs(self, value: str) -> None: ...
@@ -106,8 +119,8 @@ class Beacon:
     def announced(self) -> list[AgedProblem]:
         """Return the problems that have lasted long enough to be announced, outages first."""
         now = self._agent.reactor.seconds()
-        aged = (AgedProblem(each.problem, now - each.since) for each in self._known.values())
-        lasting = [each for each in aged if each.age >= QUIET_SHARE * delay_of(each.problem)]
+        known = (each for each in self._known.values() if each.is_announced(now))
+        lasting = [AgedProblem(each.problem, now - each.since) for each in known]
         return sorted(lasting, key=lambda each: not each.problem.is_outage)[:ANNOUNCED_MAX]
 
     def read_now(self) -> list[AgedProblem]:
@@ -161,7 +174,9 @@ class Beacon:
             goes_on = key in before and (problem.due_to or not before[key].problem.due_to)
             since = before[key].since if goes_on and not is_returning else now
             named = replace(problem, subject=key[1])
-            self._known.setdefault(key, _Known(named, since, bool(problem.subject)))
+            quiet_for = self._agent.problem_list.quiet_for(problem)
+            last_seen = now - quiet_for if quiet_for else None
+            self._known.setdefault(key, _Known(named, since, bool(problem.subject), last_seen))
 
 
 def digest_of(problems: Sequence[AgedProblem]) -> str:

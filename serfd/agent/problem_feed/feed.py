@@ -16,6 +16,7 @@ from serfd.agent.asking import NoAnswer
 from serfd.agent.listeners import Listeners
 from serfd.agent.problem_feed.beacon import ANNOUNCED_MAX, AgedProblem, Beacon, digest_of
 from serfd.agent.problem_feed.values import MemberProblem, MemberProblems, delay_of
+from serfd.agent.problem_list import ProblemList
 from serfd.agent.surveys import Asker, LongTopic, SharedSurvey
 from serfd.agent.view.watches import Watch, Watches
 from serfd.events import Member, Status, Trust, health_in
@@ -43,6 +44,8 @@ class _Agent(Asker, Protocol):
 
     @property
     def trust(self) -> Trust: ...
+    @property
+    def problem_list(self) -> ProblemList: ...
     def problems(self) -> list[NodeProblem]: ...
     def report_problem(self, problem: NodeProblem) -> Callable[[], None]: ...
     def announce_signs(self, value: str) -> None: ...
