@@ -230,10 +230,7 @@ class Part:
         )  # fmt: skip
         if self._step is Step.CHECKING and (self._objection or self._is_watching):
             self._enter(Step.RETURNING)  # so that a failure leaves its instances in service
-        is_last = all(
-            self._reporter.step_of(it) is not Step.WAITING for it in self._turn.unfinished
-        )
-        if self._is_watching and is_last and not self._objection:
+        if self._is_watching and self._turn.is_among_the_last and not self._objection:
             await self._see_that_all_stay_healthy()
 
     async def _see_that_all_stay_healthy(self) -> None:

@@ -31,6 +31,7 @@ class OwnTurn:
     roster: Sequence[str] = ()
     unfinished: Collection[str] = ()
     has_failed = False
+    is_among_the_last = True
 
     async def wait(self, *, is_repair: bool) -> None:
         """Return at once."""
@@ -68,6 +69,11 @@ class Turn:
     def unfinished(self) -> Collection[str]:
         """The other members that have not ended their parts."""
         return self._slot.unfinished
+
+    @property
+    def is_among_the_last(self) -> bool:
+        """Whether so few others are unfinished that none of them need wait for this one."""
+        return len(self._slot.unfinished) < self._slot.at_once
 
     @property
     def has_failed(self) -> bool:
