@@ -17,6 +17,7 @@ ELSEWHERE = {
     "start/debian.md": "`make test-deb`",
     "start/install.md": "systemd/conftest.py, system/test_walk_through.py; not the pinned versions",
     "operate/migrating-from-serf.md": "interop/test_migration.py, system/test_start.py",
+    "operate/logs.md": "systemd/test_logs.py",
     "operate/permissions.md": "systemd/test_permissions.py",
     "guides/containers.md": "systemd/test_containers.py; DNS: system/test_containers.py",
     "guides/redis.md": "interop/test_redis.py",
@@ -112,7 +113,10 @@ def test_taking_out_and_removing_hosts(reader: Reader) -> None:
         "operate/hosts.md",
         here={"serfctl maint": f"{on_web2} maint", "serfctl leave": f"{on_web2} leave"}
         | {"systemctl": ":"},
-        skipped={},
+        skipped=dict.fromkeys(
+            ("[Unit]", "systemctl enable --now serfd-retire", "serfctl owner -move"),
+            "systemd/test_changing_hosts.py",
+        ),
     )
     reader.see("$ serfctl members | awk '{print $1, $3}' | sort\nweb1 alive\nweb2 left\n")
 

@@ -130,8 +130,14 @@ class Machine:
         until(f"{self.name} is off", self._off.read_text)
         return cut
 
+    def shut_down(self) -> None:
+        """Let systemd stop all units and switch the machine off."""
+        self._off.touch()
+        self._run("systemctl poweroff")  # which may be cut off by the shutdown
+        until(f"{self.name} is off", self._off.read_text)
+
     def power_on(self) -> None:
-        """Boot the machine after `cut_power`, and wait until it is up."""
+        """Boot the machine after `cut_power` or `shut_down`, and wait until it is up."""
         self._off.unlink()
         until(f"{self.name} is up again", self.is_up, limit=BOOT_LIMIT)
 
