@@ -24,6 +24,7 @@ from serfd.hooks import (
     Timer,
     hookimpl,
 )
+from serfd.hooks._bundled import is_outdated
 
 from .crashes import Crashes, Stored
 from .engine import Container, Engine
@@ -135,8 +136,9 @@ class Plugin:
         else:
             self._file = StateFile(path, lambda: self._stored, agent.in_thread, agent.reactor)
             self._file.problem.connect(agent.report_problem)
+            if not is_outdated(path, first_release=(0, 6)):
+                self._stored = self._file.read(Stored)
         kept = agent.take_over()
-        self._stored = self._file.read(Stored)
         stored = self._stored if kept is None else msgspec.convert(kept, Stored)
         self._crashes = Crashes(stored, self.boot_id(), agent.wall_clock())
         self._store_records()

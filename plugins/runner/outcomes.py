@@ -12,6 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from serfd.hooks import Agent, NodeProblem, ProblemSet, StateFile, Struct
+from serfd.hooks._bundled import is_outdated
 
 from .jobs import Job
 from .messages import Date
@@ -53,11 +54,11 @@ class Outcomes:
         self._is_closed = False
         self.changed: Callable[[], None] = lambda: None
         """Set it to a function that is to be called after each change of an outcome."""
-        self.file = StateFile(
-            directory / "outcomes", lambda: self._outcomes, agent.in_thread, agent.reactor
-        )
+        path = directory / "outcomes"
+        self.file = StateFile(path, lambda: self._outcomes, agent.in_thread, agent.reactor)
         stored = self.file.read(dict[str, Outcome]) or {}
-        for name, job in jobs.items():
+        # An older release may have run what was due, and repeated what had failed.
+        for name, job in () if is_outdated(path, first_release=(0, 6)) else jobs.items():
             if name in stored and (job.runs_by_itself or job.drain):
                 self._outcomes[name] = stored[name]
                 # A stored problem has outlasted a restart, which must not begin its minute anew.

@@ -5,7 +5,9 @@ with `own_process`, where `agent._agent` forwards to the daemon and only values 
 """
 
 from collections.abc import Callable, Mapping
+from pathlib import Path
 
+from serfd.agent import history
 from serfd.agent.outages.rules import vanished
 from serfd.agent.outages.values import UNMET
 from serfd.agent.view import may_act
@@ -22,6 +24,7 @@ __all__ = [
     "due_to_any",
     "expect_service",
     "expected_instances",
+    "is_outdated",
     "may_act",
     "situation_of",
     "vanished",
@@ -45,3 +48,21 @@ def expect_service(agent: PluginAgent, service: str) -> Callable[[], None]:
     The setting `expected_instances` has precedence.
     """
     return agent._while_running(lambda: agent._agent.expectations.expect(service))
+
+
+def is_outdated(path: Path | None, *, first_release: tuple[int, int]) -> bool:
+    """Whether a release that does not know a file has run since the file was last written.
+
+    Such a file is no evidence: after a rollback, what it says may have changed without it. `path`
+    is directly in a plugin's `state_dir`, and `first_release` is the first that keeps it up.
+    """
+    try:
+        if path is None:
+            return False
+        written = path.stat().st_mtime
+    except OSError:
+        return False
+    from serfd.storage.history_file import releases_since  # SQLite takes 1 MB
+
+    started = releases_since(path.parent.parent / history.FILE, written)
+    return any(release < first_release for release in started)

@@ -231,7 +231,7 @@ class CatchUp:
                 return ""
             return f"{service} has not caught up with {wanted.title} (job {wanted.job})"
         own = ledger.get(installed.id)
-        if not converges or (own is not None and own.unfinished):
+        if not (converges and installed.id) or (own is not None and own.unfinished):
             return ""
         return f"{service} was changed by a deploy that has failed, and differs from {wanted.title}"
 

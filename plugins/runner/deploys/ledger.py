@@ -9,6 +9,7 @@ from msgspec import field
 from msgspec.structs import replace
 
 from serfd.hooks import Agent, StateFile, Struct, Timer
+from serfd.hooks._bundled import is_outdated
 
 from ..jobs import Job
 from ..messages import Date
@@ -57,12 +58,13 @@ class Ledger:
         """Set it to a function that is to be called after each change."""
         self._is_closed = False
         self._batch = Timer.in_plugin(agent, self._save)
-        self.file = StateFile(
-            directory / "deploys", lambda: self._stored, agent.in_thread, agent.reactor
-        )
+        path = directory / "deploys"
+        self.file = StateFile(path, lambda: self._stored, agent.in_thread, agent.reactor)
         self._stored: _Stored = self.file.read(_Stored) or _Stored()
         self.seconds_stopped = abs(now() - self._stored.stopped_at)
         """For how long the plugin was stopped before this start; very long after a crash."""
+        if is_outdated(path, first_release=(0, 6)):
+            self._forget_all()
         if self._stored.stopped_at:
             self._stored.stopped_at = 0.0
             self.file.save_soon()
@@ -101,7 +103,7 @@ class Ledger:
         return not job.runs_by_itself
 
     def installed(self, service: str) -> Installed:
-        """Return what this member has installed of a service; its id is empty if nothing."""
+        """Return what this member has installed of a service; its id is empty if unknown."""
         return self._stored.installed.get(service, Installed())
 
     def has_missed(self, wanted: Record) -> bool:
@@ -172,6 +174,19 @@ class Ledger:
         """Return a record's content without the other members' entries, but with their outcome."""
         own = record.parts.get(self._me), record.catch_ups.get(self._me)
         return replace(record, parts={}, catch_ups={}), own, bool(record.unfinished)
+
+    def _forget_all(self) -> None:
+        """Drop what deploys under an older release, which keeps no records, may have made wrong.
+
+        Of each installed version only a time stays. So this member does not count as having missed
+        the deploys before it, if another member still has their records.
+        """
+        times = (each.time for each in self._stored.records.values())
+        since = nextafter(max([self._stored.stopped_at, *times]), inf)
+        self._stored = _Stored(
+            installed=dict.fromkeys(self._stored.installed, Installed(time=since))
+        )
+        self.file.save_soon()
 
     def _drop_old(self, service: str) -> None:
         records = self.of(service)

@@ -24,7 +24,7 @@ from serfd.hooks import (
     Timer,
     UserEvent,
 )
-from serfd.hooks._bundled import may_act, situation_of
+from serfd.hooks._bundled import is_outdated, may_act, situation_of
 
 from ..formats.alertmanager import Alerts
 from ..formats.own import encode
@@ -86,7 +86,7 @@ class FailureAlerts(Alerts):
         self._file.problem.connect(agent.report_problem)
         if kept is not None:
             self._raised = _parse(kept)
-        else:
+        elif not is_outdated(self._path(), first_release=(0, 4)):
             self._raised = _parse(self._file.read(dict[_HexName, Raised]) or {})
             for alert in self._raised.values():
                 alert.is_listed = False

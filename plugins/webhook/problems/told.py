@@ -22,6 +22,7 @@ from msgspec import convert, json, to_builtins
 from twisted.internet.defer import Deferred
 
 from serfd.hooks import Agent, ConfigError, LongTopic, Meta, StateFile, Struct
+from serfd.hooks._bundled import is_outdated
 
 from ..notices import ALERTS_MAX, Notice
 from ..timing import ENDED_TIME
@@ -57,9 +58,12 @@ class Told:
         self._learned = learned
         self._file = StateFile(self._path(), self.kept, agent.in_thread, agent.reactor)
         self._file.problem.connect(agent.report_problem)
-        self._entries = (
-            _checked(self._file.read(dict[str, _Entry]) or {}) if kept is None else _parse(kept)
-        )
+        if kept is not None:
+            self._entries = _parse(kept)
+        elif is_outdated(self._path(), first_release=(0, 6)):
+            self._entries = {}
+        else:
+            self._entries = _checked(self._file.read(dict[str, _Entry]) or {})
         self._topic = LongTopic(agent, "told", _Ask, bytes, self._answer)
         self._fetching: set[str] = set()
         self.open: Mapping[str, Notice] = {}

@@ -21,7 +21,7 @@ _STATES = {
     "behind": "has missed the last successful deploy",
     "ahead": "from a deploy that has not succeeded",
     "incomplete": "its job is running, or has failed",
-    "unknown": "no deploy has run there",
+    "unknown": "no deploy is known to have run there",
 }
 
 
