@@ -71,8 +71,9 @@ def cluster_text(status: Mapping[str, Any]) -> str:
         rows.append(
             ("", _IF_ALONE if is_alone else "ask again in a few seconds, or ask another member")
         )
-    rows += _outage_rows(status)
-    rows += _problem_rows(status)
+    results = _result_rows(status)
+    rows += _outage_rows(status, results)
+    rows += _problem_rows(status, results)
     for member, count in status["omitted"].items():
         rows.append(("Not shown:", f"{member}: {count} more; see serfctl status there"))
     rows += [("Maintenance:", _maintenance_text(each)) for each in status["maintenance"]]
@@ -81,16 +82,20 @@ def cluster_text(status: Mapping[str, Any]) -> str:
     return columns(escaped + health_rows(status["services"]))
 
 
-def _problem_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
-    """Return the members' problems and the members that were not heard.
-
-    A problem that follows from another stands beneath that one, without a remedy of its own.
-    """
-    following: dict[str, list[tuple[str, str]]] = {}
+def _result_rows(status: Mapping[str, Any]) -> dict[str, list[tuple[str, str]]]:
+    """Return a row for each problem that follows from another, by the name of that cause."""
+    results: dict[str, list[tuple[str, str]]] = {}
     for each in status["problems"]:
         if cause := each.get("due_to"):
             text = f"as a result, on {_names(each['members'])}: {each['cause']}"
-            following.setdefault(cause, []).append(("", text))
+            results.setdefault(cause, []).append(("", text))
+    return results
+
+
+def _problem_rows(
+    status: Mapping[str, Any], results: dict[str, list[tuple[str, str]]]
+) -> list[tuple[str, str]]:
+    """Return the members' problems and the members that were not heard, each with its results."""
     outages: list[tuple[str, str]] = []
     lesser: list[tuple[str, str]] = []
     for each in status["problems"]:
@@ -105,12 +110,12 @@ def _problem_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
         rows = lesser if heading == "Warning:" else outages
         rows.append((heading, f"{_names(each['members'])}: {each['cause']}"))
         rows.append(("", f"On {where}: {each['remedy']}"))
-        rows += following.pop(f"{each['kind']} {each.get('subject')}", ())
+        rows += results.pop(f"{each['kind']} {each.get('subject')}", ())
     for key, heading, meaning in _UNHEARD:
         if status[key]:
             rows = lesser if key == "older" else outages
             rows.append((heading, f"{_names(status[key])}: {_filled(meaning, status[key])}"))
-            rows += [row for name in status[key] for row in following.pop(f"member {name}", ())]
+            rows += [row for name in status[key] for row in results.pop(f"member {name}", ())]
     return outages + lesser
 
 
@@ -131,7 +136,9 @@ def _outages(status: Mapping[str, Any], kind: str) -> list[Mapping[str, Any]]:
     return [each for each in status.get("outages", ()) if each["kind"] == kind]
 
 
-def _outage_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
+def _outage_rows(
+    status: Mapping[str, Any], results: dict[str, list[tuple[str, str]]]
+) -> list[tuple[str, str]]:
     """Return cause and remedy of what is down, unless another row tells it.
 
     The row `Failed` stands for the failed members, and the problem of a check for its instance.
@@ -142,25 +149,31 @@ def _outage_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
         if each["kind"] == "check"
         for member in each["members"]
     }
-    told = [(each["cause"], each["remedy"]) for each in _outages(status, "service")]
+    told = [_down(each["cause"], each["remedy"]) for each in _outages(status, "service")]
     overdue = [each["member"] for each in _outages(status, "member") if each["is_overdue"]]
     if overdue:
         cause = f"{_names(overdue)}: not back from a reboot or a deploy within return_timeout"
-        told.append((cause, _filled(_START_IT, overdue)))
+        told.append(_down(cause, _filled(_START_IT, overdue)))
     alike: dict[str, list[Mapping[str, Any]]] = {}
     for each in _outages(status, "instance"):
-        is_told = any((each["member"], check) in checks for check in each["checks"])
-        if each["since"] is None and not is_told:
+        check = next((it for it in each["checks"] if (each["member"], it) in checks), None)
+        if each["since"] is None and check is None:
             alike.setdefault(each["service"], []).append(each)
-    for first, *others in alike.values():
+        head = f"instances of {each['service']}" if check is None else f"check {check}"
+        name = f"instance {each['service']}/{each['instance']} on {each['member']}"
+        results.setdefault(head, []).extend(results.pop(name, ()))
+    for service, (first, *others) in alike.items():
         places = _names([f"{each['instance']} on {each['member']}" for each in others])
-        told.append((first["cause"] + (f"; also {places}" if others else ""), first["remedy"]))
-    rows = [
-        row for cause, remedy in told[:OUTAGES_SHOWN] for row in (("Down:", cause), ("", remedy))
-    ]
+        cause = first["cause"] + (f"; also {places}" if others else "")
+        told.append(_down(cause, first["remedy"]) + results.pop(f"instances of {service}"))
+    rows = [row for each in told[:OUTAGES_SHOWN] for row in each]
     if more := len(told[OUTAGES_SHOWN:]):
         rows.append(("Down:", f"and {more} more, which -format json lists"))
     return rows
+
+
+def _down(cause: str, remedy: str) -> list[tuple[str, str]]:
+    return [("Down:", cause), ("", remedy)]
 
 
 def _is_lesser_outage(problem: Mapping[str, Any]) -> bool:

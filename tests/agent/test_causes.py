@@ -76,6 +76,24 @@ def test_status_shows_a_problem_beneath_its_cause_and_alone_without_that(serf_cl
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("has_check", [False, True])
+def test_a_shortage_stands_beneath_the_row_that_tells_of_its_instance(serf_cluster, has_check):
+    cluster = serf_cluster(3, expected_instances={"web": 2})
+    part = cluster.load(Part)
+    cluster.set_service("n2", "web", port=80)
+    if has_check:
+        cluster.set_service("n3", "web", "critical", port=80)
+    else:
+        cluster.update_tags("n3", role="web", health="critical")
+    cluster.run(2 * PASSING_TIME)
+    cause, _, result, *_ = status_lines(cluster, part)
+    assert "n3" in cause
+    assert "is critical" in cause
+    assert result.startswith("as a result")
+    assert result.endswith("web has 1 of 2 expected instances")
+
+
+@pytest.mark.slow
 def test_a_problem_that_has_lost_its_cause_gets_time_to_end(serf_cluster):
     cluster = serf_cluster(3)
     listener, part = cluster.load(Listener), cluster.load(Part, on="n2")

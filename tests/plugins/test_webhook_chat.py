@@ -225,7 +225,9 @@ def test_further_instances_on_one_host_are_told_apart():
     [
         ("check 'disk' is critical: it's full (again)", None),
         ("größe-1 on n2 has failed", None),
-        ("cannot write /etc/hosts now", "cannot write `/etc/hosts` now"),
+        ("serfctl maint -disable, within return_timeout", None),
+        ("cannot write /etc/hosts, now", "cannot write `/etc/hosts`, now"),
+        ("a__b__c or --- or _x_y", "`a__b__c` or `---` or `_x_y`"),
         ("raise `quorum`, or wait", "raise 'quorum', or wait"),
         ("tell @all <!here> ~town #tag now", "tell `@all &lt;!here&gt; ~town #tag` now"),
         ("a *b c* _d_ :fire: e", "a `*b c* _d_ :fire:` e"),

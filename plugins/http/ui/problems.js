@@ -66,7 +66,7 @@ export class ClusterProblems extends HTMLElement {
         h("h1", {}, dot(faults.length ? "critical" : "passing"), faults.join(", ") || "No problems"),
         h("span", {}, `${status.answered} of ${counted(asked, "member")} answered`)),
       status.doubt && finding("warning", "This node cannot tell what is down", `${status.doubt}. Wait, or open another member.`),
-      section("Services", services, service),
+      section("Services", services, (each) => service(each, instancesOf(each, status.outages).flatMap(resultsOf))),
       section("Failed members", status.failed, (name) => failed(name, status.outages, resultsOf(`member ${name}`))),
       section("Problems", status.problems.filter((each) => !each.due_to), (each) => problem(each, resultsOf(`${each.kind} ${each.subject}`))),
       section("Not heard", unheard(status), ([state, names, text]) => finding(state, [members(names), `: ${text}`])),
@@ -132,13 +132,18 @@ function problem({ severity, cause, remedy, members: names, nodes, is_outage: is
   return finding(severity === "error" || isOutage ? "critical" : "warning", [members(names), `: ${cause}`], [`On ${where}: ${remedy}`, ...results]);
 }
 
-function service({ name, total, healthy, isDown, critical }) {
+/** Return the names by which problems refer to a service's instances that are down. */
+const instancesOf = ({ name }, outages) =>
+  outages.filter((each) => each.instance && each.service === name.toLowerCase())
+    .map(({ service: key, instance, member }) => `instance ${key}/${instance} on ${member}`);
+
+function service({ name, total, healthy, isDown, critical }, results) {
   const places = some(critical, ({ node, id }) =>
     link({ view: "problems", member: node, instance: id }, id === name ? node : `${id} on ${node}`));
   return finding("critical",
     [link({ view: "services", name }, name), total ? `: ${healthy} of ${total} healthy` : ": no instance"],
     critical.length
-      ? [isDown && "It is down: repair an instance, or start another. ", "Critical: ", places]
+      ? [isDown && "It is down: repair an instance, or start another. ", "Critical: ", places, ...results]
       : "It is down: start an instance. If it is retired, set it to 0 in expected_instances.");
 }
 

@@ -43,7 +43,7 @@ _VERBS = {
     "member-update": "has changed",
     "member-reap": "has been forgotten",
 }
-_INERT_WORD = re.compile(r"\(?'?[^\W_]+(['-][^\W_]+)*'?\)?[,.:;]?")
+_INERT_WORD = re.compile(r"\(?'?-{0,2}[^\W_]+(['_-][^\W_]+)*'?\)?[,.:;]?")
 """A word in which no chat finds emphasis, a link, a mention or an emoji."""
 
 
@@ -136,16 +136,16 @@ def as_code(value: str, length_max: int = VALUE_MAX) -> str:
     return f"`{text or ' '}`"
 
 
-def _sentence(text: str, quote: Quote) -> str:
+def _sentence(text: str, quote: Quote, length_max: int = SENTENCE_MAX) -> str:
     """Return a sentence of a problem. In Markdown, only the words that could be markup are code."""
     if quote is not as_code:
-        return quote(text, SENTENCE_MAX)
-    words = plain(text, SENTENCE_MAX).replace("`", "'").split()
-    runs = groupby(words, key=lambda word: bool(_INERT_WORD.fullmatch(word)))
-    return " ".join(
-        " ".join(run) if is_inert else as_code(" ".join(run), SENTENCE_MAX)
-        for is_inert, run in runs
-    )
+        return quote(text, length_max)
+    words, parts = plain(text, length_max).replace("`", "'").split(), []
+    for is_inert, run in groupby(words, key=lambda word: bool(_INERT_WORD.fullmatch(word))):
+        part = " ".join(run)
+        code = part.rstrip(",;") or part  # so that a path can be copied
+        parts.append(part if is_inert else as_code(code, length_max) + part[len(code) :])
+    return " ".join(parts)
 
 
 def _lines_of_notices(notices: Sequence[Notice], quote: Quote) -> list[str]:
@@ -160,7 +160,7 @@ def _lines_of_notices(notices: Sequence[Notice], quote: Quote) -> list[str]:
         line = f"{state if first.ended is None else 'Ended'}{where}: "
         line += _sentence(first.cause, quote)
         if first.ended is None and (output := first.details.get("output")):
-            line += f": {quote(output)}"
+            line += f": {_sentence(output, quote, VALUE_MAX)}"
         if others:
             most = NAMED_MAX if first.name == MEMBER else PLACES_MAX
             line += f" (also {_sentence(names_of([*map(_place_of, others)], most), quote)})"

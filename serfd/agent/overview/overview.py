@@ -76,14 +76,13 @@ class Overview:
         excused = {it.name for it in members if it.status is Status.LEFT}
         excused -= {it.member for it in outages}
         failed = [it.name for it in agent.outages.missing_members() if it.name not in excused]
-        return replace(
-            status, problems=_with_listed_causes(status.problems, failed), failed=failed,
-            outages=outages, doubt=agent.outages.doubt,
-        )  # fmt: skip
+        status = replace(status, failed=failed, outages=outages, doubt=agent.outages.doubt)
+        return replace(status, problems=_with_listed_causes(status))
 
 
-def _with_listed_causes(problems: list[ClusterProblem], failed: list[str]) -> list[ClusterProblem]:
+def _with_listed_causes(status: ClusterStatus) -> list[ClusterProblem]:
     """Return the problems, of which only those keep `due_to` that belong beneath their cause."""
-    members = [NodeProblem("member", "", "", subject=name, is_outage=True) for name in failed]
-    causes = Causes([*members, *problems])
-    return [each if causes.explain(each) else replace(each, due_to="") for each in problems]
+    members = [NodeProblem("member", "", "", subject=it, is_outage=True) for it in status.failed]
+    instances = [it.problem for it in status.outages if it.instance and it.since is None]
+    causes = Causes([*members, *instances, *status.problems])
+    return [it if causes.explain(it) else replace(it, due_to="") for it in status.problems]

@@ -24,8 +24,8 @@ class ClusterProblem(Struct, frozen=True):
     may_pass: bool = True
     """Whether the problem can end by itself."""
     due_to: str = ""
-    """The kind and the subject of the problem that this one follows from, if that is listed too;
-    `member n3` is one of `failed`."""
+    """The kind and the subject of the problem that this one follows from, if that is listed too.
+    `member n3` is one of `failed`, and `instance web/web-1 on n2` one of `outages`."""
 
 
 class ClusterMaintenance(Struct, frozen=True):

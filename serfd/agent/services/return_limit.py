@@ -156,6 +156,7 @@ class ReturnLimit:
             subject=name or "member",
             is_outage=True,
             may_pass=False,
+            due_to=f"deploy {withdrawal.job}" if withdrawal.job else "",
         )
 
 

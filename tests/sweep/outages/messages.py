@@ -69,9 +69,11 @@ def main():
     options = parser.parse_args()
     logging.getLogger("serfd").setLevel(logging.ERROR)
     sys.unraisablehook = lambda _: None  # the coroutines of killed daemons complain
+    gc.disable()
+    gc.freeze()
     faults, planned = Counter(), Counter()
     for seed in options.seeds:
-        gc.collect()
+        gc.collect(1)
         plan, is_planned = plan_of(seed)
         messages = OutageRun(plan).fleet.chat.messages
         (planned if is_planned else faults)[found := count(messages)] += 1
