@@ -52,6 +52,8 @@ class Outcomes:
         self._problems = ProblemSet(agent.report_problem)
         self._outcomes: dict[str, Outcome] = {}
         self._is_closed = False
+        self._failed_here: set[str] = set()
+        """The deploys that have failed in this member's own turn since the plugin's start."""
         self.changed: Callable[[], None] = lambda: None
         """Set it to a function that is to be called after each change of an outcome."""
         path = directory / "outcomes"
@@ -129,11 +131,15 @@ class Outcomes:
                     other, "has succeeded" if other == name else f"was superseded by {name!r}"
                 )
 
-    def deploy_failed(self, name: str, run: str, why: str, *, is_problem: bool = True) -> None:
+    def deploy_failed(
+        self, name: str, run: str, why: str, *, is_problem: bool = True, has_begun: bool = False
+    ) -> None:
         """Note that a deploy has failed on this member, or has stopped before its turn.
 
         Without `is_problem`, the failure only enters the history, and ends an earlier problem.
+        `has_begun`: this member has had its turn, so its problem explains those of the others.
         """
+        (self._failed_here.add if has_begun else self._failed_here.discard)(name)
         cause = f"deploy {run} has failed (job {name}): {why}"
         self._agent.record("deploy", cause)
         self._update(name, failure=cause if is_problem else "")
@@ -159,7 +165,10 @@ class Outcomes:
             remedy = "this node may have the old version: correct the cause, and run the job again"
             if job.converge:
                 remedy = "correct the cause; this ends when all have the last version that worked"
-            return NodeProblem("deploy", outcome.failure, remedy, subject=name, may_pass=False)
+            due_to = "" if name in self._failed_here else f"deploy {name}"
+            return NodeProblem(
+                "deploy", outcome.failure, remedy, subject=name, may_pass=False, due_to=due_to
+            )
         until = "the next successful run ends this"
         if outcome.failure:
             output = "its unit's journal" if job.unit else f"its output in {self._directory}/runs"

@@ -341,6 +341,20 @@ def test_it_opens_with_the_problems_of_all_members_if_there_are_any(
     expect(page.locator("h1")).to_have_text("No problems")
 
 
+def test_a_problem_stands_beneath_its_cause(dashboard: Dashboard, agents: Agents) -> None:
+    web1, web2 = (
+        agents.start("serfd", name, LOCAL, config={"fail_after": "1s"}) for name in ("web1", "web2")
+    )
+    for each in (web1, web2):
+        dashboard.agent.join(each)
+    until("web1 knows web2", lambda: "web2" in web1.statuses())
+    web2.kill()
+    page = dashboard.open("problems")
+    failed = page.get_by_role("region", name="Failed members")
+    expect(failed).to_contain_text("As a result, on web1: fail_after is not in effect")
+    expect(page.get_by_role("region", name="Problems")).to_have_count(0)
+
+
 @pytest.mark.long
 def test_a_service_that_is_down_does_not_vanish_when_the_daemon_restarts(
     dashboard: Dashboard, agents: Agents

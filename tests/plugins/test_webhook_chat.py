@@ -1,5 +1,7 @@
 """What a person reads in a chat: each cause once, in plain words, and a last word that is true."""
 
+import json
+
 import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
@@ -109,6 +111,22 @@ def test_a_consequence_that_outlasts_its_cause_is_news(serf_cluster, receiver, t
         ["Ended on n2: backup has failed"],
         ["Warning on n2: it is old"],
     ]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("failing", ["n1", "n2", "n3"])
+def test_a_failed_deploy_is_one_message_with_one_line(serf_cluster, receiver, table, failing):
+    cluster = serf_cluster(3, return_timeout="90s")
+    cluster.load("webhook", **table, format="slack")
+    for name in cluster.names:
+        cluster.set_service(name, "shop", port=80)
+        command = ["false" if name == failing else "true"]
+        job = {"command": command, "unsigned": True, "drain": "shop", "healthy_for": "1s"}
+        cluster.load("runner", on=name, jobs={"ship": job})
+    cluster.user_event("run", json.dumps({"job": "ship", "id": "a" * 16}))
+    cluster.run(4 * PASSING_TIME)
+    ((line,),) = headlines(receiver)
+    assert line.startswith(f"Outage on {failing}: shop stays in maintenance: deploy")
 
 
 # The last word is true

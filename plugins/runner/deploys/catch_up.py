@@ -207,6 +207,7 @@ class CatchUp:
         return NodeProblem(
             "deploy", target.difference, remedy,
             subject=f"version of {self._service}", may_pass=decided.is_pending,
+            due_to=f"deploy {target.record.job}" if target.record else "",
         )  # fmt: skip
 
     def _watch_members(self, *, is_waiting: bool) -> None:

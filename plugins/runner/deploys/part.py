@@ -289,7 +289,13 @@ class Part:
             is_problem = not (self._withdrawals.of(self._service) or blames_a_reader)
             if self.is_catch_up or (self._job.converge and self._reporter.newer):
                 is_problem = False  # `CatchUp` says so if this member differs
-            self._outcomes.deploy_failed(self.run.name, self.run.id, text, is_problem=is_problem)
+            self._outcomes.deploy_failed(
+                self.run.name,
+                self.run.id,
+                text,
+                is_problem=is_problem,
+                has_begun=last is not Step.WAITING,
+            )
         self.run.answer(**outcome)
         self._say(text, is_drained=bool(withdrawn))
 
