@@ -194,9 +194,8 @@ def test_a_directory_is_rejected(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("path", ["/dev/null", "/dev/full", "fifo"])
 def test_a_device_or_pipe_is_rejected(tmp_path: Path, path: str) -> None:
-    path = path if path.startswith("/") else str(tmp_path / path)
-    if not path.startswith("/dev"):
-        os.mkfifo(path)
+    if path == "fifo":
+        os.mkfifo(path := str(tmp_path / path))
     assert refused(path) == f"failed to open snapshot: {path} is not a regular file"
 
 
