@@ -42,6 +42,8 @@ class OutagePlan:
     snapshots: bool = False
     give_up_after: float = 0.0
     """Seconds after which a holder whose start fails lets another try; 0 for never."""
+    expecting: list[str] = field(default_factory=list)
+    """The hosts whose `expected_instances` has one container of `web` for each engine."""
     chat: str = "judged"
     """`judged`: the chat gets a post for each problem, with its fields; `slack`: as people do."""
     steps: list[Action] = field(default_factory=list)
@@ -69,6 +71,11 @@ class OutagePlan:
         plan.give_up_after = rng.choice((0.0, 0.0, 5.0, 60.0))
         if rng.random() < 0.3:
             plan.steps.append(Action(rng.uniform(0, STORY), *plan._draw_split(rng)))
+        if rng.random() < 0.5:
+            plan.expecting = some(1, 2, len(names))
+            at, seconds = rng.uniform(0, STORY), rng.uniform(150, 450)
+            victims = rng.choice((sorted(plan.engines), [rng.choice(sorted(plan.engines))]))
+            plan.steps.append(Action(at, "remove_containers", (seconds, *victims)))
         plan.steps.sort()
         return plan
 
@@ -157,6 +164,7 @@ class OutagePlan:
             "node_name": name, "retry_join": self.names, "retry_interval": "5s",
             "tags": {tag: "yes" for tag, hosts in roles.items() if name in hosts},
             "services": {"app": app} if name in self.apps else {},
+            "expected_instances": {"web": len(self.engines)} if name in self.expecting else {},
             "return_timeout": f"{RETURN_TIMEOUT}s", "plugin_dirs": [bundled_plugins()],
             "state_dir": str(folder), "enable_compression": False, "plugins": plugins,
         }  # fmt: skip

@@ -24,6 +24,7 @@ from tests.sweep.outages.plan import CHAT
 from tests.sweep.stand_ins import QuietDriver, TickingReactor
 
 CONTAINER = "web-1"
+REPLACEMENT_TIME = 150.0
 PROGRAM_TIME = 0.05
 """Seconds that each program runs."""
 SHUTDOWN_TIME = 3.0
@@ -324,7 +325,15 @@ class Site(Cluster):
         if host := self._take_container(key, "looping"):
             turn(is_starting=False)
 
-    # What is no outage.
+    def remove_containers(self, seconds, *keys):
+        """Somebody takes them down by mistake. Only `expected_instances` makes that an outage."""
+        for key in keys:
+            if self.hosts[key].is_attended and (host := self._take_container(key, "absent")):
+                host.engine.stop(CONTAINER)
+                host.engine.remove(CONTAINER)
+                self._when_on(seconds, host, self._replace_container, host)
+
+    # What is no outage, unless the service is expected.
 
     def stop_container(self, seconds, key):
         """An operator stops it. Only a daemon that runs can know that for certain."""
@@ -378,6 +387,12 @@ class Site(Cluster):
         self.record.note(host.name, f"{remedy}s its container")
         getattr(host.engine, remedy)(CONTAINER)
         host.container = "running" if remedy == "start" else "absent"
+        if remedy == "remove" and self.plan.expecting:  # or the service would stay down
+            self._when_on(REPLACEMENT_TIME, host, self._replace_container, host)
+
+    def _replace_container(self, host):
+        self.record.note(host.name, "gets a new container")
+        host.create_container()
 
     def _when_on(self, seconds, host, step, *arguments):
         def attempt():

@@ -3,6 +3,7 @@
 from math import inf
 from typing import NamedTuple
 
+from serfd.agent.outages.rules import STARTING_TIME
 from tests.sweep.outages.plan import RETURN_TIMEOUT
 from tests.sweep.outages.site import CONTAINER
 
@@ -58,7 +59,7 @@ class Truth:
             if host.power != "on" or host.is_paused or host.faults["network"]:
                 self._lost_at[key] = site.now
             if not host.faults["network"] and site.link == "whole":
-                self._was_stopped[key] = host.container == "stopped"
+                self._was_stopped[key] = host.container in ("stopped", "absent")
         if site.link != "whole":  # the sides rightly disagree about all else
             is_plain = site.link == "broken" and all(it.power == "on" for it in site.hosts.values())
             return {LINK: State(is_down=True, hosts=tuple(site.hosts))} if is_plain else {}
@@ -128,6 +129,8 @@ class Truth:
             return None  # the deploy drains the only instance that works
         if well:
             return well[0]
+        if not states and service == "web" and self._site.plan.expecting:
+            return self._vanished(hosts)
         if not states:
             return WELL if all(self._is_there(it) or it.is_written_off for it in hosts) else None
         is_unheard_of = service == "web" and any(self._was_stopped[it.name] for it in wanted)
@@ -135,6 +138,20 @@ class Truth:
             return None
         knowing = tuple(key for state in states for key in state.hosts)
         return State(is_down=True, limit=max(state.limit for state in states), hosts=knowing)
+
+    def _vanished(self, hosts):
+        """Only a host with the setting knows that `web` should run, once its own start is over."""
+        site = self._site
+        knowing = tuple(
+            key for key in site.plan.expecting
+            if site.now - self.absent_at[key] > STARTING_TIME
+            and not self._time_to_return(site.hosts[key])
+        )  # fmt: skip
+        if not (knowing and all(self._is_there(it) or it.is_written_off for it in hosts)):
+            return None
+        # What has vanished during a reboot is expected back.
+        limit = RETURN_TIMEOUT if any(map(self._time_to_return, hosts)) else 0.0
+        return State(is_down=True, limit=limit, hosts=knowing)
 
     def _check(self):
         """The same problem on several members is one alert."""
