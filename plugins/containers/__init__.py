@@ -87,6 +87,7 @@ class Plugin:
         self._address = ""
         """The node's IP address, to which checks connect. It may change."""
         self._was_shutting_down = False
+        agent.registry.expect_instances(agent.plugin)
 
     @staticmethod
     @hookimpl
@@ -206,6 +207,9 @@ class Plugin:
         # While an end may yet be a stop, only an instance that is critical already stays listed. So
         # a stop begins no alert, and a crash ends none.
         critical = {each.id for each in self._agent.me.services if each.health == "critical"}
+        # After a reboot, the node's maintenance covers them all, and must not end for lack of them.
+        if self._agent.me.tags.get("health") == "maint" and self._agent.registry.is_booting:
+            return offers, faults
         return {
             instance: offer
             for instance, offer in offers.items()

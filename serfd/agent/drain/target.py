@@ -87,9 +87,11 @@ class DrainTarget:
         A deploy leaves out the instances that an operator has withdrawn too: they stay withdrawn
         anyway, and the operator may have stopped them.
         """
+        is_deploy = self.own is not None and self.own.author == "deploy"
+        awaited = self._registry.awaited_in(self.scope, is_deploy=is_deploy)
         if self.own is None:
-            return self._ids()
-        return [each for each in self._ids() if "operator" not in self._others(each)]
+            return awaited
+        return [each for each in awaited if "operator" not in self._others(each)]
 
     def fault(self) -> str:
         """Return why the target's checks do not pass, or an empty string if they do.
@@ -121,7 +123,8 @@ class DrainTarget:
         if health_in(self._context.node.tags) == "critical":
             return "the checks of the whole node do not pass"
         is_late = any(
-            not it.is_healthy and it.service.id not in withdrawn for it in self.instances()
+            not (it.is_healthy or it.service.has_ended or it.service.id in withdrawn)
+            for it in self.instances()
         )
         if is_late or any(map(registry.is_ending, ids)):
             return "its health is not announced yet"

@@ -28,7 +28,7 @@ from serfd.agent.services.node_health import TAG, NodeHealth
 from serfd.agent.services.provisions import ProvidedInstance
 from serfd.agent.services.registrations import Registrations
 from serfd.agent.services.return_limit import ReturnLimit
-from serfd.agent.services.returns import Returns
+from serfd.agent.services.returns import PROVIDERS_WAIT, Returns
 from serfd.agent.services.withdrawals import WHOLE_NODE, Scope, Withdrawal, requested
 from serfd.arguments import checks_arguments
 from serfd.checks.verdict import Health, one_line
@@ -68,6 +68,8 @@ class Registry:
         self._first_review = Timer(node.reactor, self._publish)
         """Is set at serfd's start until plugins have declared their checks. While it is set, no
         stored maintenance ends on the grounds that all checks pass."""
+        self._providers_wait = Timer(node.reactor, self._expect_no_providers)
+        self._is_past_start = False
         self._converted = services_file.Converted()
         self._file = StateFile(None, dict, node.in_thread, node.reactor)
         self._published: Sequence[Service] = []
@@ -159,6 +161,7 @@ class Registry:
         """
         self.check_withdrawal(withdrawal)
         self._maintenance.begin(withdrawal)
+        self._returns.note_withdrawal(withdrawal)
         return self._publish_and_store()
 
     def release(self, withdrawal: Withdrawal) -> Deferred[None]:
@@ -182,7 +185,11 @@ class Registry:
         instances. They stay until the plugin is removed from the configuration or serfd restarts;
         see `ProvidedInstance.outlasts_restart`.
         """
-        return self._registrations.provide(plugin, instances)
+        refused = self._registrations.provide(plugin, instances)
+        if plugin in self._returns.expected_providers:
+            self._returns.expected_providers.remove(plugin)
+            self._review_ending()
+        return refused
 
     def node_checks(self, plugin: str) -> NodeChecks:
         """Return the checks by which a plugin sets the tag `health`; pass `agent.plugin`.
@@ -229,6 +236,10 @@ class Registry:
     def instances_in(self, scope: Scope) -> list[str]:
         """Return the ids of the instances that exist in a scope; for the node, its empty id."""
         return self._maintenance.withdrawals.instances_in(scope)
+
+    def awaited_in(self, scope: Scope, *, is_deploy: bool) -> list[str]:
+        """Like `instances_in`, but without ended instances for which a return does not wait."""
+        return self._returns.awaited(scope, is_deploy=is_deploy)
 
     def authors(self, instance: str) -> set[str]:
         """Return who has withdrawn an instance or the node, ignoring ending withdrawals."""
@@ -303,6 +314,16 @@ class Registry:
         self._returns.may_hold_resources = True
         self._review_ending()
 
+    # For the plugin `containers`.
+
+    def expect_instances(self, plugin: str) -> None:
+        """Keep the node from returning until `plugin` has called `provide`; for its `__init__`.
+
+        This has an effect only while serfd starts, and for no more than `PROVIDERS_WAIT`.
+        """
+        if not self._is_past_start:
+            self._returns.expected_providers.add(plugin)
+
     # For the daemon, and for plugins written for 0.3.0.
 
     def follow_node_checks(self, listener: Callable[[str], object]) -> Callable[[], None]:
@@ -349,6 +370,9 @@ class Registry:
         registrations.resume(folder)
         if self._maintenance.ending():
             self._first_review.set(0)
+        self._is_past_start = True
+        if self._returns.expected_providers:
+            self._providers_wait.set(PROVIDERS_WAIT)
         self.prepare(tables)()
         if stored is not None and stored[1].since != self._limit.dates():
             self._file.save_soon()  # an earlier release has stored no dates
@@ -366,6 +390,7 @@ class Registry:
         """Stop all health checks; fires when the registry's state files are written."""
         self._announcement.flush()
         self._first_review.cancel()
+        self._providers_wait.cancel()
         self._limit.stop()
         return gatherResults([self._checks.stop(), self._file.stop(), self._registrations.stop()])
 
@@ -408,6 +433,10 @@ class Registry:
     def _review_ending(self) -> None:
         if self._maintenance.ending():
             self._announcement.request()
+
+    def _expect_no_providers(self) -> None:
+        self._returns.expected_providers.clear()
+        self._review_ending()
 
     def _remove(self, instance: str) -> None:
         _ = self.deregister(instance).addErrback(_logged_already)
