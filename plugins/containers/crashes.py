@@ -27,11 +27,13 @@ another host, and only a manager of the swarm could be asked about it."""
 PODMAN_DELAY = 2.0
 """Seconds after a container's end for which the plugin waits for Podman's sign of a stop.
 
-Podman 4.3 has no state that tells a stop from a crash, and documents no time for the sign (see
+Before 4.7 it has no state that tells a stop from a crash, and documents no time for the sign (see
 `StopSigns`), so this is a margin. The instance is not served meanwhile. A sign that comes later
 still counts, but the instance has then been listed as crashed for a moment."""
 RECORDS_MAX = 4096
 """Labelled containers with a record. One more displaces the record that changed longest ago."""
+
+_BY_ENGINE = "the engine has stopped or restarted"
 
 
 class Record(Struct, frozen=True):
@@ -40,7 +42,7 @@ class Record(Struct, frozen=True):
     began_at: float
     verdict: Literal["running", "looping", "crashed", "over", "rebooted"]
     """`over`: it was stopped, or has finished its work. `rebooted`: it ran before the host's
-    reboot, and nobody has seen it end."""
+    reboot, or before Docker went away, and nobody has seen it end."""
     cause: str = ""
     """How the container last ended, for people."""
     stops_after: float = 0.0
@@ -116,8 +118,11 @@ class Crashes:
             if not container.has_labels:
                 continue
             before = self._records.get(identity)
-            if identity in stopping:
-                record: Record | None = Record(container.run.began_at, "over")
+            record: Record | None
+            if identity in running and signs.is_docker_lost:
+                record = _without_docker(container, before, is_stopping=identity in stopping)
+            elif identity in stopping:
+                record = Record(container.run.began_at, "over")
             elif identity in running:
                 record = self._of_running(container, before, now)
             else:
@@ -133,6 +138,8 @@ class Crashes:
                 # The other members must remember the instance if the host does not return.
                 found[identity] = Crash("the container was stopped for the host's shutdown")
                 continue
+            if record.verdict == "over" and identity in signs.unconfirmed:
+                continue  # the stop may be part of Docker's own shutdown
             if record != before:
                 self._records.renew(identity, record)
                 self._changed_at = now
@@ -171,12 +178,15 @@ class Crashes:
             return over
         if run.start_error:
             return Record(last.began_at, "crashed", f"it cannot be started: {run.start_error}")
-        if last.verdict == "over" or signs.was_stopped(container, last.stops_after):
+        has_crashed = last.verdict == "crashed"
+        if last.verdict == "over" or signs.was_stopped(
+            container, last.stops_after, has_crashed=has_crashed
+        ):
             return over
-        if last.verdict == "crashed":
+        if has_crashed:
             return last
-        if last.verdict == "rebooted":
-            cause = "it was not started after the host's reboot"
+        if last.verdict == "rebooted" and not signs.has_docker_seen_end(container):
+            cause = last.cause or "it was not started after the host's reboot"
             return Record(last.began_at, "crashed", cause, last.stops_after)
         if run.status == "unknown":
             return Record(last.began_at, "crashed", "the engine does not say why")
@@ -206,6 +216,13 @@ class Crashes:
         if now < deadline:
             self.review_at = min(self.review_at, deadline)
         return now < deadline
+
+
+def _without_docker(container: Container, before: Record | None, *, is_stopping: bool) -> Record:
+    """Return the verdict on a container that Docker listed as running before it went away."""
+    if before is not None and before.verdict in ("over", "crashed", "looping"):
+        return before
+    return Record(container.run.began_at, "crashed" if is_stopping else "rebooted", _BY_ENGINE)
 
 
 def _reason(container: Container, record: Record) -> str:

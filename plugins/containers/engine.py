@@ -1,7 +1,7 @@
 """`Engine`: the requests of Docker's Engine API that the plugin makes. Podman has them too.
 
-No path names a version of the API, because engines refuse versions that they find too old or too
-new. Only fields that all versions have are read.
+No path of that API names a version, because engines refuse versions that they find too old or too
+new. Only fields that all versions have are read. One request goes to Podman's own API.
 """
 
 import re
@@ -18,7 +18,7 @@ from urllib.parse import quote
 import msgspec
 from twisted.internet import defer
 
-from serfd.hooks import StreamedResponse, UnixHttp
+from serfd.hooks import BoundedMap, StreamedResponse, UnixHttp
 
 from . import responses
 
@@ -103,9 +103,8 @@ class Run(NamedTuple):
     """Why Docker has failed to start the container again; empty if it has not."""
     restarts: int
     """How often the engine has restarted the container since a person last started it."""
-    is_held_back: bool
-    """Whether Docker leaves the container stopped although its restart policy restarts it after
-    every exit. That shows that somebody has stopped it."""
+    is_stopped_by_user: bool = False
+    """Podman's `StoppedByUser`, since 4.7: `podman stop` sets it, but so does any `podman kill`."""
 
 
 class Container(NamedTuple):
@@ -167,6 +166,8 @@ class Engine:
         self._http = UnixHttp(reactor, socket)
         self._timeout = timeout
         self.is_podman = False
+        self._first_marks: BoundedMap[str, tuple[float, bool]] = BoundedMap(SURVEYED_MAX)
+        """By container, the start of its run, and `StoppedByUser` when it was first seen running."""
         self._forwarding: dict[str, bool] = {}
         """By the name of one of Podman's networks, whether ports can be published from it."""
         self._gateways: dict[str, str] = {}
@@ -225,6 +226,8 @@ class Engine:
             raise
         details = _decoded(body, responses.Details)
         found = _container(container, details, is_podman=self.is_podman)
+        if self.is_podman and found.has_labels and await self._is_stopped_by_user(found):
+            found = found._replace(run=found.run._replace(is_stopped_by_user=True))
         if not found.is_running:
             return found
         if self.is_podman and found.published and not await self._is_forwarded_to(details):
@@ -255,17 +258,34 @@ class Engine:
             raise EngineError(error.strerror or str(error)) from None
 
     async def past_events(self, since: float, until: float) -> list[Event]:
-        """Return the past events that tell of starts and stops. Times are seconds since 1970.
+        """Return the past events that tell of starts and ends. Times are seconds since 1970.
 
         Docker keeps only its last 256 events, in memory, and returns them whatever `since` is.
         """
-        actions = '"kill","stop","cleanup"' if self.is_podman else '"start","kill","stop"'
+        actions = '"kill","stop","cleanup"' if self.is_podman else '"start","kill","stop","die"'
         filters = quote(f'{{"type":["container"],"event":[{actions}]}}')
         # Podman 4.3 returns nothing if `until` has passed.
         span = f"{int(since)}&stream=false" if self.is_podman else f"1&until={until:.9f}"
         body = await self._get(f"/events?since={span}&filters={filters}")
         lines = filter(bytes.strip, body.split(b"\n"))
         return [_event("container", _decoded(line, responses.Event)) for line in lines]
+
+    async def _is_stopped_by_user(self, container: Container) -> bool:
+        """Whether Podman has marked an ended container so, and had not while it still served.
+
+        The mark of a SIGHUP stays for the whole run, long after its event was asked for.
+        """
+        began_at, was_marked = self._first_marks.get(container.id, (None, False))
+        is_known = began_at == container.run.began_at
+        if is_known and (container.is_running or was_marked):
+            return False
+        path = f"/v4.0.0/libpod/containers/{quote(container.id, safe='')}/json"  # needs a version
+        details = await self._optional(path, responses.PodmanDetails) or responses.PodmanDetails()
+        is_marked = details.state.stopped_by_user
+        if container.is_running:  # so Docker's API calls one that is `stopping` too
+            is_marked &= details.state.status == "running"
+            self._first_marks.renew(container.id, (container.run.began_at, is_marked))
+        return is_marked and not container.is_running
 
     async def _is_forwarded_to(self, details: responses.Details) -> bool:
         """Whether any of a Podman container's networks can forward ports from the host to it.
@@ -432,9 +452,8 @@ def _wanted_bindings(details: responses.Details) -> dict[str, list[Binding]]:
 
 
 def _run(details: responses.Details, *, is_podman: bool) -> Run:
-    state, policy = details.state, details.host_config.restart_policy
+    state = details.state
     is_docker_idle = not is_podman and state.status == "exited"
-    restarts_always = policy is not None and policy.name in ("always", "unless-stopped")
     return Run(
         status=state.status,
         began_at=_time(state.started_at),
@@ -443,7 +462,6 @@ def _run(details: responses.Details, *, is_podman: bool) -> Run:
         is_out_of_memory=state.oom_killed,
         start_error=state.error[:200] if is_docker_idle else "",
         restarts=details.restart_count,
-        is_held_back=is_docker_idle and restarts_always,
     )
 
 

@@ -143,6 +143,7 @@ class Follower:
             except CancelledError:
                 raise
             except EngineError as error:
+                self.signs.note_lost_connection()
                 self._fail(str(error))
             except Exception as error:  # noqa: BLE001 - the instances must not go stale unnoticed
                 self._agent.logger.error("a comparison failed", extra={"details": Failure()})
@@ -161,6 +162,10 @@ class Follower:
 
         def end(outcome: Failure | None) -> None:
             ended.append(outcome)
+            # At once: behind systemd's socket, the engine's next start answers a waiting request.
+            if not (outcome and outcome.check(CancelledError)):
+                self.signs.note_lost_connection()
+                self._changed()
             self._wake()
 
         # Without waiting for the streams: some versions of Podman begin them only with an event.
@@ -183,12 +188,15 @@ class Follower:
                 if self._compare_at <= self._now and self._comparisons.take(self._now):
                     self._compare_at, following = self._now + following, interval
                     awaited, self._awaited = self._awaited, {}
+                    signalled = {*self.signs.unconfirmed}
                     await self._compare(engine)
                     self._compare_at = min(
                         self._compare_at, self._retry_at, *self.stopping().values()
                     )
                     if not ended:
                         self.outage = ""
+                        self.signs.is_docker_lost = False
+                        self.signs.unconfirmed -= signalled
                     self._changed()
                     await self._await_list(engine, awaited)
                 elif due := [each for each, at in self._looks.items() if at[0] <= self._now]:
@@ -241,6 +249,7 @@ class Follower:
         if action == "kill" and signal:
             self._signals.sent(container, (self.containers or {}).get(container), signal, self._now)
             if container in self.stopping():
+                self.signs.unconfirmed.add(container)
                 self._changed()
         elif action == "start":
             self._signals.started(container, self._now)

@@ -58,15 +58,10 @@ class _Binding(_Json, frozen=True):
     host_port: str = ""
 
 
-class _RestartPolicy(_Json, frozen=True):
-    name: str = ""
-
-
 class _HostConfig(_Json, frozen=True):
     network_mode: str = ""
     port_bindings: dict[str, list[_Binding] | None] | None = None
     publish_all_ports: bool = False
-    restart_policy: _RestartPolicy | None = None
 
 
 class _Attachment(_Json, frozen=True):
@@ -115,6 +110,17 @@ class Details(_Json, frozen=True):
     restart_count: int = 0
     host_config: _HostConfig = _HostConfig()
     network_settings: _NetworkSettings = _NetworkSettings()
+
+
+class _PodmanState(_Json, frozen=True):
+    status: str = ""
+    stopped_by_user: bool = False
+
+
+class PodmanDetails(_Json, frozen=True):
+    """The details of a container in Podman's own API."""
+
+    state: _PodmanState = _PodmanState()
 
 
 class _Actor(_Json, frozen=True):

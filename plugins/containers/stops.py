@@ -80,43 +80,65 @@ class StopSigns:
 
     Events may be noted in any order, or twice.
 
-    Podman 4.3 sends no event `stop` if the container's own cleanup comes first, which is usual. Its
-    `podman stop` then cleans up once more, so a second event `cleanup` stands for a stop.
+    Podman sends no event `stop` if the container's own cleanup comes first, which is usual. Since
+    4.7 it marks the container instead. Up to 4.5, `podman stop` cleans up once more, so a second
+    event `cleanup` stands for a stop.
+
+    Docker's own shutdown sends the same events as `docker stop`, but it answers no request by then,
+    and has forgotten them after its next start.
     """
 
     def __init__(self) -> None:
         self.is_podman = False
         self.is_recalling = False
         """Whether the engine has yet to return the events from before the plugin connected."""
+        self.is_docker_lost = False
+        """Whether Docker has broken off the connection, and has not listed its containers since."""
+        self.unconfirmed: set[str] = set()
+        """The ids of the containers that got a signal after the last request for the list."""
         self._times: BoundedMap[str, dict[tuple[str, int], list[float]]] = BoundedMap(SIGNALLED_MAX)
         """By container, action and signal, the times of the last two events, oldest first."""
 
     def note(self, event: Event) -> None:
         """Remember an engine's event if it may show that somebody has stopped the container."""
-        if event.action in ("kill", "stop", "cleanup"):
+        if event.action in ("kill", "stop", "cleanup", "die"):
             times, key = self._times.get(event.container, {}), (event.action, event.signal)
             times[key] = sorted({*times.get(key, ()), event.time})[-2:]
             self._times.renew(event.container, times)
 
-    def was_stopped(self, container: Container, after: float) -> bool:
+    def note_lost_connection(self) -> None:
+        """Forget Docker's events. It will tell them again, unless it has been shutting down."""
+        if not self.is_podman:
+            self.is_docker_lost = self.is_recalling = True
+            self._times.clear()
+
+    def has_docker_seen_end(self, container: Container) -> bool:
+        """Whether the latest run of a container has ended since Docker's own latest start."""
+        ends = self._times.get(container.id, {}).get(("die", 0), ())
+        return not self.is_podman and any(each >= container.run.began_at for each in ends)
+
+    def was_stopped(self, container: Container, after: float, *, has_crashed: bool = False) -> bool:
         """Whether somebody has ended the latest run of a container that no longer runs.
 
-        Events before `after`, in seconds since 1970, do not count.
+        Events before `after`, in seconds since 1970, do not count. Nor does Podman's mark if
+        the run `has_crashed` by an earlier verdict, whose evidence may be gone.
         """
         run = container.run
-        if run.is_held_back or run.status in ("stopping", "removing"):
+        if run.status in ("stopping", "removing"):
             return True
         # Podman does not say which signal it has sent, but the exit status shows a SIGKILL.
         fatal = {container.stop_signal, SIGKILL, *([0] if run.exit_code == 128 + SIGKILL else [])}
         survived_before = run.ended_at - container.stop_timeout - SURVIVAL
+        is_marked = run.is_stopped_by_user and run.ended_at >= after and not has_crashed
         for (action, signal), all_times in self._times.get(container.id, {}).items():
             times = [each for each in all_times if each >= max(run.began_at, after)]
             if action == "kill":
                 if signal in fatal and any(each >= survived_before for each in times):
                     return True
-            elif len(times) >= (2 if action == "cleanup" else 1):
+                is_marked &= not times  # the mark may be that of a SIGHUP
+            elif action != "die" and len(times) >= (2 if action == "cleanup" else 1):
                 return True
-        return False
+        return is_marked
 
 
 class Polls:

@@ -46,7 +46,8 @@ class Docker:
             argv = [*self.host.prefix, require("dockerd"), *_OPTIONS]
             self.service = subprocess.Popen(argv, env=self._env, stdout=log, stderr=log)
         until("Docker answers", lambda: self("ps", check=False))
-        self("import", "--change=ENV PATH=/bin", str(image_archive(self._folder)), IMAGE)
+        if not self("images", "--quiet"):
+            self("import", "--change=ENV PATH=/bin", str(image_archive(self._folder)), IMAGE)
 
     def close(self) -> None:
         if self.service is not None:

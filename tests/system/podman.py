@@ -40,6 +40,8 @@ runroot = "/run/containers"
 class Podman:
     """`close` removes the containers, which would outlive the host."""
 
+    program = "podman"
+
     def __init__(self, host: Host, folder: Path) -> None:
         self.host, self._folder = host, folder
         self.service: subprocess.Popen[bytes] | None = None
@@ -58,14 +60,14 @@ class Podman:
 
     def __call__(self, *arguments: str, check: bool = True, limit: float = LIMIT) -> str:
         """Run a command of podman, and return its output."""
-        argv = [*self.host.prefix, require("podman"), *arguments]
+        argv = [*self.host.prefix, require(self.program), *arguments]
         done = subprocess.run(argv, env=self._env, capture_output=True, text=True, timeout=limit)
         assert done.returncode == 0 or not check, done.stderr
         return done.stdout
 
     def serve(self) -> None:
         """Start the API."""
-        command = [require("podman"), "system", "service", "--time=0", f"unix://{SOCKET}"]
+        command = [require(self.program), "system", "service", "--time=0", f"unix://{SOCKET}"]
         self.host.run("rm", "-f", SOCKET)
         with (self._folder / "service.log").open("ab") as log:
             self.service = subprocess.Popen(
@@ -82,6 +84,12 @@ class Podman:
     def close(self) -> None:
         self.kill_service()
         self("rm", "--all", "--force", "--time=0", limit=10 * LIMIT)
+
+
+class Podman5(Podman):
+    """Debian 12 has Podman 4.3, so `.ci/run` installs a current one under this name."""
+
+    program = "podman5"
 
 
 def image_archive(folder: Path) -> Path:

@@ -11,6 +11,7 @@ from tests.system.container_hosts import kill_serfd, start_serfd
 from tests.system.hosts import switch as switch
 from tests.system.pages import Reader
 from tests.system.podman import IMAGE, SOCKET
+from tests.system.processes import LIMIT
 
 pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
@@ -19,6 +20,7 @@ WEB = "-l=serfd.service=web"
 ENGINES = [
     pytest.param(docker.Docker, marks=pytest.mark.interop(*docker.PROGRAMS)),
     pytest.param(podman.Podman, marks=pytest.mark.interop(*podman.PROGRAMS)),
+    pytest.param(podman.Podman5, marks=pytest.mark.interop("podman5", *podman.PROGRAMS)),
 ]
 
 
@@ -35,6 +37,17 @@ class Site:
     def shows(self, *addresses):
         command = r"$ set -o pipefail; serfctl services | sed -E 's/.* ([0-9.]+:[0-9]+) .*/\1/'"
         self.reader.see("".join(f"{line}\n" for line in (command, *addresses)))
+
+    def run_script(self, name, script, *options):
+        self.engine(
+            "run", "-d", f"--name={name}", "-p=80", WEB, *options, IMAGE, "sh", "-c", script
+        )
+
+    def lists(self, **expected):
+        lines = "".join(f"{instance} {health}\n" for instance, health in sorted(expected.items()))
+        self.reader.see(
+            "$ set -o pipefail; serfctl services | awk '{print $5, $3}' | sort\n" + lines
+        )
 
     def warns(self, why):
         self.reader.see(f'$ serfctl status | grep -c "{why}" || true\n1\n')
@@ -94,6 +107,8 @@ def test_an_instance_follows_pauses_networks_and_stops_and_outlasts_serfd(site):
         engine.service.send_signal(signal.SIGCONT)
 
 
+# Podman 5 refuses to publish a port at the gateway of a network that has no container yet.
+@pytest.mark.parametrize("site", ENGINES[:2], indirect=True)
 def test_an_instance_is_announced_only_where_it_is_reached(site):
     lan = "--subnet=10.9.0.0/24", "--gateway=10.9.0.254", "--opt=parent=eth0"
     site.engine("network", "create", "--driver=macvlan", *lan, "lan")
@@ -111,17 +126,7 @@ def test_an_instance_is_announced_only_where_it_is_reached(site):
 
 
 def test_a_crash_is_critical_also_after_a_restart_of_serfd_and_a_stop_is_not(site):
-    def run(name, script, *options):
-        site.engine(
-            "run", "-d", f"--name={name}", "-p=80", WEB, *options, IMAGE, "sh", "-c", script
-        )
-
-    def lists(**expected):
-        lines = "".join(f"{instance} {health}\n" for instance, health in sorted(expected.items()))
-        site.reader.see(
-            "$ set -o pipefail; serfctl services | awk '{print $5, $3}' | sort\n" + lines
-        )
-
+    run, lists = site.run_script, site.lists
     # The sleeps pace the loops in the containers, which handle a signal only between commands.
     engine, stubborn = site.engine, "trap 'exit 1' TERM; while :; do sleep 0.1; done"
     run("stopped", stubborn)
@@ -129,13 +134,19 @@ def test_a_crash_is_critical_also_after_a_restart_of_serfd_and_a_stop_is_not(sit
     run("stopped-unseen", stubborn)
     # It ends a second after /crash appears, so that the `exec` which creates that file succeeds.
     run("crashed-unseen", "until test -e /crash; do sleep 0.1; done; sleep 1; exit 4")
+    run(
+        "reloaded",
+        "trap 'sleep 1; exit 6' HUP; while :; do sleep 0.1; done",
+        "--restart=unless-stopped" if isinstance(engine, docker.Docker) else "--restart=no",
+    )
     run("finished", "true")
     run("crashed", "exit 3")
     run("looping", "sleep 0.3; exit 1", "--restart=always")  # each run lasts a moment
     engine("run", "--name=attached", "-p=80", WEB, IMAGE, "sh", "-c", "exit 5", check=False)
     engine("stop", "stopped")
     engine("kill", "killed")
-    down = dict.fromkeys(("attached", "crashed", "looping"), "critical")
+    engine("kill", "--signal=HUP", "reloaded")
+    down = dict.fromkeys(("attached", "crashed", "looping", "reloaded"), "critical")
     site.warns("crashed' is critical: the container has ended (exit status 3)")
     site.warns("looping' is critical: the container is in a restart loop")
     lists(**down, **dict.fromkeys(("stopped-unseen", "crashed-unseen"), "passing"))
@@ -149,5 +160,21 @@ def test_a_crash_is_critical_also_after_a_restart_of_serfd_and_a_stop_is_not(sit
     lists(**down, **{"crashed-unseen": "critical"})
 
     engine("stop", "--time=0", "looping")
-    engine("rm", "crashed", "attached", "crashed-unseen")
+    engine("rm", "crashed", "attached", "crashed-unseen", "reloaded")
     lists()
+
+
+@pytest.mark.parametrize("site", ENGINES[:1], indirect=True)
+def test_containers_that_a_restart_of_docker_has_ended_are_critical(site):
+    script = "trap 'exit 0' TERM; while :; do sleep 0.1; done"
+    site.run_script("left", script)
+    site.run_script("restarted", script, "--restart=unless-stopped")
+    site.run_script("stopped", script)
+    site.engine("stop", "stopped")
+    site.lists(left="passing", restarted="passing")
+    site.engine.service.terminate()
+    site.engine.service.wait(LIMIT)
+    site.lists(left="critical", restarted="critical")
+    site.engine.serve()
+    site.lists(left="critical", restarted="passing")
+    site.warns("the container has ended (the engine has stopped or restarted)")

@@ -1,7 +1,8 @@
 """A container engine on virtual time.
 
 Its answers are those of Podman 4.3.1, without most fields that the plugin does not read. As Docker,
-it differs where Docker 20.10 does: in the list, in bindings, in networks and in events.
+it differs where Docker 20.10 does: in the list, in bindings, in networks and in events. With
+`is_podman_5`, it stops containers as Podman 5.8.2 does.
 """
 
 import errno
@@ -36,6 +37,7 @@ class MockEngine:
 
     def __init__(self, *, is_docker=False):
         self.is_docker = is_docker
+        self.is_podman_5 = False
         self.containers = {}
         self.requests = []
         self.connections = []
@@ -106,17 +108,33 @@ class MockEngine:
     def stop(self, name, status=137):
         """Do what `docker stop` and `podman stop` do."""
         is_running = self.containers[name]["state"] != "exited"
+        self.containers[name]["is_marked"] = True
         if is_running and self.is_docker:
             self.event("kill", name, signal="15")
         if is_running:
             self.end(name, status)
-        if is_running or not self.is_docker:
+        if is_running if self.is_docker else not self.is_podman_5:
             self.event("stop" if self.is_docker else "cleanup", name)
+
+    def signal(self, name, number):
+        """Do what `docker kill --signal` and `podman kill --signal` do."""
+        self.containers[name]["is_marked"] = True
+        self.event("kill", name, **({"signal": str(number)} if self.is_docker else {}))
+
+    def shut_down(self, status, *, has_socket_unit):
+        """Do what dockerd does on SIGTERM; systemd's socket leaves new requests waiting."""
+        if has_socket_unit:
+            self.answers["/"] = None
+        else:
+            self.error = errno.ECONNREFUSED
+        for name, each in self.containers.items():
+            if each["state"] == "running":
+                self.stop(name, status)
 
     def start(self, name, *, by_policy=False):
         """Start a container again."""
         restarts = self.containers[name].get("restarts", 0) + 1 if by_policy else 0
-        now = self.wall_clock()
+        now, self.containers[name]["is_marked"] = self.wall_clock(), False
         self.change(name, "start", state="running", status=0, began_at=now, restarts=restarts)
 
     def remove(self, name):
@@ -182,6 +200,9 @@ class MockEngine:
         for name, each in self.containers.items():
             if path == f"/containers/{each['id']}/json":
                 return _response(200, self._details(name, each))
+            if path == f"/v4.0.0/libpod/containers/{each['id']}/json" and not self.is_docker:
+                mark = {"StoppedByUser": True} if self.is_podman_5 and each.get("is_marked") else {}
+                return _response(200, {"State": {"Status": each["state"], **mark}})
         return _response(404, {"cause": "no such container", "message": "no", "response": 404})
 
     def _bindings(self, published):

@@ -13,12 +13,13 @@ DOWN = {"web-1": "critical"}
 SERVED = {"web-1": "passing"}
 
 
-@pytest.fixture(params=["docker", "podman"])
+@pytest.fixture(params=["docker", "podman 4", "podman 5"])
 def either(request, host, engine):
-    """Each of the two engines, with one container that runs."""
+    """Each engine, with one container that runs."""
     if request.param == "docker":
         host.use_docker()
-    engine.run("web-1", WEB)
+    engine.is_podman_5 = request.param == "podman 5"
+    engine.run("web-1", WEB, policy="unless-stopped")
     assert host.health(after=3) == SERVED
 
 
@@ -63,9 +64,9 @@ def test_it_is_critical_with_the_reason_until_it_runs_or_is_removed(
 
 @pytest.mark.parametrize("status", [0, 1, 137, 143])
 def test_a_stop_never_shows_as_a_crash_whatever_the_exit_status(host, engine, either, status):
-    if engine.is_docker:
+    if engine.is_docker or engine.is_podman_5:
         engine.stop("web-1", status)
-    else:  # Podman's sign comes late
+    else:  # its sign comes late
         engine.end("web-1", status)
         assert host.health(after=1) == {}
         engine.stop("web-1")
@@ -89,10 +90,15 @@ def test_one_that_has_finished_its_work_is_no_failure(host, engine, either):
     assert host.health() == {}
 
 
-def test_a_crash_after_a_signal_that_is_no_stop_counts(host, engine, either):
-    engine.event("kill", "web-1", **({"signal": "1"} if engine.is_docker else {}))
+@pytest.mark.parametrize("restarts_between", [False, True])
+def test_a_crash_after_a_signal_that_is_no_stop_counts(host, engine, either, restarts_between):
+    engine.signal("web-1", 1)
+    if restarts_between:
+        restart(host, engine.past.clear)
     engine.end("web-1", 1)
     assert host.health(after=3) == DOWN
+    restart(host, engine.past.clear)
+    assert host.health() == DOWN
 
 
 def test_the_stop_of_an_earlier_run_does_not_excuse_a_crash(host, engine, either):
@@ -153,19 +159,51 @@ def test_a_stop_lasts_if_the_shutdown_is_called_off(host, engine, either):
     assert host.health() == {}
 
 
-def test_dockers_policy_proves_a_stop_whose_events_are_lost(host, engine):
+def test_one_that_docker_cannot_start_again_is_down_with_the_reason(host, engine):
     host.use_docker()
-    for name in ("stopped", "broken"):
-        engine.run(name, WEB, policy="unless-stopped")
+    engine.run("web-1", WEB, policy="unless-stopped")
     host.cluster.run(1)
+    restart(host, lambda: engine.end("web-1", 128, error="port is taken"), is_reboot=True)
+    assert reasons(host) == ["has ended (it cannot be started: port is taken)"]
 
-    def meanwhile():
-        engine.stop("stopped")
-        engine.end("broken", 128, error="port is already allocated")
 
-    restart(host, meanwhile, is_reboot=True)
-    assert host.health() == {"broken": "critical"}
-    assert reasons(host) == ["has ended (it cannot be started: port is already allocated)"]
+@pytest.mark.parametrize("status", [0, 137, 143])
+@pytest.mark.parametrize(("has_socket_unit", "away"), [(False, 30), (True, 30), (True, 0)])
+def test_dockers_own_shutdown_is_no_stop(host, engine, status, has_socket_unit, away):
+    host.use_docker()
+    for name in "web-1", "restarted", "stopped-before":
+        engine.run(name, WEB)
+    host.cluster.run(1)
+    engine.stop("stopped-before", status)
+    host.cluster.run(1)
+    engine.shut_down(status, has_socket_unit=has_socket_unit)
+    host.cluster.run(0.2)
+    engine.crash()
+    if away:
+        assert host.health(after=away) == {"web-1": "critical", "restarted": "critical"}
+    engine.error, engine.answers = 0, {}
+    engine.start("restarted")
+    assert host.health(after=15) == {"web-1": "critical", "restarted": "passing"}
+    assert reasons(host) == ["has ended (the engine has stopped or restarted)"]
+
+
+@pytest.mark.parametrize("has_restarted", [False, True])
+def test_what_ends_while_docker_is_away_is_down_unless_docker_remembers_why(
+    host, engine, has_restarted
+):
+    host.use_docker()
+    for name in "stopped", "finished", "stays":
+        engine.run(name, WEB)
+    host.cluster.run(1)
+    engine.crash()
+    host.cluster.run(1)
+    engine.stop("stopped", 143)
+    engine.end("finished")
+    if has_restarted:
+        engine.past.clear()
+    engine.error = 0
+    down = {"stopped": "critical", "finished": "critical"} if has_restarted else {}
+    assert host.health(after=5) == {"stays": "passing", **down}
 
 
 def test_those_that_had_ended_before_the_first_start_raise_nothing(serf_cluster, engine, tmp_path):
