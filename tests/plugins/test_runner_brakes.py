@@ -200,6 +200,15 @@ def test_a_version_that_dies_before_the_last_has_served_long_enough_is_taken_bac
     assert last_deploy(site).result == "failed"
 
 
+def test_a_member_whose_instance_has_vanished_goes_back_too(site):
+    site = site(stable_for="20s", converge=True)
+    site.deploy(2, seconds=15)
+    vanish(site, "n2")
+    run_until(site, lambda: ("n2", 1) in site.runs)
+    _ = site.agent("n2").registry.register("web", {"port": 80})
+    run_until(site, lambda: site.served() == dict.fromkeys(site.webs, 1))
+
+
 def test_only_the_last_member_waits_and_maintenance_is_no_fault(site):
     site = site(stable_for="20s")
     site.deploy(2, seconds=15)

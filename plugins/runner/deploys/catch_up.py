@@ -181,7 +181,7 @@ class CatchUp:
         return Facts(
             differs=bool(target.difference),
             can_converge=target.argv is not None,
-            is_target=any(map(self._deployer.is_target, [job] if job else self._jobs.values())),
+            is_target=self._is_target(target),
             is_informed=self._exchange.is_settled and may_act.may_take_turns(situation_of(agent)),
             has_waited=agent.reactor.seconds() >= self._patient_until,
             has_tried=bool(target.record and target.record.id == installed.id)
@@ -192,6 +192,16 @@ class CatchUp:
             serves_minimum=bool(acting_job and acting_job.healthy_min) and self._serves(),
             is_free=acting_job is not None and self._is_free(),
         )
+
+    def _is_target(self, target: _Target) -> bool:
+        """Whether this member should have the wanted version."""
+        job, ledger = target.job, self._ledger
+        if job and job.stable_for and target.record and not ledger.has_missed(target.record):
+            # The failed deploy that has changed this member may have left it without an instance.
+            is_changed = ledger.installed(self._service).id not in ("", target.record.id)
+            if is_changed and Selection(tags=job.tags)(self._agent.me):
+                return True
+        return any(map(self._deployer.is_target, [job] if job else self._jobs.values()))
 
     def _problem_of(self, target: _Target, decided: Course) -> NodeProblem | None:
         if not target.difference:
