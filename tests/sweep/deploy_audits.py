@@ -5,7 +5,12 @@ from itertools import pairwise
 from serfd.sim.faults import Kind
 from serfd.sim.truth import DOWN, SILENT
 from tests.sweep.audits import RECOVERY, Complaint
-from tests.sweep.deploys import DRAIN_TIMEOUT, SERVICE, TICK
+from tests.sweep.deploys import DRAIN_TIMEOUT, SERVICE, TICK, known_deploys
+
+SPREAD = 2.0
+"""Seconds in which a query reaches all machines that are well."""
+SETTLED = 10.0
+"""Seconds after a fault in which a machine may not know all others."""
 
 
 def complaints(log, audit, healthy_min, forced=()):
@@ -22,7 +27,8 @@ def complaints(log, audit, healthy_min, forced=()):
 def versions_in_the_end(fleet, audit):
     """With `converge`, all machines agree on the last success, and have that version.
 
-    One may differ only if it says so, and either serves nothing or is needed for `healthy_min`.
+    One may differ only if it says so, and serves nothing, is needed for `healthy_min`, or has
+    stopped because an attempt has failed elsewhere.
     """
     plan, log, now = fleet.plan, fleet.deploys.log, fleet.now
     if not plan.converges:
@@ -42,16 +48,67 @@ def versions_in_the_end(fleet, audit):
         has_given_up = key not in serving and any(
             "one attempt" in it.remedy for it in agents[key].problems()
         )
-        if installed.get(key) != wanted[key] and not (is_told and (is_needed or has_given_up)):
+        has_stopped = any(
+            f"has failed on {other}:" in it.remedy
+            for other in _failed_to_catch_up(log)
+            for it in agents[key].problems()
+        )
+        is_excused = is_told and (is_needed or has_given_up or has_stopped)
+        if installed.get(key) != wanted[key] and not is_excused:
             has = f"{key} has {installed.get(key)}, not {wanted[key]}"
             yield Complaint(now, f"version in the end: {has}")
 
 
+def _failed_to_catch_up(log):
+    """Return the machines whose attempt has failed: by its job, or by what happened meanwhile."""
+    names = log.samples[-1].catching_up | {it.who for it in log.failed_catch_ups}
+    for before, after in pairwise(log.samples):
+        names |= before.catching_up - after.healths.keys()
+    return names
+
+
 def _last_success(agent):
     """Return the version that a daemon would tell others is the last success, or None."""
-    for service in agent.overview._past_deploys._reported.values():
-        return next((int(it.version) for it in service.deploys if it.result == "succeeded"), None)
-    return None
+    return next((int(it.version) for it in known_deploys(agent) if it.result == "succeeded"), None)
+
+
+def brakes(fleet, audit):
+    """Yield what deploys that should have stopped, and steps that nobody asked for, have done."""
+    log, truth, judges = fleet.deploys.log, audit.truth, audit.shares.judges
+    yield from _automatic_steps(log, audit, fleet.plan.at_once)
+    for at, stopper, version in log.stops:
+        ailing = truth.ailing(at - SETTLED, at + SPREAD)
+        for key in fleet.plan.deployed:
+            is_due = judges("a stopped deploy begins nowhere", ailing.isdisjoint({key, stopper}))
+            for began, who, what in log.installs if is_due else ():
+                if (who, what) == (key, version) and began > at + SPREAD:
+                    yield Complaint(began, f"stopped deploy: {key} runs version {version}")
+    daemons = filter(None, (fleet.machines[key].daemon for key in fleet.plan.deployed))
+    records = (record for each in daemons for record in known_deploys(each.agent))
+    successes = {int(it.version) for it in records if it.version and it.result == "succeeded"}
+    for job, at, version in log.deaths:
+        is_due = job.who not in truth.ailing(job.since, at + SPREAD)
+        if judges("a version that dies is not kept", is_due) and version in successes:
+            yield Complaint(at, f"dead version: {version} has died on {job.who}, and has succeeded")
+
+
+def _automatic_steps(log, audit, at_once):
+    """At most `at_once` machines stop serving unasked, and none after that has failed on one."""
+    out = set()
+    for before, after in pairwise(log.samples):
+        taken = {key for key in after.catching_up - out if before.healths.get(key) == "passing"}
+        out = (out & after.catching_up) | taken
+        if not taken:
+            continue
+        failed = {it.who for it in log.failed_catch_ups if it.until < after.at - DRAIN_TIMEOUT / 4}
+        failed &= after.catching_up - taken
+        # A machine does not ask those that it takes for failed.
+        ailing = audit.truth.ailing(after.at - SETTLED, after.at, SILENT)
+        if audit.shares.judges("automatic steps do no harm", ailing.isdisjoint(taken)):
+            if len(out - ailing) > at_once:
+                yield Complaint(after.at, f"more than at_once: {sorted(out)} catch up together")
+            if failed - ailing:
+                yield Complaint(after.at, f"second host: {min(taken)} follows {min(failed)}")
 
 
 def _listed_during_a_job(log, audit):

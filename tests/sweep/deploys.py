@@ -1,6 +1,5 @@
 """The service `app`, whose instances come and go like containers, and those who work on it."""
 
-import hmac
 import json
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -11,6 +10,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from serfd.ctl.job_secret import sealed
 from serfd.errors import CommandError
 from serfd.hooks import ProvidedInstance
 from tests.sweep.audits import Span
@@ -22,6 +22,11 @@ DRAIN_TIMEOUT = 8.0
 SECRET = "the secret of the sweep"
 GOOD, CRASHES, FAILS = "good", "crashes", "fails its test"
 """What a version does on one machine."""
+DIES = "dies late"
+"""The version works, but its container vanishes after `LIFETIME` seconds."""
+LIFETIME = 6.0
+REFUSED = "meets a registry that refuses"
+"""From this job on, all jobs fail on all machines before they touch the container."""
 
 
 def tables(plan, name, folder):
@@ -36,6 +41,8 @@ def tables(plan, name, folder):
         }  # fmt: skip
         if plan.converges:
             jobs["deploy"] |= {"unsigned": False, "converge": True, "version": "{version}"}
+        if plan.stable_for:
+            jobs["deploy"]["stable_for"] = f"{plan.stable_for}s"
     if name in plan.balancers:
         plugins["balancer"] = {
             "plugin": "template", "template": str(Path(__file__).with_name("app.j2")),
@@ -62,6 +69,8 @@ class Sample(NamedTuple):
     """For each balancer that has a file, the machines in it."""
     refused: frozenset
     """The machines whose container is refused."""
+    catching_up: frozenset = frozenset()
+    """The machines that serfd keeps withdrawn because they run, or have run, a job unasked."""
 
 
 @dataclass
@@ -80,10 +89,16 @@ class Log:
     """The versions that were requested without the right signature."""
     installs: list = field(default_factory=list)
     """For each job that has run: the time, the machine and the version."""
+    stops: list = field(default_factory=list)
+    """For each request to stop a deploy: the time, the machine that sent it, and the version."""
+    deaths: list = field(default_factory=list)
+    """For each container that has died late: its job, the time, and the version."""
+    failed_catch_ups: list = field(default_factory=list)
+    """The jobs that machines have run unasked, and that have failed or will."""
 
 
 class Deploys:
-    """`deploy`, `forge_deploy`, `drain_service` and `restart_container` are actions of a plan."""
+    """`deploy`, `stop_deploy` and the other public methods with a `key` are actions of a plan."""
 
     def __init__(self, fleet):
         self._fleet = fleet
@@ -93,6 +108,7 @@ class Deploys:
         self._versions = []
         """For each deploy, what its version does where it is not good."""
         self._operated = set()
+        self._is_refusing = False
         if fleet.plan.deployed:
             fleet.after(0, self._tick)
 
@@ -101,6 +117,14 @@ class Deploys:
         if fleet.machines[key].takes_orders:
             fleet.record.note(key, "deploys a version that", f"{effect} {' '.join(victims)}")
             self._request(key, dict.fromkeys(victims, effect), fleet.plan.converges and SECRET)
+
+    def stop_deploy(self, key):
+        """An operator stops the deploy that was requested last."""
+        fleet, version = self._fleet, len(self._versions) - 1
+        if fleet.machines[key].takes_orders:
+            fleet.record.note(key, "stops the deploy")
+            self.log.stops.append((fleet.now, key, version))
+            fleet.query(key, "run-stop", sealed(b'{"stop": "%016x"}' % version, SECRET))
 
     def forge_deploy(self, key, secret):
         """Somebody asks for a deploy with another secret, or with none."""
@@ -162,13 +186,28 @@ class Deploys:
 
         def start_container():
             if job.until == inf and effect != CRASHES:
-                self._containers[key] = self._new_container(is_refused=effect == FAILS)
+                self._containers[key] = new = self._new_container(is_refused=effect == FAILS)
+                if effect == DIES:
+                    fleet.after(LIFETIME, die, new)
 
+        def die(container):
+            if self._containers[key] is container:
+                fleet.record.note(key, "loses its container")
+                self.log.outages.append(Span(key, "restart", fleet.now, fleet.now))
+                self.log.deaths.append((job, fleet.now, int(version)))
+                self._containers[key] = None
+
+        self._is_refusing |= effect == REFUSED
+        effect = REFUSED if self._is_refusing else effect
         ended = fleet.machines[key].run("deploy", pid_file, timeout)
         self.log.jobs.append(job := fleet.programs[-1])
         fleet.record.note(key, "runs", f"`deploy`: {effect}")
-        self.log.installs.append((fleet.now, key, int(version)))
         self._sample()
+        if effect not in (GOOD, DIES) and key in self.log.samples[-1].catching_up:
+            self.log.failed_catch_ups.append(job)
+        if effect == REFUSED:
+            return ended.addCallback(lambda it: replace(it, status=1))
+        self.log.installs.append((fleet.now, key, int(version)))
         self._containers[key] = None
         fleet.after(fleet.plan.takes["deploy"] / 2, start_container)
         return ended.addCallback(lambda it: replace(it, status=1) if effect == FAILS else it)
@@ -181,10 +220,7 @@ class Deploys:
         request = {"job": "deploy", "args": {"version": str(version)}}
         if secret:  # the runner checks a request's time against the real clock
             request |= {"id": f"{version:016x}", "time": int(datetime.now(UTC).timestamp())}
-        body = json.dumps(request).encode()
-        if secret:
-            body = hmac.new(secret.encode(), body, "sha256").hexdigest().encode() + b" " + body
-        self._fleet.user_event(key, "run", body)
+        self._fleet.user_event(key, "run", sealed(json.dumps(request).encode(), secret or ""))
 
     def _new_container(self, *, is_refused=False):
         number = next(self._numbers)
@@ -219,13 +255,24 @@ class Deploys:
         self._fleet.after(TICK, self._tick)
 
     def _sample(self):
-        fleet, healths, lists = self._fleet, {}, {}
+        fleet, healths, lists, catching_up = self._fleet, {}, {}, set()
         for key in self._containers:
             if (daemon := fleet.machines[key].daemon) is not None:
                 own = [one for one in daemon.agent.member(key).services if one.name == SERVICE]
                 healths[key] = own[0].health if own else None
+                catching_up |= {key} if _is_catching_up(daemon.agent) else set()
         for key in fleet.plan.balancers:
             if (file := fleet.machines[key].folder / SERVICE).exists():
                 lists[key] = frozenset(file.read_text().split())
         refused = frozenset(key for key, one in self._containers.items() if one and one.is_refused)
-        self.log.samples.append(Sample(fleet.now, healths, lists, refused))
+        self.log.samples.append(Sample(fleet.now, healths, lists, refused, frozenset(catching_up)))
+
+
+def known_deploys(agent):
+    """Return the records that a daemon would show to others, the newest first."""
+    return [it for each in agent.overview._past_deploys._reported.values() for it in each.deploys]
+
+
+def _is_catching_up(agent):
+    runs = {it.run for it in agent.registry.withdrawals() if it.author == "deploy"}
+    return any(it.id in runs and agent.name in it.catch_ups for it in known_deploys(agent))

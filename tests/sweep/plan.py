@@ -101,6 +101,7 @@ class Plan:
     """Whether a deploy's new container has another id."""
     converges: bool = False
     """Whether deploys are signed, and machines that differ from the last success catch up."""
+    stable_for: float = 0.0
     requires: bool = False
     """Whether the resource requires that service, which some candidates may lack."""
     give_up_after: float = 0.0
@@ -159,6 +160,7 @@ class Plan:
         plan._add_bad_timing(Random(f"{seed} timing"))
         plan._add_fitness(Random(f"{seed} fitness"))
         plan._add_missed_deploys(Random(f"{seed} versions"))
+        plan._add_bad_deploy(Random(f"{seed} brakes"))
         if plan.join != [NAME] and plan._has_start_without_a_way_in():
             plan.join = names
         return plan
@@ -281,6 +283,30 @@ class Plan:
         for secret in "", deploys.SECRET.upper():
             arguments = rng.choice(self.names), secret
             self.steps.append(Action(rng.uniform(0, self.seconds), "forge_deploy", arguments))
+
+    def _add_bad_deploy(self, rng):
+        """After all that, add a good deploy, and one that needs the brakes."""
+        if not self.converges:
+            return
+        at, key = self.seconds + 15.0, rng.choice(self.deployed)
+        self.steps.append(Action(at, "deploy", (key, deploys.GOOD)))
+        at += 35
+        match rng.choice(("stop", "death", "refusal")):
+            case "stop":
+                arguments = key, deploys.GOOD
+                self.steps.append(Action(at + rng.uniform(0.2, 10), "stop_deploy", (key,)))
+            case "death":
+                self.stable_for, arguments = (
+                    deploys.LIFETIME + 2,
+                    (key, deploys.DIES, *self.deployed),
+                )
+            case "refusal":
+                arguments = key, deploys.REFUSED, rng.choice(self.deployed[1:])
+        self.steps.append(Action(at, "deploy", arguments))
+        if rng.random() < 0.3:
+            arguments = rng.choice(self.deployed), rng.uniform(0.2, 3)
+            self.steps.append(Action(at + rng.uniform(5, 30), "restart_daemon", arguments))
+        self.seconds += 90
 
     def _draw_mishap(self, rng):
         at = rng.uniform(0, self.seconds * 0.7)
