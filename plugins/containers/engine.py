@@ -167,7 +167,7 @@ class Engine:
         self._timeout = timeout
         self.is_podman = False
         self._first_marks: BoundedMap[str, tuple[float, bool]] = BoundedMap(SURVEYED_MAX)
-        """By container, the start of its run, and `StoppedByUser` when it was first seen running."""
+        """By container, the start of its run, and `StoppedByUser` when first seen running."""
         self._forwarding: dict[str, bool] = {}
         """By the name of one of Podman's networks, whether ports can be published from it."""
         self._gateways: dict[str, str] = {}
