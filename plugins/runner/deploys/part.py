@@ -324,7 +324,8 @@ class Part:
         agent, instances = self._agent, self._withdrawals.instances(self._service)
         if not instances or agent.me.tags.get("health") == "critical":
             return False
-        return not any(map(agent.registry.check_fault, instances))
+        awaited = agent.registry.awaited_in(self._withdrawal.scope, is_deploy=True)
+        return not any(map(agent.registry.check_fault, awaited))
 
     # News.
 

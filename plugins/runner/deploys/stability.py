@@ -23,6 +23,9 @@ class Stability:
         """Since when each member is watched, on the reactor's clock."""
         self._served: dict[str, int] = {}
         """The number of instances of each member when it was last seen to serve."""
+        before = agent.catalog.instances(agent.members(), service)
+        self._never_served = {each.key for each in before if not each.is_healthy}
+        """The instances that existed when the deploy began, and have not been seen healthy."""
         self._failed: Callable[[str], None]
         self._timer = Timer.in_plugin(agent, self._look)
 
@@ -58,10 +61,15 @@ class Stability:
         if member is None or member.status is not Status.ALIVE:
             return "gone"
         instances = self._agent.catalog.instances([member], self._service)
+        if healthy := {each.key for each in instances if each.is_healthy}:
+            self._never_served -= healthy
+            # The container of an earlier version that crashed says nothing about this one.
+            old = self._never_served
+            instances = [it for it in instances if not (it.service.has_ended and it.key in old)]
         if any(each.health == "critical" for each in instances):
             return "critical"
         if len(instances) < self._served.get(name, 1):
             return "gone"
-        if any(each.is_healthy for each in instances):
+        if healthy:
             self._served[name] = len(instances)
         return None

@@ -6,6 +6,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from plugins.runner.deploys.stability import Stability
 from serfd.agent.services.last_provisions import FILE
 from serfd.agent.services.returns import PROVIDERS_WAIT
 from serfd.hooks import DrainIncomplete, Withdrawal
@@ -59,6 +60,19 @@ def test_a_deploy_waits_only_for_those_that_have_ended_since_it_began(host, engi
     host.agent.registry.withdraw(deploy := replace(deploy, step="checking"))
     assert returns(host, deploy, healthy_for=1) is not bool(crashes)
     assert host.health()["new-1"] == ("maint" if crashes else "passing")
+
+
+def test_stable_for_passes_over_an_old_crash_but_not_a_new_one(host, engine):
+    crash(host, "old")
+    host.agent.registry.set_maintenance("web", enable=True)
+    stability = Stability(host.agent, "web", lambda: ["n1"])
+    host.agent.registry.set_maintenance("web", enable=False)
+    assert stability.faults() == {"n1": "critical"}
+    engine.run("new-1", WEB)
+    host.cluster.run(1)
+    assert stability.faults() == {}
+    crash(host, "new-2")
+    assert stability.faults() == {"n1": "critical"}
 
 
 def reboot(host, folder):
