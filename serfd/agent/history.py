@@ -20,8 +20,9 @@ from serfd.agent.running_node import RunningNode
 from serfd.agent.view.differences import Difference, differences
 from serfd.events import Event, MemberEvent, MemberEventKind
 from serfd.net.timer import Timer
-from serfd.problems import HistoryEntry, ProblemSlot, printable, unwritable
+from serfd.problems import HistoryEntry, ProblemSlot, printable
 from serfd.storage.disk_deadline import DiskDeadline
+from serfd.storage.full_disk import unwritten, write_failure
 from serfd.storage.open_files import LOOK_INTERVAL
 
 if TYPE_CHECKING:
@@ -133,7 +134,7 @@ class History:
     def _report(self, error: str) -> None:
         if error and self._problem.current is None:
             _log.warning("%s", error)
-        self._problem.set(unwritable(error) if error else None)
+        self._problem.set(unwritten(error, error) if error else None)
 
     async def _look(self) -> None:
         """Check periodically whether the history file was deleted, and if so create it again."""
@@ -163,7 +164,7 @@ class History:
                 await self._on_disk(self._file.append, self._batch)
             except OSError as error:
                 self._memory = self._batch + self._memory
-                self._report(str(error))
+                self._report(write_failure(str(error), error))
             else:
                 self._report("")
             finally:

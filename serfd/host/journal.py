@@ -17,7 +17,8 @@ from serfd.agent.mailbox import Changes, Journal, Pending
 from serfd.formats import unknown_in_file
 from serfd.host.journal_file import JournalFile
 from serfd.net.timer import Timer
-from serfd.problems import ProblemSlot, unwritable
+from serfd.problems import ProblemSlot
+from serfd.storage.full_disk import unwritten
 from serfd.storage.open_files import LOOK_INTERVAL
 from serfd.storage.writer import InThread, Writer
 
@@ -125,7 +126,7 @@ class SqliteJournal(Journal):
 
     def _report(self, failure: str) -> None:
         if failure and not self.problem.current:
-            self.problem.set(unwritable(f"cannot write {self._path}: {failure}"))
+            self.problem.set(unwritten(f"cannot write {self._path}: {failure}", failure))
             log.error(
                 "%s: cannot be written, keeping waiting events in memory; next try in %g s: %s",
                 self._path, RETRY, failure,

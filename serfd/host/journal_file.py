@@ -32,6 +32,7 @@ from serfd.events import (
     Status,
     UserEvent,
 )
+from serfd.storage.full_disk import write_failure
 from serfd.storage.open_files import DatabaseFiles
 
 _VERSION = 1
@@ -83,7 +84,7 @@ class JournalFile:
             self._database = self._open()
         except (OSError, sqlite3.Error) as error:
             if _is_disk_fault(error):
-                return str(error)
+                return write_failure(str(error), error)
             kind = ConfigError if isinstance(error, OSError) else UnavailableError
             raise kind(f"the durable mailbox {self._path} cannot be opened: {error}") from None
         return ""
@@ -125,7 +126,7 @@ class JournalFile:
                 self._rescue(self._database)
             self._commit(changes)
         except (OSError, sqlite3.Error, ConfigError) as error:
-            return str(error)
+            return write_failure(str(error), error)
         return ""
 
     def close(self) -> None:

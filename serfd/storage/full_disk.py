@@ -1,25 +1,50 @@
 """Names a full disk as the one cause of all files that cannot be written for lack of space."""
 
 import errno
-import os
 from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from serfd.problems import NodeProblem, printable
+from serfd.problems import NodeProblem, printable, unwritable
 
-_SIGNS = (os.strerror(errno.ENOSPC), os.strerror(errno.EDQUOT), "database or disk is full")
-"""What the system and SQLite say of a full disk. Their errors reach a problem only as text, also
-from plugins and their processes."""
+_DISK = "disk"
+"""The kind of a full disk's problem. As a `due_to` without a subject, it means this node's."""
+
+
+class _NoSpace(str):
+    """The reason for a failed write, if that is a full disk."""
+
+    __slots__ = ()
+
+
+def due_to_disk(error: BaseException | None) -> str:
+    """Return the `due_to` of a problem that an error causes; empty unless a disk is full."""
+    while error is not None:
+        is_full = isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
+        if is_full or getattr(error, "sqlite_errorname", "") == "SQLITE_FULL":
+            return _DISK
+        error = error.__context__  # errors are reworded on their way
+    return ""
+
+
+def write_failure(text: str, error: BaseException) -> str:
+    """Return `text`, the reason for a failed write, marked for `unwritten` if the disk is full."""
+    return _NoSpace(text) if due_to_disk(error) else text
+
+
+def unwritten(cause: str, failure: str) -> NodeProblem:
+    """Return the problem of a file that cannot be written; `write_failure` has made `failure`."""
+    problem = unwritable(str(cause))  # msgspec encodes no subclass of str
+    return replace(problem, due_to=_DISK if isinstance(failure, _NoSpace) else "")
 
 
 def with_full_disk(problems: Sequence[NodeProblem], node: str) -> list[NodeProblem]:
     """Return a node's problems; if files lack space, with one more that theirs are due to."""
-    files = [each for each in problems if _lacks_space(each)]
+    files = [each for each in problems if each.due_to == _DISK]
     if not files:
         return list(problems)
     disk = NodeProblem(
-        "disk",
+        _DISK,
         printable(f"a disk is full: {files[0].cause}"),
         "free some space, or inodes if df -i shows none; serfd then writes its files again",
         nodes=(node,),
@@ -27,8 +52,4 @@ def with_full_disk(problems: Sequence[NodeProblem], node: str) -> list[NodeProbl
         may_pass=all(each.may_pass for each in files),
     )
     due_to = f"{disk.kind} {disk.subject}"
-    return [disk, *(replace(it, due_to=due_to) if _lacks_space(it) else it for it in problems)]
-
-
-def _lacks_space(problem: NodeProblem) -> bool:
-    return problem.kind == "file" and any(sign in problem.cause for sign in _SIGNS)
+    return [disk, *(replace(it, due_to=due_to) if it.due_to == _DISK else it for it in problems)]

@@ -16,8 +16,9 @@ from twisted.internet.defer import Deferred
 from serfd.config.value_checks import decode_key
 from serfd.errors import ConfigError
 from serfd.formats import Unknowns, unknown_in_file
-from serfd.problems import ProblemSlot, unwritable
+from serfd.problems import ProblemSlot
 from serfd.storage.atomic_file import write_atomically
+from serfd.storage.full_disk import unwritten, write_failure
 from serfd.storage.writer import RETRY_AFTER, InThread, Writer
 from serfd.user_files import read_text, syntax_hint, why_unreadable
 from serfd.wire.sealing import key_digest
@@ -88,13 +89,13 @@ class KeyringFile:
         try:
             await self._in_thread(self._write, keys)
         except OSError as error:
-            return error.strerror or str(error)
+            return write_failure(error.strerror or str(error), error)
         return ""
 
     def _report(self, failure: str) -> None:
         was_failing = self.problem.current is not None
         cause = f"cannot write the keys to {self._path}: {failure}"
-        self.problem.set(unwritable(cause) if failure else None)
+        self.problem.set(unwritten(cause, failure) if failure else None)
         if failure and not was_failing:
             _log.error(
                 "Failed to write the keys to %s, trying again every %g s; a restart before "

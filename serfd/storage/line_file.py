@@ -17,6 +17,7 @@ from serfd.storage.atomic_file import (
     write_in_place,
     write_synced,
 )
+from serfd.storage.full_disk import write_failure
 from serfd.storage.open_files import is_gone
 
 SIZE_MAX = 1 << 28
@@ -143,7 +144,7 @@ class LineFile:
 
 def reason(error: OSError) -> str:
     """Return an error's text as Serf would give it."""
-    return (error.strerror or str(error)).lower()
+    return write_failure((error.strerror or str(error)).lower(), error)
 
 
 def _cannot_open(why: str) -> UnavailableError:

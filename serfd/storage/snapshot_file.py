@@ -13,8 +13,9 @@ from twisted.internet.defer import Deferred, DeferredLock, succeed
 from twisted.internet.interfaces import IDelayedCall
 
 from serfd.metrics import Metrics
-from serfd.problems import ProblemSlot, unwritable
+from serfd.problems import ProblemSlot
 from serfd.storage.atomic_file import sync_directory
+from serfd.storage.full_disk import unwritten
 from serfd.storage.line_file import LineFile, reason
 from serfd.storage.writer import RETRY_AFTER, InThread, Writer
 from serfd.wire.gomsgpack import as_bytes
@@ -226,7 +227,7 @@ class SnapshotFile:
         if failure:
             self.errors += 1
             if not self.problem.current:
-                self.problem.set(unwritable(f"cannot write {path}: {failure}"))
+                self.problem.set(unwritten(f"cannot write {path}: {failure}", failure))
                 _log.error(
                     "Failed to write snapshot %s, trying again every %g s: %s",
                     path, RETRY_AFTER, failure,

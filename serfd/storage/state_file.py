@@ -13,8 +13,9 @@ from twisted.internet.defer import Deferred, succeed
 
 from serfd.errors import NotStored
 from serfd.formats import Unknowns, unknown_in_file
-from serfd.problems import NodeProblem, ProblemSlot, unwritable
+from serfd.problems import NodeProblem, ProblemSlot
 from serfd.storage.atomic_file import write_atomically
+from serfd.storage.full_disk import unwritten, write_failure
 from serfd.storage.open_files import LOOK_INTERVAL
 from serfd.storage.writer import Writer
 
@@ -217,7 +218,7 @@ class StateFile:
 
     def _report(self, failure: str) -> None:
         error = self._with_path(failure)
-        problem = unwritable(error) if error else None
+        problem = unwritten(error, failure) if error else None
         if error and problem != self._unwritable:
             _log.error("%s", error)
         self._unwritable = problem
@@ -247,5 +248,5 @@ def _write(path: Path, content: bytes) -> str:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             write_atomically(path, content)
     except OSError as error:
-        return error.strerror or str(error)
+        return write_failure(error.strerror or str(error), error)
     return ""

@@ -32,6 +32,7 @@ from serfd.permissions.needs import Needs
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.storage import atomic_file
 from serfd.storage.disk_deadline import DiskDeadline
+from serfd.storage.full_disk import due_to_disk
 from serfd.storage.writer import eagerly
 from serfd.subprocesses.command import Command, argv_of
 from serfd.subprocesses.process import last_lines
@@ -505,7 +506,7 @@ class GeneratedFile:
         self._has_failed = True
         self._progress.run_failed(cause)
         remedy = f"correct that; serfd keeps trying{permission_hint(error)}"
-        self._problem.set(NodeProblem("file", cause, remedy))
+        self._problem.set(NodeProblem("file", cause, remedy, due_to=due_to_disk(error)))
 
     def _on_disk(self, function: Callable[..., T], *args: object, **kwargs: object) -> Deferred[T]:
         """Call a function in a thread, and report a problem while the disk hangs.

@@ -2,29 +2,51 @@
 
 import errno
 import os
+import sqlite3
+from contextlib import closing
+from pathlib import Path
 
 import pytest
+from msgspec import to_builtins
 
-from serfd.problems import NodeProblem, unwritable
 from serfd.storage import state_file
-from serfd.storage.full_disk import with_full_disk
+from serfd.storage.full_disk import unwritten, with_full_disk, write_failure
 from tests.agent.test_causes import status_lines
 from tests.agent.test_problem_feed import Part
 
 
+def full_database():
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.executescript("PRAGMA max_page_count = 1; CREATE TABLE a (b)")
+
+
+def write_to(path):
+    Path(path).write_bytes(b"x")
+
+
+def reworded():
+    try:
+        write_to("/dev/full")
+    except OSError:
+        raise OSError("cannot keep it") from None
+
+
 @pytest.mark.parametrize(
-    ("problem", "follows"),
+    ("write", "follows"),
     [
-        (unwritable("cannot write a: No space left on device"), True),
-        (unwritable("cannot write a: Disk quota exceeded"), True),
-        (unwritable("cannot keep the history in a: database or disk is full"), True),
-        (unwritable("cannot write a: Permission denied"), False),
-        (NodeProblem("job", "backup: No space left on device", "run it"), False),
+        (lambda: write_to("/dev/full"), True),
+        (full_database, True),
+        (reworded, True),
+        (lambda: write_to("/dev/null/No space left on device"), False),
     ],
 )
-def test_only_a_file_that_lacks_space_follows_from_the_disk(problem, follows):
-    found = [(each.kind, each.due_to) for each in with_full_disk([problem], "n1")]
-    assert found == ([("disk", ""), ("file", "disk n1")] if follows else [(problem.kind, "")])
+def test_only_a_file_that_lacks_space_follows_from_the_disk(write, follows):
+    with pytest.raises((OSError, sqlite3.Error)) as caught:
+        write()
+    failure = write_failure(str(caught.value), caught.value)
+    sent = to_builtins(with_full_disk([unwritten(failure, failure)], "n1"))
+    found = [(each["kind"], each.get("due_to", "")) for each in sent]
+    assert found == ([("disk", ""), ("file", "disk n1")] if follows else [("file", "")])
 
 
 @pytest.mark.slow
