@@ -99,13 +99,23 @@ class ClusterView(NodeView):
 
         watch = Watch(self._agent.watches, offers if service else selection, trusted=trusted)
 
-        notify = None
+        notify = release = None
         if on_change is not None:
-            call = self._caller_of(on_change, watch)
+            call, release = self._caller_of(on_change, watch)
             notify = partial(
                 deferLater, self._agent.reactor, 0, lambda: call() if watch.take_due() else None
             )
-        watch.close = self._while_running(partial(watch.start, notify))
+
+        def begin() -> Callable[[], None]:
+            watch.start(notify)
+            return end
+
+        def end() -> None:
+            watch.stop()
+            if release is not None:
+                release()
+
+        watch.close = self._while_running(begin)
         return watch
 
     def _while_running(self, begin: Callable[[], Callable[[], None]]) -> Callable[[], None]:
@@ -114,11 +124,15 @@ class ClusterView(NodeView):
 
     def _caller_of(
         self, function: Callable[[Watch], object], watch: Watch
-    ) -> "Callable[[], Deferred[object]]":
-        """Return a function that calls `function(watch)`, and only logs its failure."""
-        return lambda: maybeDeferred(function, watch).addErrback(
-            lambda why: _log.error("on_change failed", extra={"details": why})
-        )
+    ) -> "tuple[Callable[[], Deferred[object]], Callable[[], None]]":
+        """Return a function that calls `function(watch)`, and one to call when the watch closes."""
+
+        def call() -> "Deferred[object]":
+            return maybeDeferred(function, watch).addErrback(
+                lambda why: _log.error("on_change failed", extra={"details": why})
+            )
+
+        return call, lambda: None
 
     @property
     def catalog(self) -> Catalog:

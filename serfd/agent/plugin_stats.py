@@ -28,7 +28,7 @@ class PluginStats(Struct, frozen=True):
     seconds: float
     """The seconds for which the plugin's code has run in the daemon, or has made it wait."""
     last_error: str
-    """The text of the plugin's last error, or of a timer that keeps failing; empty if none."""
+    """The text of the plugin's last error; empty if it has had none."""
     stalls: int = 0
     """How often the plugin blocked the daemon for more than 100 ms."""
     stalled_hook: str = ""

@@ -144,9 +144,9 @@ class HookCaller:
         """Count an error that no hook has raised, and keep it as the last one."""
         self._tally.failed(why)
 
-    def judge_timer(self, number: int, *, is_failing: bool) -> None:
-        """Note that a repeated timer keeps failing, or no longer does."""
-        self._tally.judge_timer(number, is_failing=is_failing)
+    def judge_function(self, number: int, *, is_failing: bool) -> None:
+        """Note that a repeated function keeps failing, or no longer does."""
+        self._tally.judge_function(number, is_failing=is_failing)
 
     def _as_task(self, awaitable: Awaitable[T]) -> "Deferred[T]":
         name = getattr(awaitable, "__qualname__", "a task")

@@ -118,8 +118,8 @@ class Tally:
         self.calls = self.errors = self.timeouts = self.stalls = self.restarts = 0
         self.seconds = self.stalled_at = 0.0
         self.last_error = self.stalled_hook = ""
-        self.failing_timers: dict[int, str] = {}
-        """The last error of each repeated timer that keeps failing, by the timer's number."""
+        self.failing_functions: set[int] = set()
+        """The numbers of the plugin's functions that serfd repeats, and that keep failing."""
 
     def called(self, times: int = 1) -> None:
         """Count calls."""
@@ -133,12 +133,12 @@ class Tally:
         self.last_error = _shortened(" ".join(why.split()))
         self._metrics.count(self._errors_metric)
 
-    def judge_timer(self, number: int, *, is_failing: bool) -> None:
-        """Note that a repeated timer keeps failing, with the last error, or no longer does."""
+    def judge_function(self, number: int, *, is_failing: bool) -> None:
+        """Note that a repeated function keeps failing, or no longer does."""
         if is_failing:
-            self.failing_timers[number] = self.last_error
+            self.failing_functions.add(number)
         else:
-            self.failing_timers.pop(number, None)
+            self.failing_functions.discard(number)
 
 
 def _shortened(text: str) -> str:

@@ -34,7 +34,7 @@ from serfd.host.plugin_log import if_unawaited, logs_unawaited_failures
 from serfd.host.plugin_ports import PluginPorts
 from serfd.host.plugin_topics import PluginTopics, Reply, name_on_the_wire
 from serfd.host.retries import Retries
-from serfd.host.subscriptions import Caller, Listener, Step, Subscriptions
+from serfd.host.subscriptions import Caller, Failures, Listener, Step, Subscriptions
 from serfd.http.messages import HttpAnswer, HttpRequest
 from serfd.logs.formats import level_number
 from serfd.metrics import BOUNDS, Metrics, Unit
@@ -570,15 +570,15 @@ class PluginAgent(ClusterAgent):
 
     def _caller_of(
         self, function: Callable[[Watch], object], watch: Watch
-    ) -> "Callable[[], Deferred[object]]":
-        retries = Retries(Timer.in_plugin(self, watch.report_change))
+    ) -> "tuple[Callable[[], Deferred[object]], Callable[[], None]]":
+        retries = retries_of(self, watch.report_change)
         attempt = retries.around(wraps(function)(lambda: function(watch)))
 
         def call() -> "Deferred[object]":
             assert self._subscriptions.caller is not None
             return self._subscriptions.caller.call(attempt)
 
-        return call
+        return call, retries.end
 
     def use_ports(self, ports: PluginPorts) -> None:
         """Set the object through which `listen` and `listen_udp` open this plugin's ports."""
@@ -599,6 +599,11 @@ class PluginAgent(ClusterAgent):
     def end_answers(self) -> None:
         """Stop answering other members' questions to this plugin, because it has stopped."""
         self._topics.serve(None)
+
+
+def retries_of(agent: PluginAgent, call_again: Callable[[], object]) -> Retries:
+    """Return the retries of one of a plugin's functions. It is no method, since that is public."""
+    return Retries(Timer.in_plugin(agent, call_again), Failures(agent._subscriptions))
 
 
 def _step(function: Callable[..., object], args: Any, kwargs: Any) -> Step:

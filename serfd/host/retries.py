@@ -6,6 +6,7 @@ from functools import wraps
 from inspect import isawaitable
 
 from serfd.host.hook_calls import RetryLater
+from serfd.host.subscriptions import Failures
 from serfd.limits import Backoff
 from serfd.net.timer import Timer
 
@@ -23,10 +24,14 @@ def pause_after(error: BaseException, failures: int) -> float:
 class Retries:
     """Counts the failures of one function in a row, and sets a timer for the next attempt."""
 
-    def __init__(self, timer: Timer) -> None:
+    def __init__(self, timer: Timer, failures: Failures) -> None:
         """The function of `timer` must cause another call."""
         self._timer = timer
-        self._failures = 0
+        self._failures = failures
+        self._attempts = 0
+        """How many calls in a row have failed, or have raised `RetryLater`."""
+        self.end = failures.end
+        """Ends the plugin's problem, if any, because the function is no longer used."""
 
     def around(self, function: Callable[[], object]) -> Callable[[], object]:
         """Return a function that calls `function`, and sets the timer if it fails or is cancelled.
@@ -40,7 +45,7 @@ class Retries:
             try:
                 if isawaitable(result := function()):
                     return self.awaited(result)
-                self._failures = 0
+                self._succeeded()
             except BaseException as error:
                 if not self._postpones(error):
                     raise
@@ -53,15 +58,20 @@ class Retries:
         self._timer.cancel()
         try:
             await call
-            self._failures = 0
+            self._succeeded()
         except GeneratorExit:
             raise
         except BaseException as error:
             if not self._postpones(error):
                 raise
 
+    def _succeeded(self) -> None:
+        self._attempts = 0
+        self._failures.note(has_failed=False)
+
     def _postpones(self, error: BaseException) -> bool:
         """Plan the next attempt, and return whether the function has only asked for that."""
-        self._failures += 1
-        self._timer.set(pause_after(error, self._failures))
+        self._attempts += 1
+        self._timer.set(pause_after(error, self._attempts))
+        self._failures.note(has_failed=not isinstance(error, RetryLater))
         return isinstance(error, RetryLater)

@@ -249,11 +249,10 @@ class PluginRunner:
     def stats(self) -> PluginStats:
         """Return the plugin's state and counters, as `serfctl plugins` shows them."""
         is_failing = max(self._events.length, self._queries.length) >= FAILURES_MAX
-        timer_error = next(iter(self._tally.failing_timers.values()), "")
         child = self.plugin.child
         return PluginStats(
             name=self.plugin.name,
-            state="failing" if is_failing or timer_error else SHOWN[self._state],
+            state="failing" if is_failing or self._tally.failing_functions else SHOWN[self._state],
             source=self.plugin.source,
             durable=self.plugin.durable,
             calls=self._tally.calls,
@@ -263,7 +262,7 @@ class PluginRunner:
             lost=self._mailbox.lost + self._dropped + self._set_aside,
             waiting=len(self._mailbox) + len(self._ahead),
             seconds=self._tally.seconds,
-            last_error=timer_error or self._tally.last_error,
+            last_error=self._tally.last_error,
             stalls=self._tally.stalls,
             stalled_hook=self._tally.stalled_hook,
             is_stalling=self.since_stall is not None,

@@ -32,8 +32,8 @@ class Caller(Protocol):
     def failed(self, why: str) -> None:
         """Count an error that no hook has raised, and show it as the last one."""
 
-    def judge_timer(self, number: int, *, is_failing: bool) -> None:
-        """Show the plugin as failing while the repeated timer with this number is."""
+    def judge_function(self, number: int, *, is_failing: bool) -> None:
+        """Show the plugin as failing while the repeated function with this number is."""
 
 
 Step: TypeAlias = Callable[[Caller], Deferred[object]]
@@ -99,6 +99,31 @@ class Subscriptions:
         return end
 
 
+class Failures:
+    """Counts a repeated function's failures in a row; too many show the plugin as failing."""
+
+    def __init__(self, owner: Subscriptions, *, interval: float = 0.0) -> None:
+        """`interval` is the seconds between two calls, if those are fixed."""
+        self._owner, self._interval = owner, interval
+        self.count = 0
+        self._told: Caller | None = None
+        """The caller that shows the plugin as failing because of this function, if any does."""
+        self._has_ended = False
+
+    def note(self, *, has_failed: bool) -> None:
+        """Take the outcome of a call."""
+        self.count = count = self.count + 1 if has_failed and not self._has_ended else 0
+        is_failing = count >= FAILURES_MAX or count * self._interval >= FAILING_TIME_MAX
+        before, self._told = self._told, self._owner.caller if is_failing else None
+        if (caller := self._told or before) is not None:
+            caller.judge_function(id(self), is_failing=self._told is not None)
+
+    def end(self) -> None:
+        """Forget the failures and ignore further ones, because the function is no longer used."""
+        self._has_ended = True
+        self.note(has_failed=False)
+
+
 class _Timer:
     def __init__(
         self, owner: Subscriptions, delay: float, step: Step, *, is_repeated: bool
@@ -106,17 +131,16 @@ class _Timer:
         self._owner, self._delay, self._step, self._is_repeated = owner, delay, step, is_repeated
         self._call: IDelayedCall | None = None
         """The next call, or the one under way; None after the end."""
-        self._failures = 0
-        """How many of the last calls have failed in a row."""
+        self._failures = Failures(owner, interval=delay)
 
     def begin(self) -> End:
         caller = self._owner.caller
         assert caller is not None
         self._call = caller.clock.callLater(self._delay, self._due, caller)
-        return partial(self._cancel, caller)
+        return self._cancel
 
-    def _cancel(self, caller: Caller) -> None:
-        self._count(caller, has_failed=False)
+    def _cancel(self) -> None:
+        self._failures.end()
         call, self._call = self._call, None
         if call is not None and call.active():
             call.cancel()
@@ -124,15 +148,9 @@ class _Timer:
     def _due(self, caller: Caller) -> None:
         if not self._is_repeated:
             self._owner.end(self.begin)
-        _ = self._step(caller).addCallback(self._ended, caller)
+        _ = self._step(caller).addCallback(self._ended)
 
-    def _ended(self, outcome: object, caller: Caller) -> None:
+    def _ended(self, outcome: object) -> None:
         if self._call is not None:
-            self._count(caller, has_failed=outcome in (Outcome.FAILED, Outcome.TIMED_OUT))
+            self._failures.note(has_failed=outcome in (Outcome.FAILED, Outcome.TIMED_OUT))
             self.begin()
-
-    def _count(self, caller: Caller, *, has_failed: bool) -> None:
-        if has_failed or self._failures:
-            self._failures = count = self._failures + 1 if has_failed else 0
-            is_failing = count >= FAILURES_MAX or count * self._delay >= FAILING_TIME_MAX
-            caller.judge_timer(id(self), is_failing=is_failing)

@@ -13,8 +13,7 @@ from twisted.internet.defer import DeferredLock
 
 from serfd.arguments import checked, checks_arguments
 from serfd.events import STICKY, Member, Status
-from serfd.host.plugin_agent import PluginAgent
-from serfd.host.retries import Retries
+from serfd.host.plugin_agent import PluginAgent, retries_of
 from serfd.net.timer import Timer
 from serfd.ownership.candidates import DRAINED, HEALTH, UNFIT, Candidates, key_text
 from serfd.ownership.elected_keys import TAGS_SPARED, ElectedKeys
@@ -133,7 +132,7 @@ class Owners:
         """The leases, owners and candidates as they were when the functions of `on_change` were
         last called. They are called again when this differs."""
         self._timer = Timer.in_plugin(agent, self._owners_changed)
-        self._retries = Retries(Timer.in_plugin(agent, self._retry))
+        self._retries = retries_of(agent, self._retry)
         self._is_retry_due = False
         self._reports = DeferredLock()
         """A lock that is held while the functions passed to `on_change` run."""
@@ -454,6 +453,7 @@ class Owners:
 
     def _stop(self) -> None:
         self._is_stopped = True
+        self._retries.end()
         self._leave_inheritances()
         self._unsubscribe()
         self._update_leases()

@@ -68,3 +68,28 @@ def test_nothing_is_repeated_after_close(serf_cluster, kind):
     cluster.load(follower(kind, times, [RetryLater(50)])).source.close()
     cluster.run(200)
     assert len(times) == 1
+
+
+@KINDS
+@pytest.mark.parametrize("ends_by", ["success", "close"])
+def test_three_failures_in_a_row_are_a_problem(serf_cluster, kind, ends_by):
+    cluster = serf_cluster(1)
+    with cluster.errors_allowed():
+        plugin = cluster.load(follower(kind, [], [OSError("503")] * 4))
+        cluster.run(2)
+        assert not cluster.problems()
+        cluster.run(2)
+        assert [each.cause.endswith("OSError: 503") for each in cluster.problems()] == [True]
+        if ends_by == "close":
+            plugin.source.close()
+        else:
+            cluster.run(20)
+    assert not cluster.problems()
+
+
+@KINDS
+def test_retry_later_is_no_problem(serf_cluster, kind):
+    cluster = serf_cluster(1)
+    cluster.load(follower(kind, [], [RetryLater(1)] * 20))
+    cluster.run(10)
+    assert not cluster.problems()

@@ -55,7 +55,7 @@ class ChildCaller:
         self._lent: dict[Bound, Place] = {}
         self._streams: dict[object, HttpStream] = {}
         self._exited: Deferred[None] | None = None
-        self.failed, self.judge_timer = tally.failed, tally.judge_timer
+        self.failed, self.judge_function = tally.failed, tally.judge_function
         self.ask_plugin = plugin.agent.ask_plugin
         self._child.ended, self._child.doing = self._ended, self._doing
         self._attach()
@@ -139,7 +139,7 @@ class ChildCaller:
         timer = self._runtime.clock.callLater(patience, self._child.kill, "did not stop")
         return exited.addCallback(lambda _: timer.cancel() if timer.active() else None)
 
-    # For the child, as are `failed`, `judge_timer` and `ask_plugin`.
+    # For the child, as are `failed`, `judge_function` and `ask_plugin`.
 
     def report(self, calls: int, *, is_busy: bool) -> None:
         """Count the calls that the plugin's process has made by itself, such as those of timers."""
@@ -233,7 +233,7 @@ class ChildCaller:
 
     def _ended(self, why: str) -> None:
         self._child_is_busy = self._is_attached = False
-        self._tally.failing_timers.clear()
+        self._tally.failing_functions.clear()
         while self._streams:
             self._streams.popitem()[1].close()
         while self._lent:

@@ -234,8 +234,8 @@ class _ToldTally(Tally):
     def failed(self, why: str, *, timed_out: bool = False) -> None:
         self._tell("failed", why, timed_out=timed_out)
 
-    def judge_timer(self, number: int, *, is_failing: bool) -> None:
-        self._tell("judge_timer", number, is_failing=is_failing)
+    def judge_function(self, number: int, *, is_failing: bool) -> None:
+        self._tell("judge_function", number, is_failing=is_failing)
 
 
 class _ToldMetrics:
