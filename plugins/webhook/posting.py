@@ -151,7 +151,7 @@ class Poster:
         return await self._attempt_once(partial(self._attempt_report, report), "posted")
 
     async def repeat(self, body: bytes) -> bool:
-        """Try once to post alerts again, bypassing the event queue; return whether it worked."""
+        """Try once to post new or repeated alerts, outside the queue; return whether it worked."""
         return await self._attempt_once(
             partial(self._attempt, body, new_id(self._agent)), "repeated"
         )
