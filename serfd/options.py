@@ -6,6 +6,8 @@ than everything else in a `serfctl members`.
 
 from __future__ import annotations
 
+import os
+
 from serfd.text import nearest
 
 TYPE_CHECKING = False
@@ -219,3 +221,14 @@ def _bad_value(name: str, text: str, expected: str) -> OptionError:
 
 def _indent(text: str) -> str:
     return "\n".join("  " + line for line in text.split("\n"))
+
+
+def as_config_option(argument: str) -> str:
+    """Return an argument behind the daemon's option that reads it; empty if it names no file."""
+    from shlex import quote
+
+    if os.path.isdir(argument):
+        return f"--config-dir {quote(argument)}"
+    if argument.endswith((".toml", ".json")) or os.path.isfile(argument):
+        return f"--config {quote(argument)}"
+    return ""

@@ -30,6 +30,12 @@ def call(tmp_path: Path):
     return call
 
 
+def test_a_file_in_place_of_a_command_gets_the_daemons_option(call):
+    done = call("serfd", "my.toml", text=True)
+    assert done.stderr.startswith("Unknown command: my.toml\nDid you mean serfd --config my.toml?")
+    assert done.returncode == 127
+
+
 @pytest.mark.parametrize(
     ("line", "first_line"),
     [

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from serfd.address import RPC_ADDR
-from serfd.options import Option, usage
+from serfd.options import Option, as_config_option, usage
 from serfd.text import nearest
 
 TYPE_CHECKING = False
@@ -579,6 +579,8 @@ def general_usage(*, by_task: bool = False) -> str:
 
 
 def unknown_command(name: str) -> str:
-    """Return the error for an unknown command, with the nearest name."""
+    """Return the error for an unknown command, with the nearest name or the daemon's option."""
     near = nearest(name, [AGENT_ITSELF, *COMMANDS])
+    if not near and (option := as_config_option(name)):  # as in `serfd my.toml`
+        near = f"serfd {option}"
     return f"Unknown command: {name}" + (f"\nDid you mean {near}?" if near else "")

@@ -26,7 +26,7 @@ from serfd.errors import (
     DropInsRefused,
     SerfdError,
 )
-from serfd.options import Option, OptionError
+from serfd.options import Option, OptionError, as_config_option
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -252,14 +252,8 @@ def _run(argv: Sequence[str], title: str) -> int:
 
 def _unexpected(argument: str) -> str:
     """Return the error for an argument, with the option that it lacks if it names a file."""
-    from shlex import quote
-
-    error = f"unexpected argument {argument!r}"
-    if os.path.isdir(argument):
-        return f"{error}\nDid you mean --config-dir {quote(argument)}?"
-    if argument.endswith((".toml", ".json")) or os.path.isfile(argument):
-        return f"{error}\nDid you mean --config {quote(argument)}?"
-    return error
+    meant = as_config_option(argument)
+    return f"unexpected argument {argument!r}" + (f"\nDid you mean {meant}?" if meant else "")
 
 
 def _check(read: Callable[[], Config], files: Sequence[str]) -> str:
