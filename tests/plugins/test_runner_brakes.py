@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from plugins.runner.timing import AFTERMATH_INTERVAL, EXCHANGE_INTERVAL
+from plugins.runner.timing import AFTERMATH_INTERVAL, EXCHANGE_INTERVAL, HOLD_TIME
 from serfd.ctl.commands.deploys import deploys_text
 from serfd.ctl.job_secret import sealed
 from tests.plugins.test_runner_records import SECRET, Site
@@ -105,6 +105,26 @@ def test_a_failed_deploy_is_a_problem_until_all_have_the_right_version(site):
     run_until(site, lambda: site.served() == dict.fromkeys(site.webs, 1))
     site.cluster.run(AFTERMATH_INTERVAL + 1)
     assert [site.problems(name) for name in site.webs] == [[]] * 4
+
+
+def test_after_a_reboot_the_hold_releases_no_instance_before_its_check_passes(site):
+    site = site(converge=True)
+    registry = site.agent("n4").registry
+    _ = registry.register("web", {"port": 80, "check": {"ttl": "1h"}})
+    registry.report("web")
+    _ = site.agent("n4").change_maintenance("n4", enable=True, until_restart=True)
+    site.cluster.run(5)
+    registry.report("web", "critical")
+    site.cluster.run(1)
+    site.cluster.fail("n4")
+    site.cluster.restart("n4")
+    site.cluster.run(2 * HOLD_TIME)
+    assert [it.health for it in site.agent("n1").services("web") if it.member.name == "n4"] == [
+        "maint"
+    ]
+    site.agent("n4").registry.report("web")
+    site.cluster.run(2)
+    assert "n4" in site.served()
 
 
 # Stopping
