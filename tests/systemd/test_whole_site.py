@@ -36,8 +36,18 @@ def test_the_site_survives_planned_work_and_a_power_cut_and_tells_of_a_crash_loo
     assert [each for each in requests if each.outcome != "200"] == []
     assert "good" in two.run("serfctl deploys")
     assert "<title>" in two.run("curl -fsSL http://127.0.0.1:7380/")
+    check_late_death(site)
     check_power_cut(site)
     check_crash_loop(site)
+
+
+def check_late_death(site: Site) -> None:
+    """A version passes all tests, and dies 25 s after its start. Nobody types a further command."""
+    shown = site.deploy("dies-late", works=False)
+    assert re.search(r"an instance of web on \w+ has (turned critical|vanished)", shown), shown
+    site.wait_for_version("good")
+    site.wait_for_no_problems()
+    assert re.search(r" dies-late .* failed", site.hosts[0].run("serfctl deploys"))
 
 
 def check_power_cut(site: Site) -> None:

@@ -24,11 +24,18 @@ DEPLOY_LIMIT = 300.0
 _LASTING_WARNINGS = "keeps serfd off the CPU|keeps failing and coming back"
 
 LOAD = "/usr/bin/python3 /srv/http_load.py"
+_FOR_25_SECONDS = (
+    "/usr/bin/python3 -c "
+    "'import os, signal, sys; signal.alarm(25); os.execv(sys.argv[1], sys.argv[1:])'"
+)
+"""Runs the program that follows, and lets a signal end it."""
 VERSIONS = {
     "1.28": f"{LOAD} serve 80",
     "good": f"{LOAD} serve 80 1",
     "crashes": "/usr/bin/python3 -c 'import missing_library'",
     "fragile": f"test ! -e /broken || exit 3; {LOAD} serve 80 1",
+    # Docker starts it again, and from then on it crashes at once.
+    "dies-late": f"test ! -e /ran || exit 3; : > /ran; {_FOR_25_SECONDS} {LOAD} serve 80 1",
     "fails-its-test": f"{LOAD} serve 80 0 500",
 }
 """The command of each version of the image `shop`."""
