@@ -46,10 +46,10 @@ Standings = Mapping[str, Standing | None]
 
 
 def in_the_way(me: str, standings: Standings) -> list[str]:
-    """Return the members that have a place or go before `me`; the last one to go comes first."""
-    waiting = [name for name, it in standings.items() if it is Standing.WAITING and name < me]
-    placed = (Standing.CLAIMING, Standing.WORKING, None)
-    return sorted(waiting, reverse=True) + sorted(k for k, it in standings.items() if it in placed)
+    """Return the members that have a place or go before `me`; the nearest before it first."""
+    placed = [k for k, it in standings.items() if it in (Standing.CLAIMING, Standing.WORKING, None)]
+    waiting = [k for k, it in standings.items() if it is Standing.WAITING and k < me]
+    return sorted(sorted(placed + waiting, reverse=True), key=lambda name: name > me)
 
 
 class Peers:
@@ -118,10 +118,9 @@ class Peers:
             standing = Standing.WAITING if is_pending else Standing.CURRENT
         else:
             standing = self._known[member] = answer
-        if standing is not before and standing in _WITH_NEWS:
+        # Its records have the entries that `failed_on` needs if a member dies at work.
+        has_given_way = standing is Standing.DIFFERS and member in self.awaited
+        has_news = has_given_way or standing in (Standing.WORKING, Standing.FAILED)
+        if has_news and standing is not before:
             await self._exchange.fetch(member, self._service)
         return standing
-
-
-_WITH_NEWS: Final = (Standing.WORKING, Standing.FAILED, Standing.DIFFERS)
-"""The records of such a member have the entries that `failed_on` needs if a member dies."""
