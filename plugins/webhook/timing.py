@@ -47,6 +47,8 @@ END_DELAY = PASSING_TIME
 """A problem must be gone for this long before its end is told, so that flapping is one message."""
 ENDED_TIME = 86_400.0
 """The end of a notice is remembered for this long."""
+CLOCK_SKEW = 30.0
+"""The clocks of two reporters may differ by this much."""
 GRACE = 30.0
 """For this long after this node's start, a resource that no member knows keeps its alert. After a
 power cut, the plugins of the other members may not have started yet."""

@@ -183,6 +183,24 @@ def test_a_change_that_was_not_posted_does_not_undo_an_end_that_was(serf_cluster
 
 
 @pytest.mark.slow
+def test_all_is_ended_after_a_flapping_link_although_one_sides_clock_is_ahead(
+    serf_cluster, receiver, table
+):
+    cluster = serf_cluster(4)
+    plugins = cluster.load("webhook", on=["n1", "n3"], **table)
+    for reunion in 5, None:
+        with cluster.partition("n3", "n4"):
+            cluster.run(30 if reunion else 2 * END_DELAY)
+            if not reunion:  # as if the side that has posted first had the later clock
+                first = plugins[receiver.requests[-2].json["node"] == "n3"]._rounds.told
+                first._entries = {
+                    key: replace(it, changed=it.changed + 10) for key, it in first._entries.items()
+                }
+        cluster.run(reunion or 2 * END_DELAY)
+    assert still_open(receiver) == set()
+
+
+@pytest.mark.slow
 def test_a_member_that_was_cut_off_from_the_receiver_too_has_told_nothing(
     serf_cluster, receiver, table
 ):

@@ -63,7 +63,9 @@ class MessageTeller:
         now = news[:1] if is_single else sorted(news, key=lambda each: each.rank)
         if now and not await self._post(now):
             return False
-        self._in_doubt -= {each.key for each in now}
+        if repeated := [each for each in now if each.key in self._in_doubt]:
+            self._told.insist(repeated)
+            self._in_doubt -= {each.key for each in repeated}
         if len(now) < len(news):
             self._go_on()
         return True

@@ -25,7 +25,7 @@ from serfd.hooks import Agent, ConfigError, LongTopic, Meta, StateFile, Struct
 from serfd.hooks._bundled import is_outdated
 
 from ..notices import ALERTS_MAX, Notice
-from ..timing import ENDED_TIME
+from ..timing import CLOCK_SKEW, ENDED_TIME
 
 UNPACKED_MAX = 32 << 20
 """Bytes of the entries of another member, after decompression."""
@@ -82,11 +82,18 @@ class Told:
 
     def record(self, notices: Iterable[Notice]) -> None:
         """Replace the entries of notices that have just been posted."""
-        self._replace(notices, is_posted=True)
+        self._replace(notices, self._agent.wall_clock())
+
+    def insist(self, notices: Iterable[Notice]) -> None:
+        """Record notices that were posted again while another side may have posted their ends.
+
+        Clocks cannot tell which post came last. So these count, and are ended once more later.
+        """
+        self._replace(notices, self._agent.wall_clock() + CLOCK_SKEW)
 
     def amend(self, notices: Iterable[Notice]) -> None:
         """Replace the entries of notices that have begun, changed or ended without a post."""
-        self._replace(notices, is_posted=False)
+        self._replace(notices, posted=None)
 
     async def exchange(self, members: Iterable[str], *, is_reply: bool = False) -> None:
         """Take over what these members know. Each that differs then fetches this node's entries."""
@@ -104,13 +111,13 @@ class Told:
             self._file.save_soon()
             self._learned()
 
-    def _replace(self, notices: Iterable[Notice], *, is_posted: bool) -> None:
+    def _replace(self, notices: Iterable[Notice], posted: float | None) -> None:
         now = self._agent.wall_clock()
         for notice in notices:
             before = self._entries.get(key := notice.key)
             changed = now if before is None else before.changed + 0.001
-            if is_posted or notice.ended is not None:  # an end must be remembered from now on
-                changed = max(changed, now)  # the last reporter's clock may be ahead
+            if posted is not None or notice.ended is not None:  # an end is kept from now on
+                changed = max(changed, posted or now)  # the last reporter's clock may be ahead
             self._entries[key] = _Entry(changed, notice if notice.ended is None else None)
         self._review()
         self._file.save_soon()

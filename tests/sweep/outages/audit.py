@@ -92,17 +92,22 @@ class Audit:
                 if labels.get("severity") == "critical":
                     self._complain(f"false alert: all is well, but {labels} fires")
 
-    def chat(self, still_open):
-        """Judge the chat's last word about each thing. Only a reporter can change it."""
-        told = set(map(_thing_of_post, still_open))
+    def chat(self, still_open, unknown=()):
+        """Judge the chat's last word about each thing.
+
+        Only a reporter can change it, and only one that can know of it: `unknown` are the posts
+        whose reporters have gone before they could meet another.
+        """
+        told, excused = set(map(_thing_of_post, still_open)), set(map(_thing_of_post, unknown))
         can_post = len(self._without_reporter) <= BRIEF
         for thing, spell in self._due():
             state = "down" if spell.is_down else "well"
-            if self._shares.judges(f"seconds {state}: the chat's last word", can_post):
+            is_judged = can_post and not _tells(excused, thing)
+            if self._shares.judges(f"seconds {state}: the chat's last word", is_judged):
                 self._compare(thing, spell, "message", is_told=_tells(told, thing))
         if self.is_all_well and can_post:
             for post in still_open:
-                if post["severity"] == "critical":
+                if post["severity"] == "critical" and post not in unknown:
                     self._complain(f"false message: all is well, but not for {post['summary']}")
 
     def status(self, asker, status, starting):

@@ -64,6 +64,23 @@ class Chat:
         self.messages = []
         """The texts, if the plan's chat is `slack`."""
         self._last = {}
+        self._knowing, self._unknown_at = {}, {}
+        """For each last word: the reporters that can know of it, and when none was in touch."""
+
+    def tick(self):
+        """Let the reporters that are in touch with each other share what they have posted."""
+        site = self._site
+        there = {key for key in site.plan.reporters if site.hosts[key].is_in_touch}
+        for key, knowing in self._knowing.items():
+            if knowing.isdisjoint(there):
+                self._unknown_at[key] = site.now
+            for side in (there & site.side, there - site.side):
+                knowing |= side if knowing & side else set()
+
+    def unknown(self, seconds):
+        """Return the last words that no reporter could know of, at some time in these seconds."""
+        since = self._site.now - seconds
+        return [self._last[key] for key, at in self._unknown_at.items() if at > since]
 
     def still_open(self):
         """Return the last post about each problem whose end has not been posted."""
@@ -76,9 +93,9 @@ class Chat:
             self.messages.append(post["text"])
         else:
             is_resource = post["subject"] == "owner db" and post["severity"] == "critical"
-            self._last[
-                "resource" if is_resource else post["kind"], post["subject"], post["name"]
-            ] = post
+            key = "resource" if is_resource else post["kind"], post["subject"], post["name"]
+            self._last[key], self._knowing[key] = post, {reporter}
+            self._unknown_at.pop(key, None)
 
 
 class Host:
@@ -171,6 +188,8 @@ class Site(Cluster):
         self.alertmanager, self.chat = Alertmanager(self), Chat(self)
         self.link = "whole"
         """Between two parts of the site: `whole`, `flapping` or `broken`."""
+        self.side = set()
+        """While that link is not whole, the hosts on one of its sides."""
         self.deploys = Deploys(self)
         self.daemons = []
         """Those that ended too: collecting one would run the `finally` of its coroutines."""
@@ -269,9 +288,10 @@ class Site(Cluster):
         def mend():
             self.record.note(keys[0], "has the link again")
             cut.close()
-            self.link = "whole"
+            self.link, self.side = "whole", set()
 
         cut, others = ExitStack(), [key for key in self.hosts if key not in keys]
+        self.side = set(keys)
         break_link(flaps)
         self.after(seconds, mend)
 
