@@ -85,6 +85,8 @@ class Rounds:
         self._may_be_cut_off = False
         """Whether the receiver has not answered, so that the members which this node misses may be
         well. That holds even if the members near this node give it trust in its view."""
+        self._settled_at = -math.inf
+        """After a pause of this process, when its own problems have had the time to end."""
         self._gathered: dict[str, float] = {}
         """By key, when each notice that waits to be posted was first found."""
         duty.on_offer(partial(self._timer.set_within, GATHER_TIME))
@@ -113,7 +115,9 @@ class Rounds:
         """Do this node's part, as reporter or not; return the seconds until the next round."""
         agent, duty, now = self._agent, self._duty, self._agent.reactor.seconds()
         before, self._role = self._role, Role.BYSTANDER
-        if not self._may_look():
+        if self._findings.wants_problems and situation_of(agent).is_catching_up:
+            self._settled_at = now + RETURN_TIME
+        if now < self._settled_at or not self._may_look():
             return RETRY_INTERVAL
         is_troubled, is_survey_due = self._is_troubled(), now >= self._survey_at
         if is_survey_due:
