@@ -3,12 +3,12 @@
 docs/spec/questions.md has the messages.
 """
 
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import Annotated, Any, Generic, Protocol, TypeVar
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, to_builtins
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 from twisted.python.failure import Failure
@@ -34,6 +34,9 @@ READERS_MAX = 16
 """Members that can read a node's answers on one topic at a time, if these need several packets."""
 UNKNOWN_MAX = 64
 """Members whose answers on one topic are remembered as having unknown parts."""
+KNOWS_NEW_KEYS = 1 << 48
+"""The bit of a serial by which an asker says that it knows the topic's `new_keys`. A further
+element of the question would itself be unknown to a member of 0.6.0."""
 
 Q = TypeVar("Q", bound=Struct)
 A = TypeVar("A")
@@ -61,13 +64,15 @@ class LongTopic(Generic[Q, A]):
 
     def __init__(
         self, agent: Asker, name: str, question: type[Q] | Encoding[Q], answer: type[A],
-        reply: Callable[[str, Q], A],
+        reply: Callable[[str, Q], A], *, new_keys: Collection[str] = (),
     ) -> None:  # fmt: skip
         """Answer each question with `reply(member, question)` from now on.
 
-        A question has the fields `serial` and `offset`, which `ask` fills in.
+        A question has the fields `serial` and `offset`, which `ask` fills in. Members of 0.6.0
+        get answers without `new_keys`, since they would list those as a problem.
         """
         self._agent, self._answer, self._reply = agent, answer, reply
+        self._new_keys = new_keys
         self._topic = Topic(name, question, _Part)
         self._being_read: BoundedMap[tuple[str, int], bytes] = BoundedMap(READERS_MAX)
         self._unknown: BoundedMap[str, Sequence[str]] = BoundedMap(UNKNOWN_MAX)
@@ -80,6 +85,8 @@ class LongTopic(Generic[Q, A]):
         if member == self._agent.name:
             return self._reply(member, question)
         serial, content = self._agent.random.getrandbits(48), b""
+        if self._new_keys:
+            serial |= KNOWS_NEW_KEYS
         while True:
             sent = replace(question, serial=serial, offset=len(content))
             part = await self._ask_part(member, sent)
@@ -148,7 +155,10 @@ class LongTopic(Generic[Q, A]):
         if content is None:
             if offset:  # the rest of another answer would not fit the parts that the reader has
                 return NoAnswer.SILENT
-            content = asking.pack(self._reply(member, question))
+            answer = self._reply(member, question)
+            if self._new_keys and not question.serial & KNOWS_NEW_KEYS:
+                answer = _without(self._new_keys, to_builtins(answer, builtin_types=(bytes,)))
+            content = asking.pack(answer)
             if len(content) > PART_SIZE:
                 self._being_read[reader] = content
         return _Part(len(content), content[offset : offset + PART_SIZE])
@@ -183,3 +193,10 @@ class SharedSurvey(Generic[A]):
                 if not reader.called:  # or it was cancelled
                     reader.callback(outcome)
         self._is_running = False
+
+
+def _without(keys: Collection[str], value: Any) -> Any:
+    """Return built-in values without these keys, in whichever map they are."""
+    if isinstance(value, dict):
+        return {key: _without(keys, each) for key, each in value.items() if key not in keys}
+    return [_without(keys, each) for each in value] if isinstance(value, list | tuple) else value

@@ -73,7 +73,11 @@ class Told:
 
     def kept(self) -> Any:
         """Return the entries as built-in values, for the file or the plugin's successor."""
-        return to_builtins(self._entries)
+        entries = to_builtins(self._entries)
+        for entry in entries.values():
+            # 0.6.0 would warn of this key after a rollback, and the next round restores it.
+            entry.get("notice", {}).pop("due_to", None)
+        return entries
 
     async def stop(self) -> None:
         """Finish writing the file."""

@@ -47,7 +47,9 @@ class Overview:
     def __init__(self, agent: _Agent) -> None:
         self._agent = agent
         self._deploys: BoundedMap[Retraction, DeployStep] = BoundedMap(DEPLOYS_MAX)
-        self._topic = LongTopic(agent, "/status", _Ask, MemberReport, self._reply)
+        self._topic = LongTopic(
+            agent, "/status", _Ask, MemberReport, self._reply, new_keys=["due_to"]
+        )
         self.read = SharedSurvey(self._survey).read
         """Returns the cluster's status. Silent members delay it by about a second in all."""
         self._past_deploys = DeploySurvey(agent)

@@ -77,8 +77,9 @@ class ProblemFeed:
         self._signs = signs
         self._beacon = Beacon(agent, signs)
         self._topic = LongTopic(
-            agent, "/problems", _Ask, _Answer, lambda *_: _Answer(self._beacon.read_now())
-        )
+            agent, "/problems", _Ask, _Answer, lambda *_: _Answer(self._beacon.read_now()),
+            new_keys=["due_to"],
+        )  # fmt: skip
         self._survey = SharedSurvey(self._collect)
         self._heard: dict[str, _Heard] = {}
         self._listeners: Listeners[[]] = Listeners()
