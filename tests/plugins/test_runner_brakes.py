@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from plugins.runner.deploys import records
 from plugins.runner.timing import AFTERMATH_INTERVAL, EXCHANGE_INTERVAL, HOLD_TIME
 from serfd.ctl.commands.deploys import deploys_text
 from serfd.ctl.job_secret import sealed
@@ -217,6 +218,15 @@ def test_a_version_that_dies_before_the_last_has_served_long_enough_is_taken_bac
     run_until(site, lambda: (victim, 1) in site.runs)
     _ = site.agent(victim).update_tags({"health": "passing"})
     run_until(site, lambda: site.served() == dict.fromkeys(site.webs, 1))
+    assert last_deploy(site).result == "failed"
+
+
+def test_the_last_members_of_a_large_deploy_watch_although_they_end_together(site, monkeypatch):
+    monkeypatch.setattr(records, "SMALL_MAX", 2)  # so they do not hear that the other has begun
+    site = site(4, stable_for="20s", at_once=2)
+    site.deploy(2, seconds=15)
+    assert site.served() == dict.fromkeys(site.webs, 2)
+    turn_critical(site, "n2")
     assert last_deploy(site).result == "failed"
 
 
