@@ -347,6 +347,8 @@ def opens_for_writing(call):
     name, arguments = ast.unparse(call.func), [ast.unparse(each) for each in call.args]
     if arguments[:1] in (["None"], ["':memory:'"], ["os.devnull"]):
         return False
+    if arguments and "?mode=ro" in arguments[0]:
+        return False
     if name.rpartition(".")[2] == "open":
         modes = [*arguments, *(ast.unparse(it.value) for it in call.keywords if it.arg == "mode")]
         is_system_file = arguments and arguments[0].startswith(("'/proc/", "descriptor"))
