@@ -100,7 +100,9 @@ def _automatic_steps(log, audit, at_once):
         out = (out & after.catching_up) | taken
         if not taken:
             continue
-        failed = {it.who for it in log.failed_catch_ups if it.until < after.at - DRAIN_TIMEOUT / 4}
+        latest = {it.who: it for it in log.jobs if it.since <= after.at}.values()
+        ended = (it for it in latest if it.until < after.at - SPREAD)
+        failed = {it.who for it in ended if it in log.failed_catch_ups}
         failed &= after.catching_up - taken
         # A machine does not ask those that it takes for failed.
         ailing = audit.truth.ailing(after.at - SETTLED, after.at, SILENT)
