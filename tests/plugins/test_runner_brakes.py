@@ -227,6 +227,7 @@ def test_the_last_members_of_a_large_deploy_watch_although_they_end_together(sit
     site.deploy(2, seconds=15)
     assert site.served() == dict.fromkeys(site.webs, 2)
     turn_critical(site, "n2")
+    site.cluster.run(2)
     assert last_deploy(site).result == "failed"
 
 
