@@ -221,11 +221,13 @@ def test_a_version_that_dies_before_the_last_has_served_long_enough_is_taken_bac
     assert last_deploy(site).result == "failed"
 
 
-def test_the_last_members_of_a_large_deploy_watch_although_they_end_together(site, monkeypatch):
+def test_each_of_the_last_members_of_a_large_deploy_watches(site, monkeypatch):
     monkeypatch.setattr(records, "SMALL_MAX", 2)  # so they do not hear that the other has begun
     site = site(4, stable_for="20s", at_once=2)
     site.deploy(2, seconds=15)
     assert site.served() == dict.fromkeys(site.webs, 2)
+    done = [name for name, it in last_deploy(site).members.items() if it.step == "done"]
+    assert done == ["n2", "n3"]
     turn_critical(site, "n2")
     site.cluster.run(2)
     assert last_deploy(site).result == "failed"
