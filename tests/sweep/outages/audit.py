@@ -110,12 +110,20 @@ class Audit:
                 if post["severity"] == "critical" and post not in unknown:
                     self._complain(f"false message: all is well, but not for {post['summary']}")
 
-    def status(self, asker, status, starting):
-        """Judge a member's `status -all`; the daemons of the hosts in `starting` are starting."""
+    def status(self, asker, status, starting, *, is_alone=False):
+        """Judge a member's `status -all`; the daemons of the hosts in `starting` are starting.
+
+        A member that `is_alone` sees the same whether the others are down, or serve while it is cut
+        off. So it may say that it cannot tell which services are down. It must still list all else.
+        """
         told = _things_of_status(status)
+        is_in_doubt = is_alone and bool(status.doubt)
+        if is_in_doubt:
+            told |= _instances_of_checks(status)
         for thing, spell in self._due():
             state = "down" if spell.is_down else "well"
             can_know = starting.isdisjoint(self._states[thing].hosts)
+            can_know &= not (is_in_doubt and thing.kind == "service")
             if self._shares.judges(f"answers while {state}: the row in status -all", can_know):
                 spell.is_row_judged = True
                 self._compare(thing, spell, "row", f" on {asker}", is_told=_tells(told, thing))
@@ -195,3 +203,13 @@ def _things_of_status(status):
         else:
             things.add(_thing_of_problem(one.kind, one.subject, one.cause))
     return things
+
+
+def _instances_of_checks(status):
+    """Return the instances whose checks have a row, with a subject such as `service:app`."""
+    checks = (one for one in status.problems if one.kind == "check")
+    return {
+        Thing("instance", one.subject.partition(":")[2], member)
+        for one in checks
+        for member in one.members
+    }

@@ -84,7 +84,8 @@ class OutageRun:
         if self.fleet.hosts[asker].is_in_touch:
             # The answer takes a while, and may tell of what has broken since the last look.
             self._audit.update(self.fleet.now, self._truth.states())
-            self._audit.status(asker, status, self._starting())
+            is_alone = self.fleet.hosts.keys() - self._unsettled() <= {asker}
+            self._audit.status(asker, status, self._starting(), is_alone=is_alone)
 
     def _unsettled(self):
         """Return the hosts whose daemons are not in touch, or have only just got in touch."""

@@ -57,6 +57,26 @@ def test_no_lack_of_reporters_excuses_an_alert_about_what_is_well():
     assert "false alert (service)" in complaints(WELL, is_told=True, without_reporter=range(200))
 
 
+@pytest.mark.parametrize(
+    ("is_alone", "doubt", "unlisted"),
+    [
+        (True, "joining", {"member"}),
+        (True, "", {"member", "service", "instance"}),
+        (False, "joining", {"member", "service", "instance"}),
+    ],
+)
+def test_only_a_member_that_is_alone_and_says_so_need_not_list_a_service(is_alone, doubt, unlisted):
+    audit = Audit(Shares())
+    things = WEB, Thing("member", "n2"), Thing("instance", "app", "n1")
+    for now in 0, PATIENCE:
+        audit.take(now, dict.fromkeys(things, DOWN), has_reporter=True)
+    check = SimpleNamespace(kind="check", subject="service:app", cause="", members=["n1"])
+    status = SimpleNamespace(failed=[], problems=[check], outages=[], doubt=doubt)
+    audit.status("n1", status, starting=set(), is_alone=is_alone)
+    found = {what.partition(":")[0] for _, what in audit.complaints}
+    assert found == {f"no row ({kind})" for kind in unlisted}
+
+
 @pytest.mark.parametrize(("check", "is_told"), [("disk", True), ("app", False)])
 def test_an_overdue_return_stands_only_for_the_check_that_it_names(check, is_told):
     audit = Audit(Shares())
