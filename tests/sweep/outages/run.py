@@ -8,7 +8,7 @@ from tempfile import TemporaryDirectory
 from serfd.logs.formats import details_of
 from serfd.sim.truth import Shares
 from tests.sweep.audits import Complaint
-from tests.sweep.outages.audit import PATIENCE, STARTUP, Audit
+from tests.sweep.outages.audit import BRIEF, PATIENCE, STARTUP, Audit
 from tests.sweep.outages.site import Site
 from tests.sweep.outages.truth import Truth
 from tests.sweep.stand_ins import IN_MEMORY, logging_to
@@ -74,7 +74,7 @@ class OutageRun:
         audit.alerts(site.alertmanager.firing())
         if self.plan.chat == "judged":
             site.chat.tick()
-            audit.chat(site.chat.still_open(), site.chat.unknown(PATIENCE))
+            audit.chat(site.chat.still_open(), site.chat.unknown(BRIEF, PATIENCE))
         askers = sorted(site.hosts.keys() - self._unsettled())
         if askers and second % ASK_EVERY == 0:
             site.spawn(self._ask(askers[second // ASK_EVERY % len(askers)]))

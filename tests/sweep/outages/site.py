@@ -1,6 +1,7 @@
 """Simulated hosts that really break, and the receivers that their daemons post to."""
 
 import json
+from bisect import bisect
 from collections import Counter
 from contextlib import ExitStack
 from datetime import datetime
@@ -65,7 +66,8 @@ class Chat:
         """The texts, if the plan's chat is `slack`."""
         self._last = {}
         self._knowing, self._unknown_at = {}, {}
-        """For each last word: the reporters that can know of it, and when none was in touch."""
+        """For each last word: the reporters that can know of it, and the seconds in which none
+        of those was in touch."""
 
     def tick(self):
         """Let the reporters that are in touch with each other share what they have posted."""
@@ -73,14 +75,18 @@ class Chat:
         there = {key for key in site.plan.reporters if site.hosts[key].is_in_touch}
         for key, knowing in self._knowing.items():
             if knowing.isdisjoint(there):
-                self._unknown_at[key] = site.now
+                self._unknown_at.setdefault(key, []).append(site.now)
             for side in (there & site.side, there - site.side):
                 knowing |= side if knowing & side else set()
 
-    def unknown(self, seconds):
-        """Return the last words that no reporter could know of, at some time in these seconds."""
-        since = self._site.now - seconds
-        return [self._last[key] for key, at in self._unknown_at.items() if at > since]
+    def unknown(self, longer_than, within):
+        """Return the last words that no reporter could know of for so many of the last seconds."""
+        since = self._site.now - within
+        return [
+            self._last[key]
+            for key, seconds in self._unknown_at.items()
+            if len(seconds) - bisect(seconds, since) > longer_than
+        ]
 
     def still_open(self):
         """Return the last post about each problem whose end has not been posted."""

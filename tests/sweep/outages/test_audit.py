@@ -1,13 +1,15 @@
 """The audit of outages complains about silence and about false alarms, and only about those."""
 
+import json
 from types import SimpleNamespace
 
 import pytest
 
 from serfd.sim.truth import Shares
 from tests.sweep import plan_files
-from tests.sweep.outages.audit import PATIENCE, Audit
+from tests.sweep.outages.audit import BRIEF, PATIENCE, Audit
 from tests.sweep.outages.plan import OutagePlan
+from tests.sweep.outages.site import Chat
 from tests.sweep.outages.truth import LINK, WELL, State, Thing
 
 WEB = Thing("service", "web")
@@ -103,6 +105,28 @@ def test_the_chats_last_word_must_be_true(states, kinds, complaint):
         audit.take(now, states, has_reporter=True)
     audit.chat([{"kind": kind, "subject": "web", "severity": "warning"} for kind in kinds])
     assert "".join(what.partition(":")[0] for _, what in audit.complaints) == complaint
+
+
+@pytest.mark.parametrize(
+    ("author_away", "other_away", "is_excused"),
+    [(range(5, 60), range(10), True), (range(5, 8), range(60), False), (range(5, 60), (), False)],
+)
+def test_a_post_is_excused_only_while_all_who_can_know_of_it_stay_away(
+    author_away, other_away, is_excused
+):
+    hosts = {key: SimpleNamespace() for key in ("n1", "n2")}
+    site = SimpleNamespace(
+        plan=SimpleNamespace(reporters=hosts), hosts=hosts, side=set(),
+        record=SimpleNamespace(note=lambda *_: None),
+    )  # fmt: skip
+    chat, post = Chat(site), {"kind": "member", "subject": "n2", "name": "", "summary": "failed"}
+    chat.post("n1", json.dumps(post))
+    for now in range(60):
+        site.now = now
+        hosts["n1"].is_in_touch = now not in author_away
+        hosts["n2"].is_in_touch = now not in other_away
+        chat.tick()
+    assert chat.unknown(BRIEF, PATIENCE) == [post] * is_excused
 
 
 def test_a_plan_can_be_stored(tmp_path):
