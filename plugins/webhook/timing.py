@@ -38,7 +38,7 @@ REACTION_TIME = 0.25
 """The time from a change to the round that looks at it."""
 GATHER_TIME = 2.0
 """New problems are posted after this long without a further one. Those that keep coming are posted
-after `ROUND_INTERVAL`."""
+after `ROUND_INTERVAL`, and in a chat so are failed instances of a service that still works."""
 ROUND_INTERVAL = 10.0
 """The time between two rounds while something is wrong, and between two surveys of resources."""
 RETRY_INTERVAL = 5.0

@@ -10,7 +10,7 @@ from plugins.webhook.formats.sentences import as_code, lines_of, plain
 from plugins.webhook.notices import INSTANCE, MEMBER, PROBLEM, SERVICE, Notice
 from plugins.webhook.problems.told import Told
 from plugins.webhook.reports import Report
-from plugins.webhook.timing import END_DELAY
+from plugins.webhook.timing import END_DELAY, ROUND_INTERVAL
 from serfd.hooks import PASSING_TIME, NodeProblem
 from tests.plugins.receivers import Receiver
 from tests.plugins.test_webhook_alerts import Firing
@@ -53,6 +53,45 @@ def test_a_dead_host_is_one_message_and_one_end(trio, receiver, table):
     trio.restart("n3")
     trio.run(3 * PASSING_TIME)
     assert headlines(receiver) == [["Outage: n3 has failed"], ["Ended: n3 has failed"]]
+
+
+def lose_the_database(cluster, table, hosts):
+    """Let the instances of `shop` on some of three hosts fail, 4.5 s apart."""
+    for name in cluster.names:
+        cluster.set_service(name, "shop", port=80)
+    cluster.load("webhook", on=cluster.names, **table)
+    cluster.run(5)
+    for name in hosts:
+        cluster.set_service(name, "shop", "critical")
+        cluster.run(4.5)
+
+
+def test_instances_that_fail_within_a_check_interval_are_one_message(serf_cluster, receiver, table):
+    cluster = serf_cluster(3)
+    lose_the_database(cluster, table | {"format": "slack"}, cluster.names)
+    [[service, instances]] = headlines(receiver)
+    assert service == "Outage: shop has no healthy instance"
+    assert all(f"shop on {name}" in instances for name in cluster.names)
+    for name in cluster.names:
+        cluster.set_service(name, "shop", "passing")
+        cluster.run(4.5)
+    cluster.run(END_DELAY + ROUND_INTERVAL)
+    assert [[line[:5] for line in it] for it in headlines(receiver)] == [["Ended", "Ended"]]
+
+
+def test_an_instance_that_fails_alone_waits_no_longer_than_a_round(serf_cluster, receiver, table):
+    cluster = serf_cluster(3)
+    lose_the_database(cluster, table | {"format": "slack"}, ["n2"])
+    cluster.run(ROUND_INTERVAL - 3.5)
+    assert headlines(receiver) == [["Outage: shop on n2 is critical"]]
+
+
+@pytest.mark.parametrize(
+    "settings", [{}, {"format": "alertmanager"}, {"body": '{"key": "$key", "text": "$summary"}'}]
+)
+def test_a_program_does_not_wait_for_further_instances(serf_cluster, receiver, table, settings):
+    lose_the_database(serf_cluster(3), table | settings, ["n2"])
+    assert len(receiver.posts()) == 1
 
 
 @pytest.mark.slow

@@ -14,7 +14,6 @@ A round takes these steps:
 """
 
 import math
-from collections.abc import Sequence
 from enum import Enum, auto
 from functools import partial
 
@@ -22,7 +21,7 @@ from serfd.hooks import Agent, Timer
 from serfd.hooks._bundled import may_act, situation_of
 
 from ..formats.alertmanager import Alerts
-from ..notices import Notice
+from ..notices import INSTANCE, Notice
 from ..posting import Poster
 from ..timing import (
     GATHER_TIME,
@@ -167,7 +166,7 @@ class Rounds:
         """Post what is new or due again; return the seconds until the next round."""
         agent, told = self._agent, self.told
         look, changes = await self._compare()
-        if wait := self._time_to_gather(changes.news):
+        if wait := self._time_to_gather(changes):
             return wait
         is_change_due = changes.news or changes.quiet or self._teller.must_repeat(look)
         if is_change_due and (self._may_be_cut_off or not agent.trust):
@@ -233,16 +232,28 @@ class Rounds:
         waiting = (each.due_in for each in problems if each.due_in)
         return Look(found, is_unknown, min(waiting, default=math.inf))
 
-    def _time_to_gather(self, news: Sequence[Notice]) -> float:
+    def _time_to_gather(self, changes: Changes) -> float:
         """Return for how many seconds new problems wait for more, so that they are one post."""
-        now = self._agent.reactor.seconds()
+        now, news = self._agent.reactor.seconds(), changes.news
         begun = [each.key for each in news if each.ended is None]
         self._gathered = {key: self._gathered.get(key, now) for key in begun}
         if not begun or any(each.is_direct for each in news):
             return 0.0
         times = self._gathered.values()
-        wait = min(max(times) + GATHER_TIME, min(times) + ROUND_INTERVAL) - now
+        pause = ROUND_INTERVAL if self._awaits_instances(changes) else GATHER_TIME
+        wait = min(max(times) + pause, min(times) + ROUND_INTERVAL) - now
         return wait if wait > REACTION_TIME else 0.0
+
+    def _awaits_instances(self, changes: Changes) -> bool:
+        """Whether a chat's message would only list failed instances, which others may follow.
+
+        A database dies, and each instance that needs it notices that at its own next check. The
+        wait holds nothing else back: any other change ends it, such as the outage of the service.
+        """
+        shape = self._poster.format
+        if not shape.is_for_people or shape.is_per_problem or changes.quiet:
+            return False
+        return all(each.name == INSTANCE and each.ended is None for each in changes.news)
 
     async def _tell(self, look: Look, changes: Changes) -> bool:
         """Post the news, and record what has changed; return False if a post has failed."""

@@ -26,7 +26,7 @@ MESSAGES_MAX = 3
 def plan_of(seed):
     """Return a seed's site with one step, and whether that is planned work.
 
-    The seeds take the steps in turn, so that any twelve in a row have each once.
+    The seeds take the steps in turn, so that any thirteen in a row have each once.
     """
     site, rng = OutagePlan.drawn(seed), Random(f"{seed} messages")
     host, app, engine = map(rng.choice, (site.names, site.apps, sorted(site.engines)))
@@ -40,6 +40,7 @@ def plan_of(seed):
         ("fail_starts", LASTS),
         ("fail_job", LASTS),
         ("deploy", 20.0, app),
+        ("fail_database", LASTS),
     ]
     planned = [
         ("reboot", RETURN_TIMEOUT * 0.8, host, rng.random() < 0.5),
@@ -51,6 +52,8 @@ def plan_of(seed):
     # An hourly job is missed in few faults, and then that is a second incident.
     every = 30.0 if method == "fail_job" else 3600.0
     steps = [Action(1.0, method, tuple(arguments))]
+    if method == "fail_database":
+        site = replace(site, apps=site.names)
     # The chat must not depend on the host that fails.
     plan = replace(site, chat="slack", reporters=site.names, backup_every=every, steps=steps)
     return plan, step in planned
@@ -64,7 +67,7 @@ def count(messages):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seeds", type=parse_seeds, default=range(1, 37), metavar="A-B|COUNT")
+    parser.add_argument("--seeds", type=parse_seeds, default=range(1, 40), metavar="A-B|COUNT")
     parser.add_argument("--show", action="store_true", help="print the messages")
     options = parser.parse_args()
     logging.getLogger("serfd").setLevel(logging.ERROR)

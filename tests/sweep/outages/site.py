@@ -310,6 +310,11 @@ class Site(Cluster):
     def fail_check(self, seconds, key, program):
         self._break(seconds, self.hosts[key], program)
 
+    def fail_database(self, seconds):
+        """All instances of `app` need it. Each host notices that at its own next check."""
+        for key in self.plan.apps:
+            self.fail_check(seconds, key, "app")
+
     def fail_job(self, seconds):
         self._break(seconds, self.hosts[self.plan.worker], "backup")
 
