@@ -45,6 +45,8 @@ class MessageTeller:
         """The last report if it was not accepted, so that the next attempt has the same id."""
         self._in_doubt: set[str] = set()
         """The keys of the notices that another side of a partition may have ended."""
+        self._known_at_start = set(told.open)
+        """The keys of the notices that this node knew of before its restart."""
 
     def must_repeat(self, look: Look) -> bool:
         """Whether a notice that goes on is in doubt."""
@@ -71,10 +73,15 @@ class MessageTeller:
         return True
 
     def _refutes_own_failure(self, notice: Notice) -> bool:
-        """Whether a notice ends the failure of this node, which has been running all the time."""
+        """Whether a notice ends the failure of this node, which was only out of reach.
+
+        That is so if it has run all the time, or had heard of its failure before a restart.
+        """
         agent = self._agent
         is_mine = notice.name == MEMBER and notice.members == [readable(agent.name)]
-        return is_mine and notice.ended is not None and agent.uptime > notice.ended - notice.began
+        if not is_mine or notice.ended is None:
+            return False
+        return notice.key in self._known_at_start or agent.uptime > notice.ended - notice.began
 
     def _repetitions(self, look: Look) -> list[Notice]:
         going_on = (it for key, it in self._told.open.items() if key in look.found)
