@@ -181,7 +181,13 @@ class Host:
             self.engine.past.clear()
         if self.container == "running":
             self.engine.start(CONTAINER)
-        self.power, self.is_written_off = "on", False
+        self.power = "on"
+        self.note_return()
+
+    def note_return(self):
+        """A host that was forced out is a member again only when the others can hear of it."""
+        if self.power == "on" and not self.faults["network"]:
+            self.is_written_off = False
 
 
 class Site(Cluster):
@@ -401,6 +407,7 @@ class Site(Cluster):
         def mend():
             self.record.note(host.name, "no longer has a broken", what)
             host.faults[what] -= 1
+            host.note_return()
 
         self.record.note(host.name, "has a broken", what)
         host.faults[what] += 1
