@@ -4,6 +4,7 @@
 # them in memory. Before they start, the shell script INSTALL runs once for all, in the directory SOURCE
 # and with this machine's network. Their own network connects only them: the first of NAMES has the
 # address 10.9.0.1, the second 10.9.0.2, and so on. Each has a control group GROUP-MACHINE.
+# Each boot has its own boot ID.
 # A machine that ends while the file DIRECTORY-MACHINE.off exists has lost its power. This script
 # then writes a line to the file, and boots the machine again when the file is removed.
 # The options are for systemd-nspawn.
@@ -66,6 +67,23 @@ overlay installed "$root"
 [[ $root != / ]] || rm -rf installed/etc/systemd/system
 rm -rf installed/var/log/journal
 mkdir -p installed/etc/systemd/system installed/var/log/journal
+# systemd-nspawn mounts a new boot ID over the kernel's at each boot. But ProtectProc gives serfd a
+# /proc of its own, in which it would see this machine's ID, and take a reboot for a restart.
+units=installed/usr/lib/systemd/system
+mkdir -p $units/serfd.service.d
+cat >$units/boot-id.service <<END
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=cp /proc/sys/kernel/random/boot_id /run/boot_id
+END
+cat >$units/serfd.service.d/boot-id.conf <<END
+[Unit]
+Wants=boot-id.service
+After=boot-id.service
+[Service]
+BindReadOnlyPaths=/run/boot_id:/proc/sys/kernel/random/boot_id
+END
 # pip may need these variables to find packages.
 settings=$(env | sed -n 's/^\(PIP_[A-Z_]*\|[a-z]*_proxy\)=.*/--setenv=\1/p')
 container installed --bind-ro="$source" --bind-ro=/etc/hosts --chdir="$source" $settings \
