@@ -56,6 +56,24 @@ def test_a_check_runs_at_once_and_soon_again_if_its_program_is_still_starting(se
     assert tag(cluster) == "passing"
 
 
+def test_a_warning_is_a_problem_only_with_report_warnings(serf_cluster):
+    cluster = serf_cluster(2)
+
+    def problems_after(text: str) -> list[tuple[str, bool]]:
+        report(cluster, text)
+        cluster.run(3)
+        return [(each.cause, each.is_outage) for each in cluster.problems()]
+
+    cluster.load("health", checks=TTL)
+    assert problems_after("app warning 91 %") == []
+    cluster.reload("health", checks=TTL, report_warnings=True)
+    assert problems_after("app warning 92 %") == [("check 'app' warns: 92 %", False)]
+    assert problems_after("app critical full") == [("check 'app' is critical: full", True)]
+    assert problems_after("app warning 93 %") == [("check 'app' warns: 93 %", False)]
+    cluster.reload("health", checks=TTL, report_warnings=False)
+    assert problems_after("app warning 94 %") == []
+
+
 @pytest.mark.slow
 def test_a_service_that_fails_is_announced_within_three_intervals(serf_cluster, script):
     cluster = serf_cluster(2)
