@@ -1,12 +1,15 @@
 """docs/guides/whole-site.md, with the Debian package and Docker. `make test-site` runs it."""
 
 import re
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 import pytest
 
 from tests.system.processes import until
 from tests.systemd.machines import SOURCE
-from tests.systemd.whole_site import PAGE, Site
+from tests.systemd.whole_site import ADDRESS, DEPLOY_LIMIT, PAGE, SLOW_START, VERSIONS, Site
 
 
 def test_the_reader_edits_as_few_lines_as_the_page_says_and_writes_no_rule() -> None:
@@ -38,7 +41,15 @@ def test_the_site_survives_planned_work_and_a_power_cut_and_tells_of_a_crash_loo
     assert "<title>" in two.run("curl -fsSL http://127.0.0.1:7380/")
     check_late_death(site)
     check_power_cut(site)
+    site.subscribe_to_problems()
+    check_slow_reboot(site)
+    with nearly_full_disk(site):  # whose alert takes a minute
+        check_stock_haproxy(site)
     check_crash_loop(site)
+
+    # The first host has started 1.28, crashes, 1.28, good, dies-late, good, fragile and good.
+    kept = one.run("docker images --format '{{.Tag}}' shop").split()
+    assert VERSIONS.keys() - kept == {"crashes"}
 
 
 def check_late_death(site: Site) -> None:
@@ -65,10 +76,68 @@ def check_power_cut(site: Site) -> None:
     assert site.versions() == ["good"] * 3
 
 
+def check_slow_reboot(site: Site) -> None:
+    """The balancer with the address reboots, and its application then takes long to start."""
+    holder, standby = site.balancers()
+    as_serfd_sees_it = (
+        "nsenter --mount --target $(systemctl show -P MainPID serfd) "
+        "cat /proc/sys/kernel/random/boot_id"
+    )
+    boot = holder.run(as_serfd_sees_it)
+    holder.run("touch /srv/slow; docker cp /srv/slow $(docker ps --quiet):/slow")
+    before, raised = site.alert_summaries(), set()
+
+    def is_back() -> bool:
+        raised.update(site.alert_summaries() - before)
+        return holder.address in standby.run("cat /etc/haproxy/haproxy.cfg")
+
+    with site.under_load(site.hosts[2], rate=50) as requests:
+        began = time.monotonic()
+        holder.reboot()
+        until(f"{holder.name} gets requests again", is_back, limit=DEPLOY_LIMIT)
+        assert time.monotonic() - began > SLOW_START
+        site.wait_until_well()
+    assert holder.run(as_serfd_sees_it) != boot
+    assert raised | (site.alert_summaries() - before) == set()
+    assert [each for each in requests if each.outcome != "200"] == []
+
+
+@contextmanager
+def nearly_full_disk(site: Site) -> Iterator[None]:
+    """The third host's disk fills up. The hosts share theirs, so its serfd is shown another one."""
+    three = site.hosts[2]
+    for_serfd = "nsenter --mount --target $(systemctl show -P MainPID serfd)"
+    three.run(f"{for_serfd} mount -t tmpfs -o size=1000k tmpfs /var/lib/docker")
+    three.run(f"{for_serfd} fallocate --length 920k /var/lib/docker/images")
+    yield
+    words = "/var/lib/docker is 92% full"
+    until("the disk's alert fires", lambda: words in str(site.alert_summaries()), limit=180)
+    site.wait_until_well()
+    three.run(f"{for_serfd} umount /var/lib/docker")
+    three.until(f"! serfctl status -all | grep '{words}'")
+
+
+def check_stock_haproxy(site: Site) -> None:
+    """A balancer lacks the template, so its HAProxy runs with Debian's file, and has no port."""
+    (holder, standby), three = site.balancers(), site.hosts[2]
+    with site.under_load(three, rate=50) as requests:
+        standby.run("systemctl stop serfd; rm /etc/serfd/haproxy.cfg.j2")
+        standby.write("/etc/haproxy/haproxy.cfg", three.run("cat /etc/haproxy/haproxy.cfg"))
+        standby.run("systemctl restart haproxy; systemctl start serfd")
+        three.until("serfctl status -all | grep \"check 'haproxy' is critical\"")
+        three.until("serfctl members | grep unfit-")
+        standby.run("systemctl is-active haproxy")
+        three.fails(f"serfctl owner -move {ADDRESS} -to {standby.name}")
+        assert ADDRESS not in standby.run("ip address")
+        standby.run("cp ~/shop/haproxy.cfg.j2 /etc/serfd")
+        site.wait_until_well()
+    assert site.balancers()[0] is holder
+    assert [each for each in requests if each.outcome != "200"] == []
+
+
 def check_crash_loop(site: Site) -> None:
     """All containers crash at each start, as when the application has lost its database."""
     one = site.hosts[0]
-    site.subscribe_to_problems()
     site.deploy("fragile")
     until("no alert fires", lambda: site.alerts() == [], limit=120)
 

@@ -21,7 +21,8 @@ EDITS = r"s/10\.0\.0\./10.9.0./; s/host3/three/; s/nginx:/shop:/; s,http: /,http
 """What the reader changes in the lines that are marked."""
 ADDRESS = "10.9.0.100"
 DEPLOY_LIMIT = 300.0
-_LASTING_WARNINGS = "keeps serfd off the CPU|keeps failing and coming back"
+_OVERLOADED = "keeps serfd off the CPU"
+_LASTING_WARNINGS = f"{_OVERLOADED}|keeps failing and coming back"
 
 LOAD = "/usr/bin/python3 /srv/http_load.py"
 _FOR_25_SECONDS = (
@@ -29,9 +30,11 @@ _FOR_25_SECONDS = (
     "'import os, signal, sys; signal.alarm(25); os.execv(sys.argv[1], sys.argv[1:])'"
 )
 """Runs the program that follows, and lets a signal end it."""
+SLOW_START = 30
+"""Seconds that the version `good` takes to start if its container has the file /slow."""
 VERSIONS = {
     "1.28": f"{LOAD} serve 80",
-    "good": f"{LOAD} serve 80 1",
+    "good": f"test ! -e /slow || {LOAD} serve 80 {SLOW_START}; {LOAD} serve 80 1",
     "crashes": "/usr/bin/python3 -c 'import missing_library'",
     "fragile": f"test ! -e /broken || exit 3; {LOAD} serve 80 1",
     # Docker starts it again, and from then on it crashes at once.
@@ -75,6 +78,9 @@ class Site:
             host.run(START)
         for host in self.hosts:
             host.until("[ $(serfctl members -status alive | wc -l) = 3 ]")
+        for host in (one, two):  # a balancer is healthy even without an application
+            host.until("serfctl members -tag health=passing | grep $(hostname)")
+        three.until(f"curl --silent --max-time 1 http://{ADDRESS}/ | grep 503")
         three.run(DEPLOY, limit=DEPLOY_LIMIT)
         three.run(LOOK)
 
@@ -149,6 +155,12 @@ class Site:
         found = json.loads(self.hosts[2].run("curl -fsS http://127.0.0.1:9093/api/v2/alerts"))
         labels = [each["labels"] for each in found if each["labels"]["severity"] == "critical"]
         return sorted((each["alertname"], each.get("member", "")) for each in labels)
+
+    def alert_summaries(self) -> set[str]:
+        """Return the summaries of the alerts that fire, except those about a lack of CPU."""
+        found = json.loads(self.hosts[2].run("curl -fsS http://127.0.0.1:9093/api/v2/alerts"))
+        summaries = {each["annotations"]["summary"] for each in found}
+        return {each for each in summaries if _OVERLOADED not in each}
 
     @contextmanager
     def under_load(self, client: Machine, rate: int) -> Iterator[list[http_load.Request]]:
