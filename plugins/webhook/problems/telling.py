@@ -45,8 +45,8 @@ class MessageTeller:
         """The last report if it was not accepted, so that the next attempt has the same id."""
         self._in_doubt: set[str] = set()
         """The keys of the notices that another side of a partition may have ended."""
-        self._known_at_start = set(told.open)
-        """The keys of the notices that this node knew of before its restart."""
+        self._ran_until = told.last_change()
+        """A time until which this node has run before its restart, in seconds since 1970."""
 
     def must_repeat(self, look: Look) -> bool:
         """Whether a notice that goes on is in doubt."""
@@ -75,13 +75,13 @@ class MessageTeller:
     def _refutes_own_failure(self, notice: Notice) -> bool:
         """Whether a notice ends the failure of this node, which was only out of reach.
 
-        That is so if it has run all the time, or had heard of its failure before a restart.
+        That is so if it was running when the notice began, or at a later time before a restart.
         """
         agent = self._agent
         is_mine = notice.name == MEMBER and notice.members == [readable(agent.name)]
         if not is_mine or notice.ended is None:
             return False
-        return notice.key in self._known_at_start or agent.uptime > notice.ended - notice.began
+        return self._ran_until >= notice.began or agent.uptime > notice.ended - notice.began
 
     def _repetitions(self, look: Look) -> list[Notice]:
         going_on = (it for key, it in self._told.open.items() if key in look.found)

@@ -79,6 +79,10 @@ class Told:
             entry.get("notice", {}).pop("due_to", None)
         return entries
 
+    def last_change(self) -> float:
+        """Return when an entry has last changed, in seconds since 1970; 0 if there is none."""
+        return max((each.changed for each in self._entries.values()), default=0.0)
+
     async def stop(self) -> None:
         """Finish writing the file."""
         await self._file.stop()
