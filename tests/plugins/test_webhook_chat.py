@@ -260,6 +260,19 @@ def test_a_member_that_was_cut_off_from_the_receiver_too_has_told_nothing(
     }
 
 
+@pytest.mark.slow
+def test_a_rack_that_returns_does_not_report_that_it_could_not_post(serf_cluster, receiver, table):
+    cluster = serf_cluster(5)
+    cluster.load("webhook", on="n4", **table, format="slack")
+    receiver.unplug()
+    with cluster.partition("n4", "n5"):
+        cluster.run(3 * PASSING_TIME)
+        assert [it.kind for it in cluster.problems(on="n4")] == ["webhook"]
+    receiver.plug_in()
+    cluster.run(2 * END_DELAY)
+    assert (headlines(receiver), cluster.problems(on="n4")) == ([], [])
+
+
 # Words
 
 

@@ -177,6 +177,7 @@ class Rounds:
                     self._poster.report_unreachable()
                     await self._duty.yield_if_cut_off()
                 return RETRY_INTERVAL
+            await self._poster.review_problem(is_standing_by=False)  # it is no news any more
             await agent.sleep(min(RETURN_TIME, agent.hook_timeout / 4))
             self._may_be_cut_off = False
             if agent.trust or not self._may_look():
