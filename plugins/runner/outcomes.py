@@ -54,6 +54,8 @@ class Outcomes:
         self._is_closed = False
         self._failed_here: set[str] = set()
         """The deploys that have failed in this member's own turn since the plugin's start."""
+        self._old_trouble: set[str] = set()
+        """The jobs whose problem has outlasted a restart, which must not begin its minute anew."""
         self.changed: Callable[[], None] = lambda: None
         """Set it to a function that is to be called after each change of an outcome."""
         path = directory / "outcomes"
@@ -63,9 +65,8 @@ class Outcomes:
         for name, job in () if is_outdated(path, first_release=(0, 6)) else jobs.items():
             if name in stored and (job.runs_by_itself or job.drain):
                 self._outcomes[name] = stored[name]
-                # A stored problem has outlasted a restart, which must not begin its minute anew.
-                problem = self._problem(name)
-                self._problems.set(name, problem and replace(problem, may_pass=False))
+                self._old_trouble.add(name)
+                self._list_problem(name)
             elif it := stored.get(name):
                 self._outcomes[name] = Outcome(running=it.running, running_at=it.running_at)
         if self._outcomes != stored:
@@ -152,9 +153,16 @@ class Outcomes:
         outcome = replace(self[name], **changes)
         if outcome != self[name] and not self._is_closed:
             self._outcomes[name] = outcome
-            self._problems.set(name, self._problem(name))
+            self._list_problem(name)
             self.file.save_soon()
             self.changed()
+
+    def _list_problem(self, name: str) -> None:
+        if (problem := self._problem(name)) is None:
+            self._old_trouble.discard(name)
+        elif name in self._old_trouble:
+            problem = replace(problem, may_pass=False)
+        self._problems.set(name, problem)
 
     def _kind(self, name: str) -> str:
         return "deploy" if self._jobs[name].drain and self[name].failure else "job"
