@@ -167,7 +167,7 @@ def test_the_problem_of_a_member_without_the_plugin_fires(agents: Agents, tmp_pa
 
 def raised(serf_cluster, receiver, incident):
     """Yield the labels of the alerts that an incident has raised after 20 s and 3 minutes."""
-    cluster = serf_cluster(3, fail_after="2s")
+    cluster = serf_cluster(3, fail_after="2s", expected_instances={"web": 2})
     for name, service in ("n2", "web"), ("n3", "web"), ("n3", "mail"):
         cluster.set_service(name, service, port=80)
     db = {"gained": ["true"], "lost": ["true"], "quorum": "majority of 3"}
@@ -177,7 +177,7 @@ def raised(serf_cluster, receiver, incident):
     cluster.load("webhook", url=url, format="alertmanager", events=["problems"])
     if incident == "host":
         cluster.fail("n3")
-    for name in ("n2", "n3") if incident == "service" else ():
+    for name in {"host": (), "service": ("n2", "n3"), "instance": ("n2",)}[incident]:
         cluster.set_service(name, "web", "critical")
         cluster.run(5)
     for seconds in 20, 160:
@@ -187,16 +187,18 @@ def raised(serf_cluster, receiver, incident):
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("incident", "page"),
+    ("incident", "page", "consequences"),
     [
-        ("host", ["SerfMemberFailed", "SerfServiceDown"]),
-        ("service", ["SerfInstanceCritical", "SerfInstanceCritical", "SerfServiceDown"]),
+        ("host", ["SerfMemberFailed", "SerfServiceDown"], {"expected", "fail_after", "quorum"}),
+        ("service", ["SerfInstanceCritical", "SerfInstanceCritical", "SerfServiceDown"], set()),
+        ("instance", ["SerfInstanceCritical"], {"expected"}),
     ],
 )
 def test_with_the_rules_of_the_page_one_cause_pages_once(
-    serf_cluster, receiver, tmp_path, incident, page
+    serf_cluster, receiver, tmp_path, incident, page, consequences
 ):
     first, later = raised(serf_cluster, receiver, incident)
+    assert {it["kind"] for it in later if "kind" in it} == consequences
     address = f"127.0.0.1:{free_port()}"
     (rules,) = re.findall(r"^```yaml\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
     hook = f"receivers: [{{name: on-call, webhook_configs: [url: 'http://{receiver.address}']}}]"
