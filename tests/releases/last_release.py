@@ -7,39 +7,56 @@ today's, and `borrowed_tests.py` becomes the conftest of that tree.
 """
 
 import os
+import re
 import shutil
 import subprocess
 import sys
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from tests.releases.sources import ROOT, extract
 
-TREE = ROOT / "build/test-release"
 PRODUCT = ["serfd", "plugins", "client", "conf", "packaging"]
+LISTINGS = {
+    "docs/plugins/health.md": re.compile(r"^\| `\w+` .*", re.MULTILINE),
+    "docs/reference/plugin-api.md": re.compile(r"^### SerfCluster\.\w+$", re.MULTILINE),
+}
+"""Pages in which the tests look for every name that the product has, and how an entry looks.
+They gain the entries that today's pages have, or each new setting or method would fail a test."""
 
 
 def build_tree(commit, tree):
     """Raises LookupError if git does not have the commit."""
-    shutil.rmtree(tree, ignore_errors=True)
     extract(commit, tree)
     for name in PRODUCT:
         shutil.rmtree(tree / name)
         (tree / name).symlink_to(ROOT / name)
+    for name, entry in LISTINGS.items():
+        released, today = ((root / name).read_text(encoding="utf-8") for root in (tree, ROOT))
+        added = [each for each in entry.findall(today) if each not in released]
+        (tree / name).write_text("\n".join([released, *added, ""]), encoding="utf-8")
     here = Path(__file__).absolute().parent
     (tree / "conftest.py").symlink_to(here / "borrowed_tests.py")
     (tree / "left_out.toml").symlink_to(here / "left_out.toml")
 
 
 def main(commit, *arguments):
+    """Each run has a tree of its own, since `make test-all` has two at a time."""
+    (ROOT / "build").mkdir(exist_ok=True)
+    with TemporaryDirectory(prefix="test-release-", dir=ROOT / "build") as folder:
+        return run_tests(commit, Path(folder, "tree"), arguments)
+
+
+def run_tests(commit, tree, arguments):
     try:
-        build_tree(commit, TREE)
+        build_tree(commit, tree)
     except LookupError as error:
         return str(error)
     # Some of the tests take the code of earlier releases from git.
     git = subprocess.check_output(["git", "rev-parse", "--absolute-git-dir"], cwd=ROOT, text=True)
     environment = os.environ | {"PYTHONHASHSEED": "1", "GIT_DIR": git.strip()}
     pytest = [sys.executable, "-m", "pytest", "--hypothesis-profile", "fast", *arguments]
-    return subprocess.run(pytest, cwd=TREE, env=environment).returncode
+    return subprocess.run(pytest, cwd=tree, env=environment).returncode
 
 
 if __name__ == "__main__":
