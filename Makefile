@@ -16,8 +16,8 @@ VERSION = $(shell sed -n 's/^__version__ = "\(.*\)"/\1/p' serfd/__init__.py)
 SPHINX = PYTHONPATH=. $(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs/site \
 	--doctree-dir build/doctrees
 
-# Tests that compute take both cores. Tests that wait for real programs get a stage of their own, because
-# on a busy machine a real failure detector takes a slow member for a dead one.
+# Tests that compute take both cores. Tests that wait for real programs have stages of their own, and come
+# first for the CPU, because a real failure detector takes a slow member for a dead one.
 REPORT = --durations 5
 COMPUTE = $(REPORT) -n 2 --dist worksteal
 WAIT = $(REPORT) -n 4 --dist loadfile
@@ -25,13 +25,17 @@ NO_PROGRAMS = not daemon and not interop and not long
 FAST = -m "$(NO_PROGRAMS) and not slow and not series"
 FEW_EXAMPLES = --hypothesis-profile fast
 
-# The stages, which scripts/stages runs in turn. Targets that are joined by + run at the same time.
+# The stages, which scripts/stages runs in turn. Targets that are joined by + run at the same time, and so
+# do the lanes that a / separates. `wheel` and `test-site` share a lane, because both build in dist.
 TEST_STAGES = test-fast+static test-daemons
-CI_STAGES = $(TEST_STAGES) test-slow test-regressions lowest$(and $(NEWEST),+newest) test-programs
-ALL_STAGES = $(CI_STAGES) test-series sim+sweep sweep-outages lowest-rest$(and $(NEWEST),+newest-rest) wheel \
-	test-release-compute test-release-wait test-system test-systemd test-site
+CI_COMPUTING = test-fast+static test-slow test-regressions lowest$(and $(NEWEST),+newest)
+CI_WAITING = test-programs test-daemons
+CI_STAGES = $(CI_COMPUTING) / $(CI_WAITING)
+ALL_STAGES = $(CI_COMPUTING) test-release-compute sim+sweep sweep-outages \
+	/ $(CI_WAITING) test-system test-release-wait / wheel test-systemd test-site
+NIGHTLY_STAGES = test-series lowest-rest$(and $(NEWEST),+newest-rest)
 
-# What `make ci` takes from the long tests. `make test-all` runs the others.
+# What `make ci` takes from the long tests. `make test-all` runs the others, or else `make test-nightly`.
 REGRESSIONS = tests/lease_search tests/sim/test_regressions.py tests/sweep/test_regressions.py
 PROGRAMS = tests/client/test_real_agents.py tests/system/test_pages.py tests/system/test_walk_through.py \
 	$(patsubst %,tests/interop/test_%.py,consul dns foreign_command_lines http mixed_answers \
@@ -70,7 +74,7 @@ check lowest lowest-rest newest newest-rest: export PYTHONHASHSEED = 1
 .DELETE_ON_ERROR:
 .PHONY: help run demo test test-system test-systemd test-series check lowest newest lock format reference docs man sim sim-nightly \
 	sweep sweep-outages lease-search experiments mutants bench bench-release storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
-	test-all test-fast test-daemons test-slow test-regressions test-programs lowest-rest newest-rest \
+	test-all test-nightly compiled test-fast test-daemons test-slow test-regressions test-programs lowest-rest newest-rest \
 	test-release test-release-compute test-release-wait static formatted lint types
 
 # Files that are built from the same commit are equal.
@@ -92,11 +96,18 @@ check: static  ## format, lint, types and the fast tests: what you run all day
 test: .venv/dev  ## format, lint, types, the fast tests, and the short ones of real daemons
 	@scripts/stages $(TEST_STAGES)
 
-ci: .venv/dev  ## what .ci/run runs: the same, slow tests, regressions, other versions, some real programs
+ci: compiled  ## what .ci/run runs: the same, slow tests, regressions, other versions, some real programs
 	@scripts/stages $(CI_STAGES)
 
-test-all: .venv/dev  ## all tests; needs root, and the programs that .ci/run installs
+test-all: compiled  ## every test; needs root, and the programs that .ci/run installs
 	@SERFD_INTEROP=required scripts/stages $(ALL_STAGES)
+
+test-nightly: .venv/dev  ## the tests again, with further seeds and with other versions of Python and packages
+	@scripts/stages $(NIGHTLY_STAGES)
+
+# Otherwise each of the processes that start together would compile all tests.
+compiled: .venv/dev
+	@$(BIN)/pytest --collect-only --quiet --quiet | tail -n 1
 
 test-fast: .venv/dev
 	$(BIN)/pytest $(COMPUTE) $(FAST)
