@@ -28,7 +28,7 @@ FEW_EXAMPLES = --hypothesis-profile fast
 # The stages, which scripts/stages runs in turn. Targets that are joined by + run at the same time, and so
 # do the lanes that a / separates. `wheel` and `test-site` share a lane, because both build in dist.
 TEST_STAGES = test-fast+static test-daemons
-CI_COMPUTING = test-fast+static test-slow test-regressions lowest$(and $(NEWEST),+newest)
+CI_COMPUTING = test-fast+static test-slow test-regressions+lowest$(and $(NEWEST),+newest)
 CI_WAITING = test-programs test-daemons
 CI_STAGES = $(CI_COMPUTING) / $(CI_WAITING)
 ALL_STAGES = $(CI_COMPUTING) test-release-compute sim+sweep sweep-outages \
