@@ -151,19 +151,15 @@ class MissingMembers:
             self._clock.observe(min(missing.ltime, LEAP_MAX) - 1)
             self.leave_intent(name, min(self._clock.time, LEAP_MAX))
 
-    def left_elsewhere(self, name: str, ltime: int, *, knows_shutdowns: bool) -> None:
+    def left_elsewhere(self, name: str, ltime: int) -> None:
         """A peer's state lists a member as left, with its last intent at `ltime`.
 
-        A member that has left for a shutdown is listed in the same way. A peer that
-        `knows_shutdowns` says in its own list of missing members whether it still expects it.
+        That says nothing about a member that has left for a shutdown. It is listed in the same way,
+        and a later time is no sign of a `force-leave`, because Serf adds one with each exchange.
         """
-        if (missing := self.by_name.get(name)) is None:
+        if (missing := self.by_name.get(name)) is None or missing.member.unattended:
             return
-        if missing.member.unattended:
-            has_ended = ltime >= missing.ltime and not knows_shutdowns
-        else:
-            has_ended = ltime + 1 >= missing.ltime  # the peer may have missed the intent itself
-        if has_ended:
+        if ltime + 1 >= missing.ltime:  # the peer may have missed the intent itself
             self._end(name, missing.ltime, self._time.now)
 
     def reap(self) -> None:

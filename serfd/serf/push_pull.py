@@ -127,7 +127,7 @@ class PushPullMerger:
             # A member that is alive here has come back since, which the peer may not know yet; if
             # this node believed the peer, nothing would ever correct that.
             record, ltime = self._members.get(name), remote.status_ltimes.get(name, 0)
-            self._missing.left_elsewhere(name, ltime, knows_shutdowns=bool(remote.missing))
+            self._missing.left_elsewhere(name, ltime)
             if record is None:
                 self._settled(name)
             elif record.status is Status.FAILED:

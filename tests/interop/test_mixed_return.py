@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.programs import require
 from tests.system.processes import (
     LOCAL,
     SERFCTL,
@@ -111,9 +112,13 @@ def test_serf_sees_no_tag_in_the_mark_of_a_reboot_and_passes_the_mark_on(agents)
     rebooting.join(serf)
     run(SERFCTL, "maint", "-enable", "-until-restart", f"-rpc-addr={rebooting.rpc_addr}")
     all_see_tags([serf], "rebooting", {"role": "web", "health": "maint"})
-    watching = agents.start("serfd", "watching", config={"return_timeout": "1s"})
+    # Meanwhile the two exchange their states, and each time Serf raises the time of the leave.
+    config = {"return_timeout": "5s", "gossip": {"push_pull_interval": "1s"}}
+    watching = agents.start("serfd", "watching", config=config)
     watching.join(serf)
     all_see([watching], rebooting="alive")
     run(SERFCTL, "leave", f"-rpc-addr={rebooting.rpc_addr}")
     status = partial(run, SERFCTL, "status", "-all", f"-rpc-addr={watching.rpc_addr}")
     until("it is overdue", lambda: "rebooting: not back from a reboot" in status().stdout)
+    run(require("serf"), "force-leave", f"-rpc-addr={serf.rpc_addr}", "rebooting")
+    until("it is given up", lambda: "Cluster:  no problems" in status().stdout)
