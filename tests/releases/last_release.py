@@ -17,6 +17,8 @@ from tempfile import TemporaryDirectory
 from tests.releases.sources import ROOT, extract
 
 PRODUCT = ["serfd", "plugins", "client", "conf", "packaging"]
+MENDED = ["tests/system/podman.py"]
+"""Helpers that made the release's tests fail at times. Today's replace them."""
 LISTINGS = {
     "docs/plugins/health.md": re.compile(r"^\| `\w+` .*", re.MULTILINE),
     "docs/reference/plugin-api.md": re.compile(r"^### SerfCluster\.\w+$", re.MULTILINE),
@@ -31,6 +33,8 @@ def build_tree(commit, tree):
     for name in PRODUCT:
         shutil.rmtree(tree / name)
         (tree / name).symlink_to(ROOT / name)
+    for name in MENDED:
+        shutil.copy(ROOT / name, tree / name)
     for name, entry in LISTINGS.items():
         released, today = ((root / name).read_text(encoding="utf-8") for root in (tree, ROOT))
         added = [each for each in entry.findall(today) if each not in released]

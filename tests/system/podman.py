@@ -4,6 +4,7 @@ import os
 import re
 import shutil
 import subprocess
+from functools import partial
 from pathlib import Path
 
 from tests.programs import PATH, require
@@ -60,6 +61,22 @@ class Podman:
 
     def __call__(self, *arguments: str, check: bool = True, limit: float = LIMIT) -> str:
         """Run a command of podman, and return its output."""
+        if arguments[:-1] == ("stop", "--time=0"):
+            return self._stop_at_once(arguments[-1])
+        return self._run(*arguments, check=check, limit=limit)
+
+    def _stop_at_once(self, name: str) -> str:
+        """Stop a container for certain, even if it is in a restart loop.
+
+        Between two of its runs, the `stop` of Podman 4.3 succeeds, but starts the next run.
+        """
+        started_at = partial(self._run, "inspect", "--format={{.State.StartedAt}}", name)
+        while True:
+            before, output = started_at(), self._run("stop", "--time=0", name)
+            if started_at(check=False) in (before, ""):
+                return output
+
+    def _run(self, *arguments: str, check: bool = True, limit: float = LIMIT) -> str:
         argv = [*self.host.prefix, require(self.program), *arguments]
         done = subprocess.run(argv, env=self._env, capture_output=True, text=True, timeout=limit)
         assert done.returncode == 0 or not check, done.stderr
