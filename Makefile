@@ -31,9 +31,10 @@ TEST_STAGES = test-fast+static test-daemons
 CI_COMPUTING = test-fast+static test-slow test-regressions+lowest$(and $(NEWEST),+newest)
 CI_WAITING = test-programs test-daemons
 CI_STAGES = $(CI_COMPUTING) / $(CI_WAITING)
-ALL_STAGES = $(CI_COMPUTING) test-release-compute sim+sweep sweep-outages \
+ALL_STAGES = $(CI_COMPUTING) test-release-compute test-seeds \
 	/ $(CI_WAITING) test-system test-release-wait / wheel test-systemd test-site
-NIGHTLY_STAGES = test-series lowest-rest$(and $(NEWEST),+newest-rest)
+NIGHTLY_STAGES = test-series test-release-series sim+sweep sweep-outages \
+	lowest-rest$(and $(NEWEST),+newest-rest)
 
 # What `make ci` takes from the long tests. `make test-all` runs the others, or else `make test-nightly`.
 REGRESSIONS = tests/lease_search tests/sim/test_regressions.py tests/sweep/test_regressions.py
@@ -63,7 +64,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # for that. Tests also run programs from their folders, which a container's /dev/shm does not allow.
 IN_MEMORY := $(shell findmnt --noheadings --output OPTIONS /dev/shm 2>/dev/null | grep -q noexec || \
 	{ test -w /dev/shm && echo /dev/shm; })
-check test-fast test-slow test-regressions test-series test-release-compute sweep sweep-outages \
+check test-fast test-slow test-regressions test-series test-release-compute test-release-series sweep sweep-outages \
 	lowest lowest-rest newest newest-rest: export TMPDIR := $(or $(TMPDIR),$(IN_MEMORY),/tmp)
 
 # The order of sets is the same in every run of the tests.
@@ -75,7 +76,7 @@ check lowest lowest-rest newest newest-rest: export PYTHONHASHSEED = 1
 .PHONY: help run demo test test-system test-systemd test-series check lowest newest lock format reference docs man sim sim-nightly \
 	sweep sweep-outages lease-search experiments mutants bench bench-release storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
 	test-all test-nightly compiled test-fast test-daemons test-slow test-regressions test-programs lowest-rest newest-rest \
-	test-release test-release-compute test-release-wait static formatted lint types
+	test-seeds test-release test-release-compute test-release-series test-release-wait static formatted lint types
 
 # Files that are built from the same commit are equal.
 deb release: export SOURCE_DATE_EPOCH ?= $(shell git log -1 --format=%ct 2>/dev/null || date +%s)
@@ -127,14 +128,22 @@ test-programs: .venv/dev
 test-series: .venv/dev  ## the further seeds of simulated clusters
 	$(BIN)/pytest $(COMPUTE) -m series $(REGRESSIONS:%=--ignore %)
 
+test-seeds:
+	$(MAKE) sim SEEDS=50
+	$(MAKE) sweep SEEDS=20
+	$(MAKE) sweep-outages SEEDS=10
+
 test-system: .venv/dev  ## the long system tests, and those beside other programs, that `make ci` leaves out
 	$(BIN)/pytest $(WAIT) -m "interop or long" $(PROGRAMS:%=--ignore %) --ignore tests/systemd
 
 test-release: .venv/dev  ## the RELEASE's tests of public behaviour against today's code
-	@scripts/stages test-release-compute test-release-wait
+	@scripts/stages test-release-compute test-release-series test-release-wait
 
 test-release-compute: .venv/dev
-	$(BIN)/python -m tests.releases.last_release $(RELEASE) $(COMPUTE) -m "$(NO_PROGRAMS)"
+	$(BIN)/python -m tests.releases.last_release $(RELEASE) $(COMPUTE) -m "$(NO_PROGRAMS) and not series"
+
+test-release-series: .venv/dev
+	$(BIN)/python -m tests.releases.last_release $(RELEASE) $(COMPUTE) -m "$(NO_PROGRAMS) and series"
 
 test-release-wait: .venv/dev
 	$(BIN)/python -m tests.releases.last_release $(RELEASE) $(WAIT) -m "not ($(NO_PROGRAMS))"
