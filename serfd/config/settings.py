@@ -222,6 +222,9 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     cluster_label: str = ""
     """Communicate only with nodes that have the same label, of at most 255 bytes; real Serf agents
     have none."""
+    cluster_label_verify: bool = True
+    """Refuse messages with another label, or without one. Set it to false on all nodes while you
+    add, change or remove the label of a running cluster."""
 
     cidrs_allowed: list[str] = field(default_factory=list)
     """Accept only members with an address in one of these networks, and gossip only from these
@@ -412,6 +415,9 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     0: no limit, except with own_process: 30s, or hook_timeout if that is longer."""
     own_process: bool = False
     """Give each plugin that is not bundled its own process, unless its table says otherwise."""
+    resync_members: bool = False
+    """Make up for the joins, leaves and failures that a plugin has missed or failed to handle. This
+    applies to each plugin that is not bundled, unless its table says otherwise."""
 
     tags: dict[str, str] = field(default_factory=dict)
     """What this node announces about itself."""
