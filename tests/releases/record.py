@@ -30,6 +30,7 @@ HAS_SERVICES = serfd.__version__ not in ("0.1.0", "0.2.0")
 HAS_DRAINS = HAS_SERVICES and serfd.__version__ != "0.3.0"
 HAS_WITHDRAWALS = HAS_DRAINS and serfd.__version__ != "0.4.0"
 HAS_OUTAGES = HAS_WITHDRAWALS and serfd.__version__ != "0.5.0"
+HAS_BRAKES = HAS_OUTAGES and serfd.__version__ != "0.6.0"
 KEYS = ["MDEyMzQ1Njc4OWFiY2RlZg==", "ZmVkY2JhOTg3NjU0MzIxMA=="]
 RUNNER = """
 [plugins.runner]
@@ -270,6 +271,49 @@ def record_deploys(folder):
         cluster.stop()
 
 
+def record_stopped_deploy(folder):
+    """n1 stops at second 100. A stop has ended the deploy of version 8, and n1 is back on 7."""
+    from serfd.ctl.commands.run import request
+    from serfd.ctl.job_secret import sealed
+
+    secret = "correct horse battery staple"
+    ship = {
+        "command": ["true", "{version}"],
+        "arguments": {"version": "[0-9]+"},
+        "version": "v{version}",
+        "drain": "web",
+        "healthy_for": "5s",
+        "converge": True,
+    }
+    cluster = SerfCluster(2, state_dir=str(folder), services={"web": {"port": 80}})
+    with cluster, cluster.errors_allowed():
+        cluster.load("runner", on=cluster.names, secret=secret, jobs={"ship": ship})
+        cluster.run(5)
+        cluster.user_event("run", request("ship", {"version": "7"}, secret))
+        cluster.run(30)
+        cluster.user_event("run", stopped := request("ship", {"version": "8"}, secret))
+        cluster.run(3)
+        order = {"stop": json.loads(stopped.partition(b" ")[2])["id"], "author": "ada"}
+        cluster.query("run-stop", sealed(json.dumps(order).encode(), secret), timeout=0.5)
+        cluster.run(100 - cluster.now)
+        cluster.stop()
+    shutil.rmtree(folder / "n2")
+
+
+def record_details_of_instances(folder):
+    """n1 stops at second 100. It misses n3 with its instance, and has a check with `show_body`."""
+    with SerfCluster(3, state_dir=str(folder)) as cluster:
+        cluster.set_service("n3", "db", port=5432, tags=["primary"], meta={"city": "Köln"})
+        check = {"http": f"http://127.0.0.1:{free_port()}/", "show_body": True, "interval": "1h"}
+        cluster.load(Provider).agent.registry.register("api", {"port": 9002, "check": check})
+        cluster.run(5)
+        cluster.fail("n3")
+        cluster.run(100 - cluster.now)
+        cluster.stop()
+    for other in folder.glob("n[23]"):
+        shutil.rmtree(other)
+
+
 def record_crash(folder):
     """n1 stops at second 100. Of its two containers, one has crashed and one was stopped."""
     from tests.plugins.containers.mock_engine import SOCKET, MockEngine
@@ -422,4 +466,7 @@ if __name__ == "__main__":
             record_deploys(stored / "deploys")
             record_crash(stored / "crash")
             record_added_packages(stored / "packages", Path(temporary))
+        if HAS_BRAKES:
+            record_stopped_deploy(stored / "stopped")
+            record_details_of_instances(stored / "details")
         shutil.copytree(stored, HERE / "stored")

@@ -15,6 +15,7 @@ COMMITS = {
     "0.4.0": "1c5f72d9",
     "0.5.0": "5657c834",
     "0.6.0": "673aac37",
+    "0.7.0": "bf87fccc",
 }
 LAST = list(COMMITS)[-1]
 """The version of the last release."""

@@ -453,3 +453,34 @@ def test_the_packages_that_the_operator_has_named(stored):
             "wheel": "serfd_greeting-1-py3-none-any.whl",
         }
     }
+
+
+@since("0.7.0")
+def test_the_runner_remembers_a_stopped_deploy_and_its_rollback(restarted):
+    ship = {"command": ["false"], "version": "v7", "drain": "web", "converge": True}
+    table = {"jobs": {"ship": ship}, "secret": "correct horse battery staple"}
+    cluster = restarted("stopped", {Bystander: {}, "runner": table}, services={"web": {"port": 80}})
+    agent, found = cluster.plugin("bystander").agent, []
+    cluster.run(30)
+    agent.cluster_deploys().addBoth(found.append)
+    cluster.run(5)
+    (web,) = found[0].services
+    results = [(each.version, each.result) for each in web.deploys]
+    assert results == [("v8", "failed"), ("v7", "succeeded")]
+    assert "stopped by ada" in str(web.deploys[0])
+    assert web.versions["n1"].version == "v7"
+    assert [each.health for each in agent.me.services] == ["passing"]
+
+
+@since("0.7.0")
+def test_a_missing_instance_keeps_its_tags_and_a_check_its_show_body(restarted, stored, tmp_path):
+    earlier = read_state(stored / "details/services.json")["checks"]
+    cluster = restarted("details", {Bystander: {}})
+    cluster.plugin().agent.registry.register("cache", {"port": 9003})  # so that the file is written
+    cluster.run(5)
+    cluster.stop()
+    assert read_state(tmp_path / "state/services.json")["checks"] == earlier
+    assert earlier["service:api"]["whole"]["show_body"]
+    (missing,) = read_state(tmp_path / "state/members.json")["missing"]
+    (instance,) = missing["instances"]
+    assert (instance["tags"], instance["meta"]) == (["primary"], {"city": "Köln"})
