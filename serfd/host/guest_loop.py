@@ -19,7 +19,7 @@ from twisted.python.failure import Failure
 
 from serfd.host import nested_loops
 from serfd.host.attribution import OWNER, Authors, Owner, call_of
-from serfd.host.guest_tasks import Guest, Steps, StockTask, Task, replace_stock_task
+from serfd.host.guest_tasks import Guest, Steps, StockTask, Task, moved_to, replace_stock_task
 from serfd.host.watchdog import Interrupted
 from serfd.net.threads import Executors
 
@@ -113,6 +113,8 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
     def call_soon(  # type: ignore[override]
         self, callback: Any, *args: Any, context: Context | None = None
     ) -> asyncio.Handle:
+        if args and (own := moved_to(args[0])) is not None:  # a callback of that future
+            return own.call_soon(callback, *args, context=context)
         due = self._callback(callback, args, context)
         self._schedule(due)
         return due.handle

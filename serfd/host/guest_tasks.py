@@ -68,6 +68,47 @@ def replace_stock_task() -> None:
         vars(module)["Task"] = Task
 
 
+def move_future(future: "asyncio.Future[Any]", own: asyncio.AbstractEventLoop) -> None:
+    """Let a future of the plugins' loop belong to the loop `own`, which then runs its callbacks.
+
+    asyncio cannot change a future's loop. But it asks `get_loop` which one that is, and
+    `GuestLoop.call_soon` passes the callbacks on.
+    """
+    moved: Any = future
+    moved.get_loop, moved.serfd_moved_to = lambda: own, own
+
+
+def moved_to(value: object) -> asyncio.AbstractEventLoop | None:
+    """Return the loop to which a future was moved; None for any other value."""
+    return getattr(value, "serfd_moved_to", None) if isinstance(value, asyncio.Future) else None
+
+
+def move_task(task: "asyncio.Task[Any]", guest: Guest, own: asyncio.AbstractEventLoop) -> None:
+    """Run the coroutine of an unstarted task in a new task on `own`.
+
+    The old task never takes a step. It serves as the future that gets the new one's outcome.
+    """
+    steps: Any = task.get_coro()
+
+    async def run() -> None:
+        asyncio.Future.set_result(task, await steps.inner)
+
+    def ended(_: object) -> None:
+        if runner.cancelled():
+            steps.close()  # it may not have started
+            asyncio.Future.cancel(task)
+        elif (error := runner.exception()) is not None:
+            asyncio.Future.set_exception(task, error)
+
+    runner = StockTask(run(), loop=own, name=task.get_name(), context=guest.withdraw(task))
+    runner.add_done_callback(ended)
+    if task.cancelling():
+        runner.cancel()
+    move_future(task, own)
+    for method in ("cancel", "cancelling", "uncancel"):
+        setattr(task, method, getattr(runner, method))
+
+
 class Cancelled(asyncio.CancelledError, defer.CancelledError):
     """An awaited Deferred was cancelled; code for either library recognizes it."""
 

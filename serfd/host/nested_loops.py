@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import wraps
 from typing import Any
 
-from serfd.host.guest_tasks import Guest, StockTask
+from serfd.host.guest_tasks import Guest, StockTask, move_future, move_task
 
 _DEPTH_MAX = 4
 """Levels of arguments and lists that are searched, as in `wait_for(wait([task]), 5)`."""
@@ -54,7 +54,7 @@ def _pausing(run: Callable[..., Any], take_over: Callable[..., None] | None) -> 
 
 def _take_all(guest: Guest, own: asyncio.AbstractEventLoop) -> None:
     for task in guest.unstarted_tasks():
-        _move_task(task, guest, own)
+        move_task(task, guest, own)
 
 
 def _take_awaited(guest: Guest, own: asyncio.AbstractEventLoop, future: Any) -> None:
@@ -62,11 +62,11 @@ def _take_awaited(guest: Guest, own: asyncio.AbstractEventLoop, future: Any) -> 
     unstarted = set(guest.unstarted_tasks())
     for each in dict.fromkeys(_futures_in(future, _DEPTH_MAX) if unstarted else ()):
         if each in unstarted:
-            _move_task(each, guest, own)
+            move_task(each, guest, own)
         elif (children := _children(each)) and all(it.get_loop() is own for it in children):
-            _move_future(each, own)
+            move_future(each, own)
     if type(future) is asyncio.Future and future.get_loop() is guest and not future.done():
-        _move_future(future, own)
+        move_future(future, own)
         _take_all(guest, own)  # any of them may be the one that sets its result
 
 
@@ -93,21 +93,3 @@ def _futures_in(value: object, depth: int) -> Iterator["asyncio.Future[Any]"]:
 def _children(future: "asyncio.Future[Any]") -> list["asyncio.Future[Any]"]:
     """Return the futures that a result of `gather` still waits for; of other futures, none."""
     return [child for child in getattr(future, "_children", ()) if not child.done()]
-
-
-def _move_task(task: "asyncio.Task[Any]", guest: Guest, own: asyncio.AbstractEventLoop) -> None:
-    steps: Any = task.get_coro()
-    callbacks, is_cancelled = task._callbacks or (), task.cancelling()
-    context = guest.withdraw(task)
-    StockTask.__init__(task, steps.inner, loop=own, name=task.get_name(), context=context)
-    for function, its_context in callbacks:
-        task.add_done_callback(function, context=its_context)
-    if is_cancelled:
-        task.cancel()
-
-
-def _move_future(future: "asyncio.Future[Any]", own: asyncio.AbstractEventLoop) -> None:
-    callbacks = future._callbacks or ()
-    asyncio.Future.__init__(future, loop=own)  # a future's loop cannot be set in another way
-    for function, context in callbacks:
-        future.add_done_callback(function, context=context)

@@ -180,6 +180,22 @@ def test_a_hooks_own_loop_that_names_no_task_gets_all_new_ones(run, blocking):
     assert seen == ["done"]
 
 
+def test_a_task_on_a_hooks_own_loop_returns_raises_and_is_cancelled_as_usual(run):
+    cluster, seen = run("""
+        async def fail(): raise KeyError("lost")
+        async def cancel(): slow.cancel()
+        early, slow = (asyncio.ensure_future(asyncio.sleep(60)) for _ in range(2))
+        early.cancel()
+        works = asyncio.sleep(0, 7), fail(), early, slow, cancel()
+        loop = asyncio.new_event_loop()
+        results = loop.run_until_complete(asyncio.gather(*works, return_exceptions=True))
+        seen.extend([results[0], *(type(each).__name__ for each in results[1:4])])
+        seen.extend([slow.cancelled(), asyncio.all_tasks(loop)]), loop.close()
+    """)
+    assert seen == [7, "KeyError", "CancelledError", "CancelledError", True, set()]
+    assert cluster.stats().errors == 0
+
+
 MAKERS = [
     "asyncio.Task(work(), loop=loop)",
     "asyncio.tasks.Task(work())",
