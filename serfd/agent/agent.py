@@ -93,6 +93,9 @@ class Agent(RunningNode):
         runs in its own process has a separate table."""
         self.plugins: Callable[[], Sequence[PluginStats]] = tuple
         """Returns each plugin's state and counts of calls. The daemon sets this function."""
+        self.resync_of: Callable[[str], Any] = lambda plugin: None
+        """Returns the `Resync` of a plugin that has `resync_members`, or None. The plugins' host
+        sets this function."""
         self.before_leave: Callable[[], Deferred[None]] = lambda: succeed(None)
         """Lets the plugins prepare for this node's leave; never fails. The daemon sets it."""
         self.reload: Callable[[], None] = lambda: None

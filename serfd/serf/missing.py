@@ -111,6 +111,10 @@ class MissingMembers:
         """Whether at most one other member was present before this node's restart."""
         return self._present_before is not None and self._present_before <= 1
 
+    def has_left(self, name: str) -> bool:
+        """Whether a leave of this member is remembered. The member may have returned since."""
+        return name in self._leaves
+
     # What the membership reports.
 
     def member_is_back(self, name: str) -> None:
