@@ -18,6 +18,7 @@ from serfd.agent.agent import Agent
 from serfd.formats import Unknowns
 from serfd.gossip.leases.voter import DURATION_MAX, Memory
 from serfd.storage.atomic_file import sync_directory
+from serfd.storage.outdated_files import set_aside
 from serfd.storage.state_file import StateFile, load_with_unknowns
 
 FILE = "votes.json"
@@ -66,6 +67,13 @@ class VoterFile:
         if found is None or path is None:
             return
         stored, is_whole = found
+        if stored.node != self._name:
+            set_aside(path, "this node had another name when it was written", level=logging.INFO)
+            return
+        if stored.history != _history_files(path.parent):
+            why = "an older release has run since it was written, or state_dir was copied"
+            set_aside(path, why, level=logging.INFO)
+            return
         try:
             path.unlink()
             sync_directory(str(path))  # or a power cut could bring it back
@@ -73,7 +81,7 @@ class VoterFile:
             _log.warning("Ignoring %s, which cannot be deleted: %s", path, error.strerror)
             return
         # A voter that lacks one request could grant a lease twice, so it uses all or none.
-        if is_whole and stored.node == self._name and stored.history == _history_files(path.parent):
+        if is_whole:
             now = agent.reactor.seconds()
             # It may be too short, but not too long. After a reboot, it is at least the uptime.
             downtime = now - stored.uptime if now >= stored.uptime else now

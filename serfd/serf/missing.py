@@ -94,7 +94,8 @@ class MissingMembers:
         self._members = members
         self._clock = clock
         self._own_name = own_name
-        self._timeout = timeout
+        self.timeout = timeout
+        """Seconds after which a missing member, or a leave, is forgotten."""
         self._contact = contact
         mapping = context.sizes.mapping
         self.by_name: BoundedMap[str, Missing] = mapping("missing members", MISSING_MAX)
@@ -168,7 +169,7 @@ class MissingMembers:
 
     def reap(self) -> None:
         """Forget the missing members and the leaves that are older than the timeout."""
-        oldest = self._time.now - self._timeout
+        oldest = self._time.now - self.timeout
         for name in [name for name, each in self.by_name.items() if each.at < oldest]:
             self._give_up(name)
         for name in [name for name, each in self._leaves.items() if each.at < oldest]:
@@ -223,7 +224,7 @@ class MissingMembers:
         Those who were present count as missing from now until they are met, because after a power
         cut of the whole cluster nobody has seen them fail.
         """
-        present = memory.present if elapsed <= self._timeout else []
+        present = memory.present if elapsed <= self.timeout else []
         self._present_before = len(memory.present)
         missing = [replace(row, age=row.age + elapsed) for row in memory.missing]
         missing += [replace(row, age=0.0, is_presumed=True) for row in present]
@@ -256,7 +257,7 @@ class MissingMembers:
     def _name_in(self, row: MemberRow | LeaveRow) -> str:
         """Return the name of the row's member; empty if the row is too old or invalid."""
         name = row.name.decode("utf-8", "surrogateescape")
-        return name if row.age <= self._timeout and name_fault(name) is None else ""
+        return name if row.age <= self.timeout and name_fault(name) is None else ""
 
     def _is_news(self, name: str, row: MemberRow) -> bool:
         record, leave = self._members.get(name), self._leaves.get(name)

@@ -29,6 +29,15 @@ def test_rotated_keys_survive_restarts_until_the_setting_is_edited(start, tmp_pa
     assert [start(key).keys for key in (A, A, C, A)] == [[B], [B], [C], [A]]
 
 
+def test_keys_that_an_edit_replaces_are_logged_as_replaced_and_never_copied(
+    start, tmp_path, caplog
+):
+    start(A).save((B,))
+    start(C)
+    assert "encrypt_key was edited, and replaces the keys" in caplog.text
+    assert [path.name for path in (tmp_path / "state").iterdir()] == [ROTATED_KEYS]
+
+
 def test_an_edit_in_the_middle_of_a_rotation_keeps_the_old_key(start):
     start(A).save((A, B))
     assert start(B).keys == start(B).keys == [B, A]

@@ -13,7 +13,7 @@ from serfd.agent.view.watches import Watches
 from serfd.events import Event, Member, MemberEvent, MemberEventKind, Trust, health_in
 from serfd.net.timer import Timer
 from serfd.serf.missing import Memory
-from serfd.storage.history_file import releases_since
+from serfd.storage.outdated_files import set_aside, set_aside_after_older_release
 from serfd.storage.state_file import StateFile
 
 if TYPE_CHECKING:
@@ -48,17 +48,20 @@ class MembersFile:
         self._missing = node.layer.missing
         self._watches = watches
         self._timer = Timer(agent.reactor, self._write)
-        self._file = StateFile(Path(state_dir) / FILE, self._stored, agent.in_thread, agent.reactor)
+        path = Path(state_dir) / FILE
+        self._file = StateFile(path, self._stored, agent.in_thread, agent.reactor)
         self._file.problem.connect(agent.report_problem)
         self._is_in_use = False
         """Whether there is a file, or something to store. A node that was always alone has none."""
         self._is_due = False
+        # The cluster goes back to 0.5.0, retires n3, and is upgraded again. Nobody is left who
+        # remembers that leave, so the file would make n3 missing.
+        set_aside_after_older_release(path, path.with_name(history.FILE), FIRST_RELEASE)
         if (stored := self._file.read(Stored)) is not None:
-            started = releases_since(Path(state_dir) / history.FILE, stored.written)
-            # The cluster goes back to 0.5.0, retires n3, and is upgraded again. Nobody is left who
-            # remembers that leave, so the file would make n3 missing.
-            if all(release >= FIRST_RELEASE for release in started):
-                self._missing.restore(stored, max(0.0, agent.wall_clock() - stored.written))
+            elapsed = max(0.0, agent.wall_clock() - stored.written)
+            self._missing.restore(stored, elapsed)
+            if elapsed > self._missing.timeout:
+                set_aside(path, f"its date is {elapsed:.0f} s ago, more than reconnect_timeout")
             self._is_in_use = True
         self._version = self._missing.version
         self._unsubscribe = agent.subscribe(self._happened)

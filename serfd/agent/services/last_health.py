@@ -5,6 +5,7 @@ the first new ones. They are worthless after a reboot, or if serfd was away for 
 stopped or has crashed. `LastResults` is that rule; `LastHealth` applies it to the checks.
 """
 
+import logging
 from collections.abc import Mapping
 from math import inf
 from pathlib import Path
@@ -17,6 +18,7 @@ from serfd.agent.running_node import RunningNode
 from serfd.agent.services.definitions import NODE
 from serfd.checks.verdict import Health
 from serfd.net.timer import Timer
+from serfd.storage.outdated_files import set_aside
 from serfd.storage.state_file import StateFile
 from serfd.subprocesses.pid_file import boot_id
 
@@ -65,7 +67,7 @@ class LastResults(Generic[T]):
         """When the results that serfd's previous run stored expire, in seconds on the reactor's
         clock."""
         stored_type: Any = _Stored
-        self._earlier = self._trusted(self._file.read(stored_type[result_type]))
+        self._earlier = self._trusted(path, self._file.read(stored_type[result_type]))
         self._file.expire_unknown(self.expires_at - node.reactor.seconds())
         self._current: Mapping[str, T] | None = None if self._earlier else {}
         """The results to store for serfd's next run; None while the file has those of its previous
@@ -88,11 +90,21 @@ class LastResults(Generic[T]):
         _ = self._file.stop()
         return self._file.save()
 
-    def _trusted(self, stored: _Stored[T] | None) -> Mapping[str, T]:
-        if not (stored and self._boot and stored.boot == self._boot) or stored.stopped_at is None:
+    def _trusted(self, path: Path | None, stored: _Stored[T] | None) -> Mapping[str, T]:
+        if path is None or stored is None:
             return {}
-        self.expires_at = stored.stopped_at + STOP_TIME_MAX
-        return stored.healthy
+        if not self._boot or stored.boot != self._boot:
+            why = "it is not from this boot of the machine"
+        elif stored.stopped_at is None:
+            why = "serfd has crashed at an unknown time"
+        elif self._node.reactor.seconds() > stored.stopped_at + STOP_TIME_MAX:
+            why = f"serfd was down for more than {STOP_TIME_MAX:g} s"
+        else:
+            self.expires_at = stored.stopped_at + STOP_TIME_MAX
+            return stored.healthy
+        if stored.healthy:
+            set_aside(path, why, level=logging.INFO)
+        return {}
 
     def _as_stored(self) -> _Stored[T]:
         return _Stored(self._boot, self._node.reactor.seconds(), self._current or {})

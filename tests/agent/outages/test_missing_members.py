@@ -135,20 +135,36 @@ def test_the_file_is_written_for_a_new_instance_but_not_for_a_change_of_health(s
 
 
 @pytest.mark.parametrize(
-    ("release", "after", "is_missed"),
-    [("0.5.0", 1, False), ("0.5.0", -1, True), ("0.6.0", 1, True)],
+    ("starts", "is_missed"),
+    [({"0.6.0": 1e10, "0.5.0": 1.0}, False), ({"0.5.0": 1e10, "0.6.0": 1.0}, True)],
 )
 def test_the_file_is_no_evidence_if_a_release_has_run_since_that_does_not_know_it(
-    shop, tmp_path, release, after, is_missed
+    shop, tmp_path, starts, is_missed
 ):
     shop = shop(2, owner="n2", state_dir=tmp_path)
     shop.cluster.fail("n2")
     shop.cluster.stop("n1")
-    date = json.loads((tmp_path / "members.json").read_text())["state"]["written"] + after
+    stored = (tmp_path / "members.json").read_bytes()
     with closing(HistoryFile(tmp_path / "history.sqlite")) as history:
-        history.append([HistoryEntry(date, "start", "n1", f"serfd {release} started")])
+        for release, date in starts.items():
+            history.append([HistoryEntry(date, "start", "n1", f"serfd {release} started")])
     shop.cluster.restart("n1")
     assert bool(shop.agent("n1").missing_members()) is is_missed
+    assert [it.read_bytes() for it in tmp_path.glob("*.outdated")] == (
+        [] if is_missed else [stored]
+    )
+
+
+def test_a_file_whose_date_is_too_old_is_kept_as_a_copy(shop, tmp_path, caplog):
+    shop = shop(2, owner="n2", state_dir=tmp_path)
+    shop.cluster.fail("n2")
+    shop.cluster.stop("n1")
+    stored = json.loads((tmp_path / "members.json").read_text())
+    stored["state"]["written"] -= 365 * 86400
+    (tmp_path / "members.json").write_text(json.dumps(stored))
+    shop.cluster.restart("n1")
+    assert json.loads((tmp_path / "members.json.outdated").read_text()) == stored
+    assert "more than reconnect_timeout" in caplog.text
 
 
 def test_tags_that_are_too_long_are_forgotten_but_not_their_instances(shop, monkeypatch):
