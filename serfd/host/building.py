@@ -113,6 +113,8 @@ class LoadedPlugin:
     """Its own process, which then has the real settings, definition, instance and hooks."""
     event_retries: int = 0
     """How often an event is delivered again after its hook has failed."""
+    resync_members: bool = False
+    """Whether serfd makes up for the joins, leaves and failures that the plugin has missed."""
 
     @property
     def module_name(self) -> str:
@@ -210,6 +212,7 @@ def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
         warnings=prepared.warnings,
         is_bundled=found.is_bundled,
         event_retries=prepared.host_keys.event_retries,
+        resync_members=prepared.host_keys.resync_members,
         is_dropped=found.is_dropped,
     )
 

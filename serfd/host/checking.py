@@ -27,7 +27,7 @@ NEEDED_PERMISSIONS = "needed_permissions"
 
 HOST_KEYS = ("plugin", "durable", "hook_timeout")
 """The keys of a plugin's table that are serfd's own."""
-PROCESS_KEYS = ("own_process", "memory_limit", "event_retries")
+PROCESS_KEYS = ("own_process", "memory_limit", "event_retries", "resync_members")
 """Also serfd's, unless the plugin has a setting of that name."""
 _BYTES = {"MB": 10**6, "GB": 10**9, "MiB": 1 << 20, "GiB": 1 << 30}
 
@@ -49,6 +49,7 @@ class HostKeys(NamedTuple):
     """The most resident bytes of its own process; 0: no limit."""
     event_retries: int = 0
     """How often an event is delivered again after its hook has failed."""
+    resync_members: bool = False
 
 
 def split_table(name: str, table: Mapping[str, Any]) -> tuple[dict[str, Any], HostKeys]:
@@ -96,7 +97,12 @@ def with_process_keys(
     retries = given.get("event_retries", 0)
     if type(retries) is not int or retries < 0:
         raise invalid("event_retries", "a whole number, 0 or more")
-    return keys._replace(own_process=own_process, memory_limit=limit, event_retries=retries)
+    resync = given.get("resync_members", keys.resync_members)
+    if not isinstance(resync, bool):
+        raise invalid("resync_members", "true or false")
+    return keys._replace(
+        own_process=own_process, memory_limit=limit, event_retries=retries, resync_members=resync
+    )
 
 
 # Hooks

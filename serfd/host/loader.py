@@ -229,7 +229,15 @@ class _Loader:
         find = partial(self._enabled.find, name, keys.plugin)
         # A plugin's folder may have a virtual environment, with tens of thousands of files.
         found = find() if self._blocking else await self._agent.in_thread(find)
-        keys = keys._replace(own_process=self._config.own_process and not found.is_bundled)
+        if not found.is_bundled:
+            keys = keys._replace(
+                own_process=self._config.own_process, resync_members=self._config.resync_members
+            )
+        elif table.get("resync_members") is True and keys.plugin != SCRIPT_PLUGIN:
+            raise ConfigError(
+                f"key 'resync_members' in [plugins.{name}]: of the bundled plugins, only "
+                f"{SCRIPT_PLUGIN} takes it; the others keep track of the members themselves"
+            )
         if held is not None and (kept := await self._kept(held, found, table, keys)) is not None:
             return kept
         # Only the import shows whether `own_process` is a setting of the plugin itself.
@@ -253,7 +261,11 @@ class _Loader:
         if (held.source, held.digest) != (found.source, found.digest):
             return None
         in_daemon = HostKeys(
-            keys.plugin, held.durable, held.hook_timeout, event_retries=held.event_retries
+            keys.plugin,
+            held.durable,
+            held.hook_timeout,
+            event_retries=held.event_retries,
+            resync_members=held.resync_members,
         )
         keys = with_process_keys(held.name, table, keys, held.setting_names)
         if keys != (in_daemon if held.child is None else held.child.host_keys):
