@@ -328,6 +328,8 @@ def _definition(module: ModuleType, source: str) -> Definition:
     found = getattr(module, "Plugin", None)
     if isinstance(found, type):
         return found
+    if isinstance(found, ModuleType) and found is not module:  # as in the testing kit's stand-ins
+        return _definition(found, source)
     if any(hook_options(each) is not None for each in vars(module).values()):
         return module
     raise ConfigError(
