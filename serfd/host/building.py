@@ -20,11 +20,11 @@ from serfd.host.checking import (
     Definition,
     HostKeys,
     check_hooks,
-    check_init,
+    constructor,
     hook_options,
-    takes_arguments,
     typed_settings,
 )
+from serfd.host.dead_hooks import dead_hooks
 from serfd.host.finding import Found, PluginFile, run_plugin_code
 from serfd.host.plugin_agent import PluginAgent
 from serfd.host.plugin_log import adopt_logger
@@ -139,19 +139,13 @@ class Prepared(Struct, frozen=True):
     settings: Struct | None
     module: ModuleType | None
     warnings: Sequence[str]
+    make: Callable[[PluginAgent], object]
+    """Makes the instance."""
 
     @property
     def setting_names(self) -> frozenset[str]:
         """The keys of the plugin's own settings."""
         return frozenset(() if self.settings is None else self.settings.__struct_encode_fields__)
-
-    def build(self, agent: PluginAgent) -> object:
-        """Make the instance. A class without `__init__` gets no arguments."""
-        if isinstance(self.definition, ModuleType):
-            return ModulePlugin(self.definition)
-        if not takes_arguments(self.definition):
-            return self.definition()
-        return self.definition(agent, *([] if self.settings is None else [self.settings]))
 
 
 def prepare(found: Found, table: Mapping[str, Any], host_keys: HostKeys) -> Prepared:
@@ -162,13 +156,21 @@ def prepare(found: Found, table: Mapping[str, Any], host_keys: HostKeys) -> Prep
     if not found.is_bundled:
         home = definition.__name__ if isinstance(definition, ModuleType) else definition.__module__
         adopt_logger(home, found.name)
-    warnings = check_hooks(found.name, definition, module)
+    check_hooks(found.name, definition)
+    # Parsing the bundled files again would only slow down the start.
+    content = found.content if isinstance(found, PluginFile) and not found.is_bundled else b""
+    warnings = dead_hooks(definition, module, content)
+    for warning in warnings:
+        log.warning("plugin %s: %s", found.name, warning)
     settings = typed_settings(found.name, definition, table)
     if settings is not None and any(isinstance(v, TlsFiles) for v in structs.astuple(settings)):
         import_tls()  # now, because gossip does not run yet when the daemon starts
-    if isinstance(definition, type):
-        check_init(found.name, definition, settings)
-    return Prepared(found, table, host_keys, definition, settings, module, warnings)
+    make = (
+        constructor(found.name, definition, settings)
+        if isinstance(definition, type)
+        else lambda agent: ModulePlugin(definition)
+    )
+    return Prepared(found, table, host_keys, definition, settings, module, warnings, make)
 
 
 def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
@@ -179,7 +181,7 @@ def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
     found = prepared.found
     path = found.path if isinstance(found, PluginFile) else None
     plugin: object = run_plugin_code(
-        lambda: prepared.build(agent),
+        lambda: prepared.make(agent),
         f"plugin {found.name!r} could not be built from [plugins.{found.name}]",
         path,
     )

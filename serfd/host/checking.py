@@ -1,10 +1,10 @@
 """Checks a plugin before it is built: its hooks, its table and its settings."""
 
 import inspect
-import logging
 import re
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from types import ModuleType
 from typing import Any, NamedTuple, TypeAlias, get_args
 
@@ -30,9 +30,6 @@ HOST_KEYS = ("plugin", "durable", "hook_timeout")
 PROCESS_KEYS = ("own_process", "memory_limit", "event_retries", "resync_members")
 """Also serfd's, unless the plugin has a setting of that name."""
 _BYTES = {"MB": 10**6, "GB": 10**9, "MiB": 1 << 20, "GiB": 1 << 30}
-
-
-log = logging.getLogger("serfd.hooks.checking")
 
 
 class HostKeys(NamedTuple):
@@ -116,25 +113,13 @@ def hook_options(attribute: object) -> Mapping[str, Any] | None:
     return options if isinstance(options, Mapping) else None
 
 
-def check_hooks(
-    name: str, definition: Definition, module: ModuleType | None = None
-) -> Sequence[str]:
-    """Refuse hooks that could not be called, and return warnings about probable mistakes.
-
-    `module` is that of the plugin's file. Raises ConfigError.
-    """
+def check_hooks(name: str, definition: Definition) -> None:
+    """Raise ConfigError if a plugin has hooks that could not be called."""
     implemented: dict[str, str] = {}
-    warnings = [] if module is None or definition is module else _stray_hooks(module)
     for attribute in dir(definition):
         static = inspect.getattr_static(definition, attribute)
         options = hook_options(static)
         if options is None:
-            if attribute in HOOKS and inspect.isroutine(static) and _is_own(static, definition):
-                kind = "method" if isinstance(definition, type) else "function"
-                warnings.append(
-                    f"{kind} {attribute} has the name of a hook but no @hookimpl; it is never "
-                    "called"
-                )
             continue
         hook = options["specname"] or attribute
         function = getattr(static, "__func__", static)
@@ -153,25 +138,6 @@ def check_hooks(
             )
         implemented[hook] = attribute
         _check_arguments(attribute, hook, static, definition, place)
-    for warning in warnings:
-        log.warning("plugin %s: %s", name, warning)
-    return warnings
-
-
-def _stray_hooks(module: ModuleType) -> list[str]:
-    """Return a warning for each hook that is defined outside of the plugin's class."""
-    return [
-        f"function {name} is outside of the class Plugin; it is never called"
-        for name, value in vars(module).items()
-        if inspect.isroutine(value) and hook_options(value) is not None and _is_own(value, module)
-    ]
-
-
-def _is_own(function: object, definition: Definition) -> bool:
-    """Whether a function is defined here; an imported one may be named like a hook by chance."""
-    return isinstance(definition, type) or (
-        getattr(function, "__module__", None) == definition.__name__
-    )
 
 
 def _check_kind(attribute: str, function: Any, options: Mapping[str, Any], place: str) -> None:
@@ -233,24 +199,26 @@ def _check_argument(
 # Arguments and settings
 
 
-def takes_arguments(make: type) -> bool:
-    """Whether a class has a constructor of its own."""
-    own = (name for base in make.__mro__ if base is not object for name in vars(base))
-    return not {"__init__", "__new__"}.isdisjoint(own)
+def constructor(name: str, make: type, settings: Struct | None) -> Callable[[object], object]:
+    """Return a function that gets the agent and makes an instance of a plugin's class.
 
-
-def check_init(name: str, make: type, settings: Struct | None) -> None:
-    """Raise ConfigError if the class cannot be called with the agent and its settings."""
-    given = () if settings is None else (settings,)
-    try:
-        if takes_arguments(make):
-            inspect.signature(make).bind(None, *given)
-    except TypeError:
-        arguments = "agent, settings" if given else "agent"
-        raise ConfigError(
-            f"plugin {name!r}: __init__ must take (self, {arguments}), found "
-            f"{inspect.signature(make)}{_settings_hint(make)}"
-        ) from None
+    An `__init__` without `agent` gets the settings if it names them, and otherwise nothing.
+    Raises ConfigError if it needs other arguments.
+    """
+    own = (each for base in make.__mro__ if base is not object for each in vars(base))
+    if {"__init__", "__new__"}.isdisjoint(own):
+        return lambda agent: make()
+    signature = inspect.signature(make)
+    given = {} if settings is None else {"settings": settings}
+    with suppress(TypeError):
+        signature.bind(None, *given.values())
+        return lambda agent: make(agent, *given.values())
+    if signature.parameters.keys() <= given.keys():
+        return lambda agent: make(**{each: given[each] for each in signature.parameters})
+    raise ConfigError(
+        f"plugin {name!r}: __init__ must take (self, {', '.join(['agent', *given])}), found "
+        f"{signature}{_settings_hint(make)}"
+    )
 
 
 def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) -> Struct | None:

@@ -15,6 +15,7 @@ from msgspec import Struct, structs
 from serfd.config.load import OWN_TABLES
 from serfd.errors import ConfigError, UnavailableError
 from serfd.host.checking import Definition, hook_options
+from serfd.host.dead_hooks import classes_with_hooks
 from serfd.host.drop_ins import INIT, PLUGIN_NAME
 from serfd.host.installed_packages import may_have_entry_points
 from serfd.host.other_writers import other_writers
@@ -348,5 +349,7 @@ def _missing(module: ModuleType) -> str:
     for name, value in own.items():
         if name in HOOKS and inspect.isroutine(value):
             return f"; the function {name} has the name of a hook but no @hookimpl"
+    for marked, _ in classes_with_hooks(module):
+        return f"; the class {marked.__name__} must be named Plugin"
     near = nearest("Plugin", [name for name, value in own.items() if isinstance(value, type)])
     return f"; the class {near} must be named Plugin" if near else ""

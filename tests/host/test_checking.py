@@ -217,6 +217,29 @@ def test_a_class_without_init_needs_no_arguments(plugins):
     assert b.settings.x == 0
 
 
+@pytest.mark.parametrize(
+    ("settings", "arguments", "got"),
+    [
+        (False, "", []),
+        (True, "", []),
+        (True, "settings", ["Settings"]),
+        (True, "*, settings", ["Settings"]),
+        (False, "node", ["PluginAgent"]),
+        (True, "node, options", ["PluginAgent", "Settings"]),
+    ],
+)
+def test_init_may_leave_out_the_agent(plugins, settings, arguments, got):
+    plugins.write(
+        "a",
+        f"""
+        class Plugin:
+            {"class Settings(Struct): ..." if settings else ""}
+            def __init__(self, {arguments}): self.got = list(locals().values())[1:]
+        """,
+    )
+    assert [type(each).__name__ for each in plugins.load("a")[0].plugin.got] == got
+
+
 def test_a_method_named_like_a_hook_but_not_marked_causes_a_warning(plugins, caplog):
     plugins.write("a", "def member_join(self, members): ...")
     (loaded,) = plugins.load("a")

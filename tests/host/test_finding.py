@@ -42,8 +42,10 @@ def test_an_entry_point_names_a_class_or_a_module(plugins: Plugins, install: Ins
         ("raise SystemExit('bye')\nclass Plugin: pass", ":5: SystemExit: bye"),
         ("class Plugins: pass", f"{NEITHER}; the class Plugins must be named Plugin"),
         ("Plugin = 'class Plugin'", NEITHER),
-        ("class Plugin:\n    def __init__(self): ...",
-         "__init__ must take (self, agent), found ()"),
+        ("class Plugin:\n    def __init__(self, agent, url): ...",
+         "__init__ must take (self, agent), found (agent, url)"),
+        ("class Pager:\n    @hookimpl\n    def start(self): ...  # no class Plugin",
+         f"{NEITHER}; the class Pager must be named Plugin"),
         ("class Plugin:\n    def __init__(self, agent): self.x", ":6: AttributeError"),
         ("class Plugin:\n    Settings = dict", "expected a subclass of serfd.hooks.Struct"),
         ("class Plugin:\n    class Settings(Struct):\n        x: Deferred = None\n    "
