@@ -5,7 +5,7 @@ whole state, so the last change of a member replaces all earlier ones. So are ch
 User events cannot be merged; the oldest are dropped, and the plugin learns how many.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from typing import TypeAlias
 
 from msgspec import Struct
@@ -113,6 +113,10 @@ class Mailbox:
 
     def __len__(self) -> int:
         return len(self._pending)
+
+    def __iter__(self) -> Iterator[Pending]:
+        """Iterate over the waiting events, the oldest first."""
+        return iter(self._pending.values())
 
     def put(self, pending: Pending) -> None:
         """Add an event at the end, or merge it into the last one."""

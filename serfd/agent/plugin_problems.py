@@ -28,6 +28,13 @@ def problems_of(plugins: Iterable[PluginStats]) -> Iterator[NodeProblem]:
                 "check what that hook waits for; serfd keeps trying",
                 subject=name,
             )
+        elif plugin.hook_error:
+            yield NodeProblem(
+                "plugin",
+                f"plugin {name} has a hook that keeps failing: {plugin.hook_error}",
+                "remove the cause, or correct the plugin and reload serfd; the log has details",
+                subject=name,
+            )
         if plugin.is_stalling:
             cause = f"plugin {name} blocked the daemon in {plugin.stalled_hook}"
             remedy = stall_remedy(name, is_bundled=plugin.is_bundled)

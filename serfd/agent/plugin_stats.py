@@ -48,3 +48,7 @@ class PluginStats(Struct, frozen=True):
     """Why the plugin does not run although it should; empty if it runs."""
     held_up_by: str = ""
     """The hook that has postponed an event with `RetryLater` for over a minute; empty if none."""
+    hook_error: str = ""
+    """The last error of each hook that keeps failing; empty if none does."""
+    hooks: tuple[str, ...] = ()
+    """The names of the hooks that the plugin has."""

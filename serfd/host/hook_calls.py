@@ -38,10 +38,12 @@ START, LEAVING, STOP = HookCall("start"), HookCall("leaving"), HookCall("stop")
 SERVICE_CHANGED = "service_changed"
 
 
-def hook_of(event: MemberEvent | ServiceEvent | UserEvent) -> str:
+def hook_of(event: Pending) -> str:
     """Return the name of the hook for an event."""
     if isinstance(event, MemberEvent):
         return event.name.replace("-", "_")
+    if isinstance(event, Lost):
+        return "events_lost"
     return "user_event" if isinstance(event, UserEvent) else SERVICE_CHANGED
 
 

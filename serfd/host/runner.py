@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping, Set
 from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
+from itertools import islice, takewhile
 from typing import TYPE_CHECKING, NamedTuple
 
 from twisted.internet.defer import Deferred, TimeoutError, succeed
@@ -20,6 +21,7 @@ from serfd.agent.plugin_stats import PluginStats
 from serfd.config.durations import Seconds
 from serfd.events import MemberEvent, ServiceEvent, UserEvent
 from serfd.host.building import LoadedPlugin
+from serfd.host.failing_hooks import FailingHooks
 from serfd.host.hold_up import HoldUp
 from serfd.host.hook_caller import HookCaller, Runtime
 from serfd.host.hook_calls import (
@@ -35,6 +37,7 @@ from serfd.host.hook_calls import (
     call_for,
     hook_of,
 )
+from serfd.host.log_readers import is_read
 from serfd.host.set_aside import set_aside
 from serfd.host.watchdog import STALL_SHOWN
 from serfd.limits import Backoff
@@ -43,6 +46,7 @@ from serfd.net.timer import Timer
 
 if TYPE_CHECKING:  # imported only by a daemon that has such plugins
     from serfd.host.child.caller import ChildCaller
+    from serfd.host.resync.resync import Resync
 
 AHEAD_MAX = 63
 """The most events that are sent to a plugin's own process while it still handles an earlier one.
@@ -159,8 +163,12 @@ class PluginRunner:
         metrics: Metrics,
         runtime: Runtime,
         hook_timeout: Seconds,
+        resync: "Resync | None" = None,
     ) -> None:
-        """Set up the runner; a hook gets `hook_timeout` seconds unless the plugin sets its own."""
+        """Set up the runner; a hook gets `hook_timeout` seconds unless the plugin sets its own.
+
+        `resync` is given for a plugin with `resync_members`.
+        """
         self.plugin = plugin
         self.clock = runtime.clock
         self._metrics = metrics
@@ -173,6 +181,7 @@ class PluginRunner:
         """While the plugin is being stopped: fires when it has handled its waiting events, or the
         time for that is up. None at other times."""
         self._mailbox = mailbox
+        self._resync = resync
         self._lost_since_empty = 0
         self._dropped = 0
         """How many events were dropped because their hook failed, or the plugin stopped before
@@ -184,9 +193,9 @@ class PluginRunner:
         """The timer for delivering the plugin's next event, or for the next attempt to start it."""
         self._change: SettingsChange | None = None
         """New settings, which the plugin gets before its next event."""
-        self._handling: Delivery | SettingsChange | None = None
+        self._handling: Delivery | MemberEvent | SettingsChange | None = None
         """The event or change of settings that the plugin is handling, for which the next one
-        waits."""
+        waits. A bare event is one that `_resync` has made up."""
         self._ahead: deque[Delivery] = deque()
         """The events that were sent to the plugin's own process in advance, to be handled next."""
         self._postponed_until = 0.0
@@ -200,6 +209,7 @@ class PluginRunner:
         self._events = FailureStreak(FAILURES_MAX)
         self._queries = FailureStreak(FAILURES_MAX)
         self._crashes = FailureStreak(START_FAILURES_MAX)
+        self._failing_hooks = FailingHooks()
         self._queried_again_at = self._started_at = 0.0
         self._crashes_in_event = self._failures_in_event = self._set_aside = 0
         self._why_down = ""
@@ -273,7 +283,15 @@ class PluginRunner:
             is_bundled=self.plugin.is_bundled,
             outage=self._outage(),
             held_up_by=self._hold_up.hook,
+            hook_error=self._hook_error(),
+            hooks=tuple(self.plugin.hooks),
         )
+
+    def _hook_error(self) -> str:
+        """Return the errors of the hooks that keep failing, for all members or only for some."""
+        for_some = () if self._resync is None else self._resync.failing_hooks
+        errors = dict.fromkeys(for_some, self._tally.last_error) | self._failing_hooks.errors
+        return "; ".join(dict.fromkeys(errors.values()))
 
     def _outage(self) -> str:
         """Return why the plugin does not run although it should; an empty string if it runs."""
@@ -288,7 +306,11 @@ class PluginRunner:
 
     def put(self, event: MemberEvent | ServiceEvent | UserEvent) -> None:
         """Let an event wait in the mailbox; it is delivered in a later iteration of the reactor."""
-        if hook_of(event) not in self.plugin.hooks:
+        resync = self._resync
+        is_followed = resync is not None and type(event) is MemberEvent and resync.happened(event)
+        if not is_followed and hook_of(event) not in self.plugin.hooks:
+            if resync is not None:
+                self._schedule()  # a member may have been forgotten without an end
             return
         lost = self._mailbox.lost
         self._mailbox.put(event)
@@ -313,6 +335,7 @@ class PluginRunner:
         def answered(result: HookResult) -> bytes | None:
             # The deadline may have been near: a query that takes too long is not a failure.
             if result.outcome is not Outcome.TIMED_OUT:
+                self._note_outcome(call.hook, result)
                 self._record(self._queries, result)
                 self._queried_again_at = self.clock.seconds() + self._queries.rest
             self._check_drained()
@@ -440,6 +463,8 @@ class PluginRunner:
 
         def release(_: None = None) -> Deferred[None]:
             self._hold_up.cancel()
+            if self._resync is not None:
+                self._resync.detach()
             closed = self._mailbox.close()
             left = max(0.0, deadline - self.clock.seconds())
             return self._caller.release(left, for_good=True).addCallback(lambda _: closed)
@@ -453,8 +478,13 @@ class PluginRunner:
     # The steps.
 
     def _call(self, call: HookCall, limit: float) -> Deferred[HookResult]:
+        self._log_call(call)
         result = self._caller.begin(call, limit)
         return result if isinstance(result, Deferred) else succeed(result)
+
+    def _log_call(self, call: HookCall) -> None:
+        if is_read(log, logging.DEBUG) and call.hook in self.plugin.hooks:
+            log.debug("plugin %s: calling %s", self.plugin.name, call)
 
     def _enter(self, state: PluginState) -> None:
         assert state in NEXT[self._state], f"{self._state} → {state}"
@@ -466,6 +496,8 @@ class PluginRunner:
 
     def _started(self, result: HookResult) -> None:
         is_started = result.outcome is Outcome.DONE
+        if is_started and self._resync is not None:
+            self._resync.attach(self._schedule, has_own_process=self.plugin.child is not None)
         if self._state is PluginState.STOPPING_EARLY:
             self._enter(PluginState.DRAINING if is_started else PluginState.STOPPED)
             if is_started:
@@ -514,6 +546,8 @@ class PluginRunner:
             if self._change is None:
                 rest = max(rest, self._postponed_until - self.clock.seconds())
             self._next.set(rest)
+        elif self._resync is not None and self._resync.is_due and self._state in RUNNING:
+            self._next.set(0.0)
 
     def _work(self) -> None:
         if self._state is PluginState.START_FAILED:
@@ -521,6 +555,8 @@ class PluginRunner:
         elif self._change is not None:
             self._handling, self._change = self._change, None
             self._reload(self._handling)
+        elif not self._mailbox and self._resync is not None and self._state in RUNNING:
+            self._make_up(self._resync)
         elif self._deliver():
             self._schedule()
             self._check_drained()
@@ -546,14 +582,36 @@ class PluginRunner:
         self._check_drained()
         change.end()
 
+    def _make_up(self, resync: "Resync") -> None:
+        """Deliver an event that the plugin has missed or failed to handle, if there is one.
+
+        It bypasses the mailbox, and `resync` repeats it if need be. So a failure neither counts as
+        a lost event, nor makes the plugin rest.
+        """
+
+        def ended(result: HookResult) -> None:
+            self._handling = None
+            self._event_ended(call.hook, result)
+            if result.outcome is Outcome.DONE:
+                self._record(self._events, result)
+            self._schedule()
+            self._check_drained()
+
+        if (event := resync.next_event()) is not None:
+            self._handling, call = event, call_for(event)
+            resync.hook_begins(event, is_made_up=True)
+            _ = self._call(call, self._hook_timeout).addCallback(ended)
+
     def _deliver(self) -> bool:
         """Deliver waiting events to the plugin for up to `SLICE` seconds.
 
-        Returns False if delivery must wait for a hook or a write to the journal that has not ended.
+        Returns False if delivery must wait for a hook or a write to the disk that has not ended.
         """
         until = self.clock.seconds() + SLICE
         while self._mailbox:
             if not self._mailbox.is_ready(self._schedule):
+                return False
+            if self._resync is not None and not self._resync.is_ready(self._mailbox):
                 return False
             result = self._begin_next()
             if not self._mailbox:
@@ -571,23 +629,32 @@ class PluginRunner:
         mailbox, caller = self._mailbox, self._caller
         self._handling = delivery = mailbox.take()
         call = call_for(delivery.pending)
+        self._log_call(call)
+        if self._resync is not None:
+            self._resync.hook_begins(delivery.pending, is_made_up=False)
         # A durable plugin's event must have left the journal before the next one begins.
         if isinstance(caller, HookCaller) or self.plugin.durable or self._state not in RUNNING:
             return caller.begin(call, self._hook_timeout)
         # The last event stays, so that changes can still be merged into it.
         count, self._advances = min(2 * self._advances + 1, AHEAD_MAX, len(mailbox) - 1), 0
+        if self._resync is not None:  # it follows each change of members by itself
+            upcoming = islice(mailbox, max(0, count))
+            count = len(list(takewhile(lambda it: type(it) is not MemberEvent, upcoming)))
         self._ahead.extend(mailbox.take() for _ in range(count))
         ahead = [each.pending for each in self._ahead]
         return caller.begin(call, self._hook_timeout, ahead, self._advance)
 
     def _advance(self) -> HookCall:
         """Note that the plugin's process has handled an event; return the next hook call."""
-        self._record(self._events, HookResult(Outcome.DONE))
+        assert isinstance(self._handling, Delivery)
+        self._event_ended(hook_of(self._handling.pending), done := HookResult(Outcome.DONE))
+        self._record(self._events, done)
         self._crashes_in_event = self._failures_in_event = 0
         self._hold_up.ended()
         self._advances += 1
         self._handling = self._ahead.popleft()
-        return call_for(self._handling.pending)
+        self._log_call(call := call_for(self._handling.pending))
+        return call
 
     def _take_back(self) -> None:
         while self._ahead:
@@ -602,12 +669,16 @@ class PluginRunner:
         delivery, self._handling = self._handling, None
         assert isinstance(delivery, Delivery)
         self._take_back()
+        self._end_delivery(delivery, result)
+        self._event_ended(hook_of(delivery.pending), result)
+
+    def _end_delivery(self, delivery: Delivery, result: HookResult) -> None:
         if result.retry_in is not None:
             delivery.put_back()
             self._postponed_until = self.clock.seconds() + result.retry_in
             # Bundled plugins also postpone events while all is well, and report their own failures.
             if not self.plugin.is_bundled:
-                self._hold_up.postponed(call_for(delivery.pending).hook)
+                self._hold_up.postponed(hook_of(delivery.pending))
             return
         if result.outcome is Outcome.CRASHED:
             self._crashes_in_event += 1
@@ -655,6 +726,17 @@ class PluginRunner:
             self.plugin.name, CRASHES_MAX, call_for(pending),
             await set_aside(pending, self.plugin.agent),
         )  # fmt: skip
+
+    def _event_ended(self, hook: str, result: HookResult) -> None:
+        if result.retry_in is None:
+            self._note_outcome(hook, result)
+        if self._resync is not None:
+            has_succeeded = result.outcome is Outcome.DONE
+            self._resync.hook_ended(has_succeeded=has_succeeded, retry_in=result.retry_in)
+
+    def _note_outcome(self, hook: str, result: HookResult) -> None:
+        has_failed = result.outcome is not Outcome.DONE
+        self._failing_hooks.note(hook, has_failed=has_failed, error=self._tally.last_error)
 
     def _record(self, streak: FailureStreak, result: HookResult) -> None:
         """Count a hook's failure in `streak`, or reset it on success; log pauses and recovery."""

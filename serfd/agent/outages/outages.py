@@ -6,7 +6,7 @@ follows it, it costs nothing but one pass over the members for each read.
 
 from collections.abc import Callable, Collection, Mapping
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from twisted.internet.task import deferLater
 
@@ -37,6 +37,15 @@ GATHER_TIME = 0.1
 """Seconds for which changes of the remembered members are gathered: many return at once."""
 
 _ALIVE = Selection(statuses=(Status.ALIVE,))
+
+
+class End(NamedTuple):
+    """What has become of a member that the member list lacks."""
+
+    status: Status
+    """Left or failed."""
+    member: Member | None = None
+    """The member as it was last seen, if this node or a peer remembers that."""
 
 
 class Outages:
@@ -129,6 +138,26 @@ class Outages:
         """
         missing = (each.member for each in self._missing.by_name.values())
         return [it for it in missing if not it.unattended and self._node.member(it.name) is None]
+
+    def end_of(self, name: str) -> End | None:
+        """Return the end of a member that `members` lacks; None while it may only be late.
+
+        An end that some node has seen counts at once. Otherwise the member has `MEETING_TIME` to
+        come back, as after a power cut. The result is worth nothing while there is a `doubt`.
+        """
+        now, missing = self._reactor.seconds(), self._missing.by_name.get(name)
+        if missing is None:
+            if self._missing.has_left(name):
+                return End(Status.LEFT)
+            return End(Status.FAILED) if now >= self._started_at + MEETING_TIME else None
+        if missing.is_presumed:
+            return End(Status.FAILED, missing.member) if now >= missing.at + MEETING_TIME else None
+        return End(Status.LEFT if missing.member.unattended else Status.FAILED, missing.member)
+
+    @property
+    def holds_events_back(self) -> bool:
+        """Whether `members` shows changes whose events are still being coalesced."""
+        return self._node.layer.membership.is_coalescing
 
     def follow_remembered(self, listener: Callable[[], object]) -> Callable[[], None]:
         """Call `listener` soon, and when `remembered` may have changed; return what ends this."""

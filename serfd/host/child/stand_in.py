@@ -32,6 +32,7 @@ async def build_in(child: Child, agent: PluginAgent, *, blocking: bool) -> Loade
         is_dropped=child.found.is_dropped,
         child=child,
         event_retries=child.host_keys.event_retries,
+        resync_members=child.host_keys.resync_members,
     )
 
 

@@ -1,0 +1,67 @@
+"""`Repeats`: decides when a failed join or end is repeated, and together with which others.
+
+A pure class; all times are monotonic seconds.
+"""
+
+from collections.abc import Sequence
+from math import inf
+from typing import NamedTuple
+
+from serfd.agent.mailbox import TOGETHER_MAX
+from serfd.events import Member
+from serfd.host.hook_calls import FAILURES_MAX
+from serfd.host.retries import RETRY
+
+
+class _Failures(NamedTuple):
+    in_a_row: int = 0
+    together_max: int = TOGETHER_MAX
+    """The most members that the next call for this member may be about."""
+
+
+_NONE = _Failures()
+
+
+class Repeats:
+    """The failed calls of one hook.
+
+    All members share one pause, so an outside service that is down gets one call at a time, however
+    large the cluster is. Each failure halves the next call, so that a member for which the hook
+    always fails ends up alone, and holds up no other.
+    """
+
+    def __init__(self) -> None:
+        self._failures: dict[str, _Failures] = {}
+        self.due_at = -inf
+        """When the pause after the last failure is over."""
+
+    def __len__(self) -> int:
+        return len(self._failures)
+
+    @property
+    def keeps_failing(self) -> bool:
+        """Whether the hook has failed `FAILURES_MAX` times in a row for any member."""
+        return any(each.in_a_row >= FAILURES_MAX for each in self._failures.values())
+
+    def failed(self, names: Sequence[str], now: float, retry_in: float | None = None) -> None:
+        """Note a call that has failed, or has asked with `RetryLater` for a pause of `retry_in`."""
+        for name in names:
+            before = self._failures.get(name, _NONE).in_a_row
+            half = min((len(names) + 1) // 2, TOGETHER_MAX)
+            self._failures[name] = _Failures(before + 1, half)
+        in_a_row = min(self._failures[name].in_a_row for name in names)
+        due_at = now + (retry_in if retry_in and 0 < retry_in < inf else RETRY.pause(in_a_row))
+        self.due_at = min(due_at, self.due_at) if self.due_at > now else due_at
+
+    def end(self, name: str) -> None:
+        """Forget the failures for a member."""
+        self._failures.pop(name, None)
+
+    def next_call(self, members: Sequence[Member], now: float) -> Sequence[Member]:
+        """Return those of `members` that a call may be about now; fewest failures come first."""
+        if new := [each for each in members if each.name not in self._failures]:
+            return new[:TOGETHER_MAX]
+        if not members or now < self.due_at:
+            return ()
+        ordered = sorted(members, key=lambda each: self._failures[each.name].in_a_row)
+        return ordered[: self._failures[ordered[0].name].together_max]
