@@ -15,7 +15,9 @@ from msgspec import Struct
 from twisted.internet.defer import Deferred
 
 from serfd.agent.agent import Agent
+from serfd.config.redaction import remember_secrets
 from serfd.config.settings import Config
+from serfd.daemon.effective_config import hidden_values
 from serfd.daemon.refused_drop_ins import RefusedDropIns
 from serfd.daemon.voter_file import VoterFile
 from serfd.errors import CommandError
@@ -127,6 +129,7 @@ class Daemon:
         is only read comes first, so that a start that fails has changed nothing.
         """
         config, agent = self.config, self.agent
+        remember_secrets(agent.name, hidden_values(config))
         refusals: list[Refusal] = []
         if concerns_plugins(config):
             self.plugins = self._load(config, refusals)
@@ -156,6 +159,7 @@ class Daemon:
         Raises SerfdError if anything in it is invalid. Then nothing has changed.
         """
         agent, old = self.agent, self.config
+        remember_secrets(agent.name, hidden_values(config), is_reload=True)
         # Only tags that changed in the files, so that tags that were set by RPC stay.
         changed = {key: value for key, value in config.tags.items() if old.tags.get(key) != value}
         removed = [key for key in old.tags if key not in config.tags]

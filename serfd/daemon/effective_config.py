@@ -3,17 +3,17 @@
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, TypeAlias
+from urllib.parse import unquote
 
 from msgspec import Struct, json
 from msgspec.structs import asdict
 
 from serfd.config.durations import Seconds
+from serfd.config.redaction import HIDDEN, URL, host_only
 from serfd.config.settings import SECRET_SETTINGS, Config
 from serfd.config.toml import key_text, value_text
 from serfd.host.secret_names import SECRET_NAME
 from serfd.text import escape_line
-
-HIDDEN = "<hidden>"
 
 Sources: TypeAlias = Sequence[tuple[str, Mapping[str, Any]]]
 """The name and the table of each file and option, in the order in which they were merged."""
@@ -25,16 +25,56 @@ _COMMAND_LISTS = ("event_handlers", "handlers", "start_join", "retry_join")
 _SECRET_IN_TEXT = re.compile(
     rf"(?:{SECRET_NAME.pattern}|bearer)[\w-]{{,32}}[=: ]|\s(?:-u|--user)[ =]\S+:", re.IGNORECASE
 )
-_URL = re.compile(r"://([^\s/?#]*@)?([^\s/?#]*)(\S*)")
+_PART = re.compile(r"""[^\s"'=&:@,;?#{}]+""")
+"""A part of a value that an exception may quote alone, such as the token in `Bearer TOKEN`."""
+_NAME = re.compile(r"[$a-z_]*")
+"""A part of a URL's path or of a `body` that is no token, such as `services` or `$markdown`."""
 
 
 def render(config: Config, sources: Sources) -> str:
     """Return every setting of serfd itself, and those that plugins and services are given."""
     roles = [(name, {"tags": {"role": each["role"]}}) for name, each in sources if each.get("role")]
     profile = (f"profile {config.profile}", {"gossip": asdict(config.gossip)})
+    return "".join(_lines((), _table(config), [profile, *sources, *roles]))
+
+
+def hidden_values(config: Config) -> Iterator[str]:
+    """Yield the values that `render` hides, and those parts of them that may be quoted alone."""
+    return _hidden((), _table(config))
+
+
+def _table(config: Config) -> dict[str, Any]:
     services = json.decode(json.encode(config.services, enc_hook=lambda time: _shown((), time)))
-    table = asdict(config) | {"services": services}
-    return "".join(_lines((), table, [profile, *sources, *roles]))
+    return asdict(config) | {"services": services}
+
+
+def _hidden(path: tuple[str, ...], value: object) -> Iterator[str]:
+    match value:
+        case dict():
+            for key, each in value.items():
+                yield from _hidden((*path, key), each)
+        case [dict(), *_]:
+            for each in value:
+                yield from _hidden(path, each)
+        case _:
+            if HIDDEN in (shown := str(_shown(path, value))):
+                for text in map(str, value if isinstance(value, list) else [value]):
+                    yield from (part for part in _parts(path, text) if part not in shown)
+
+
+def _parts(path: tuple[str, ...], text: str) -> Iterator[str]:
+    if _is_secret(path) or not URL.search(text):
+        yield text
+    for part in _PART.findall(URL.sub(" ", text)):
+        if path[-1] != "body" or not _NAME.fullmatch(part):
+            yield part
+    for user, _, rest in URL.findall(text):
+        yield rest.lstrip("/")
+        route, _, query = rest.partition("?")
+        segments = (each for each in route.split("/") if not _NAME.fullmatch(each))
+        options = (each.split("=", 1)[-1] for each in query.split("&"))
+        for part in (*user.removesuffix("@").split(":", 1), *segments, *options):
+            yield from (part, unquote(part))
 
 
 def _lines(path: tuple[str, ...], table: Mapping[str, Any], sources: Sources) -> Iterator[str]:
@@ -82,7 +122,9 @@ def _shown(path: tuple[str, ...], value: object) -> object:
             name, equals, _ = value.split()[0].partition("=")
             return f"{name}{equals or ' '}{HIDDEN}"
         case str():
-            return HIDDEN if _SECRET_IN_TEXT.search(value) else _URL.sub(_host_only, value)
+            if _SECRET_IN_TEXT.search(value):
+                return HIDDEN
+            return URL.sub(lambda url: host_only(*url.groups()), value)
         case _:
             return value
 
@@ -91,11 +133,3 @@ def _is_secret(path: tuple[str, ...]) -> bool:
     if path[0] not in _FREE_FORM or path[-1] == "rights":
         return path[0] in SECRET_SETTINGS
     return any(key in _SECRET_KEYS or SECRET_NAME.search(key) for key in path[2:])
-
-
-def _host_only(url: re.Match[str]) -> str:
-    """The path is hidden too, because it is the secret of many webhooks."""
-    user, host, rest = url.groups()
-    if "@" in rest:  # the host may be the start of a password that is not escaped
-        return f"://{HIDDEN}"
-    return f"://{f'{HIDDEN}@' if user else ''}{host}{f'/{HIDDEN}' if rest.strip('/') else rest}"

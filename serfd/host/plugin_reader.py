@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from twisted.internet.defer import CancelledError, Deferred
 
 from serfd.agent.drain.values import MaintenanceChange
+from serfd.config.redaction import redacted
 from serfd.wire.drain_messages import Apply, Outcome
 
 if TYPE_CHECKING:
@@ -84,7 +85,7 @@ class PluginReader:
                     self._agent.logger.exception("Applying a change of %s failed", change.member)
                     self._agent.failed(f"{type(error).__name__}: {error}")
                 has_failed = True
-                change.explain(f"{type(error).__name__}: {error}")
+                change.explain(redacted(f"{type(error).__name__}: {error}"))
             await self._agent.sleep(RETRY)
         self._readers.report(job, Outcome.APPLIED, "")
 

@@ -16,6 +16,7 @@ from serfd.agent.view.catalog import ServiceRule
 from serfd.agent.view.watches import Watches
 from serfd.arguments import checks_arguments
 from serfd.config.durations import Seconds
+from serfd.config.redaction import adopt_secrets
 from serfd.events import Trust
 from serfd.host.building import LoadedPlugin, Prepared, build, first_tags_of, prepare
 from serfd.host.checking import HostKeys, typed_settings
@@ -133,9 +134,15 @@ class PluginServer:
         """Show that the reactor runs."""
 
     def prepare(
-        self, name: str, file: PluginFile | None, table: Mapping[str, Any], keys: HostKeys
+        self,
+        name: str,
+        file: PluginFile | None,
+        table: Mapping[str, Any],
+        keys: HostKeys,
+        secrets: Mapping[str, list[str]] = {},
     ) -> frozenset[str]:
         """Import and check a file, or an installed plugin; return the names of its settings."""
+        adopt_secrets(secrets)
         found = file or Places((), Path(bundled_plugins())).find(name, keys.plugin)
         self._prepared = prepare(found, table, keys)
         return self._prepared.setting_names

@@ -1,0 +1,74 @@
+"""`redacted`: the text of an exception without secrets, fit for the log, RPC and alerts.
+
+Libraries quote URLs, headers and commands in their exceptions. So whoever turns an exception of a
+plugin into text passes that text through `redacted`, before anything shortens it.
+
+The secrets belong to the process, like the log, which has no daemon to ask.
+"""
+
+import re
+from collections.abc import Iterable, Mapping
+from urllib.parse import quote, quote_plus
+
+HIDDEN = "<hidden>"
+URL = re.compile(r"://([^\s/?#]*@)?([^\s/?#]*)(\S*)")
+"""Matches a URL from the end of its scheme; the groups are the user, the host and the rest."""
+LENGTH_MIN = 8
+"""Characters of the shortest value that is hidden. Shorter ones occur in texts by chance."""
+FORMER_MAX = 4096
+"""The most secrets of earlier configurations that stay hidden after a reload."""
+
+_secrets: dict[str, list[str]] = {}
+"""By the node's name, since the testing kit runs several daemons in one process."""
+
+
+def redacted(text: str) -> str:
+    """Return `text` without the known secrets, and with only the scheme, host and port of URLs."""
+    return URL.sub(_host_in_sentence, without_secrets(text))
+
+
+def without_secrets(text: str) -> str:
+    """Return `text` without the known secrets, but with its URLs, which may be examples."""
+    found = {secret for secrets in _secrets.values() for secret in secrets if secret in text}
+    for secret in sorted(found, key=lambda each: (-len(each), each)):
+        text = text.replace(secret, HIDDEN)
+    return text
+
+
+def remember_secrets(node: str, values: Iterable[str], *, is_reload: bool = False) -> None:
+    """Make `redacted` hide these values, also where they are escaped for a URL or by `repr`.
+
+    A reload keeps the earlier values, which plugins use until they have been replaced.
+    """
+    forms = dict.fromkeys(
+        form
+        for value in values
+        if len(value) >= LENGTH_MIN
+        for form in (value, quote(value), quote_plus(value), repr(value)[1:-1])
+    )
+    former = [each for each in _secrets.get(node, ()) if is_reload and each not in forms]
+    _secrets[node] = [*former[-FORMER_MAX:], *forms]
+
+
+def known_secrets() -> Mapping[str, list[str]]:
+    """Return what `adopt_secrets` needs in a plugin's own process."""
+    return _secrets
+
+
+def adopt_secrets(secrets: Mapping[str, list[str]]) -> None:
+    """Make `redacted` hide what it hides in the daemon, given the daemon's `known_secrets`."""
+    _secrets.update(secrets)
+
+
+def host_only(user: str | None, host: str, rest: str) -> str:
+    """Return what may be shown of a match of `URL`. The path is the secret of many webhooks."""
+    if "@" in rest:  # the host may be the start of a password that is not escaped
+        return f"://{HIDDEN}"
+    return f"://{f'{HIDDEN}@' if user else ''}{host}{f'/{HIDDEN}' if rest.strip('/') else rest}"
+
+
+def _host_in_sentence(url: re.Match[str]) -> str:
+    """Return `host_only` of a URL, and the punctuation that follows the URL."""
+    user, host, rest = url.groups()
+    path = rest.rstrip("\"'`)],.:;")
+    return host_only(user, host, path) + rest[len(path) :]
