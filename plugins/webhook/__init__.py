@@ -160,7 +160,7 @@ class Plugin:
         settings = self._settings
         ledger, raised, told = self._agent.take_over() or (None, None, None)
         if self._alerts is not None:
-            self._alerts.start(self._poster.repeat, raised)
+            self._alerts.start(self._poster.post_alerts, raised)
         if settings.once:
             self._peers = Peers(self._agent, self._poster, settings.once_tags)
             self._once = Once(self._agent, self._poster, self._peers, self._is_wanted, ledger)

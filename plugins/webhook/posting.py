@@ -117,7 +117,7 @@ class Poster:
                     if (checked := await check(report)) is None:
                         return
                     report = checked
-            reply = reply or await self._attempt_report(report, deadline)
+            reply = reply or await self._attempt_report(report, attempts - 1, deadline)
             self._note(reply)
             if reply.is_accepted:
                 agent.metrics.count("posted")
@@ -146,15 +146,21 @@ class Poster:
             if review is not None and now() > woken_by:  # this process was paused meanwhile
                 raise Yielded
 
-    async def post_once(self, report: Report) -> bool:
-        """Try once to post a report, bypassing the event queue; return if it was accepted."""
-        return await self._attempt_once(partial(self._attempt_report, report), "posted")
+    async def post_once(self, report: Report, refusals: int) -> HttpReply | None:
+        """Try once to post a report, outside the queue; return None if `Retry-After` forbids it.
 
-    async def repeat(self, body: bytes) -> bool:
-        """Try once to post new or repeated alerts, outside the queue; return whether it worked."""
-        return await self._attempt_once(
-            partial(self._attempt, body, new_id(self._agent)), "repeated"
-        )
+        `refusals` is how often the receiver has refused what the report says.
+        """
+        return await self._attempt_once(partial(self._attempt_report, report, refusals), "posted")
+
+    async def post_alerts(self, body: bytes, *, has_news: bool = False) -> bool:
+        """Try once to post alerts, outside the queue; return whether they were accepted.
+
+        Without `has_news`, the post counts as a repetition.
+        """
+        attempt = partial(self._attempt, body, new_id(self._agent))
+        reply = await self._attempt_once(attempt, "posted" if has_news else "repeated")
+        return reply is not None and reply.is_accepted
 
     @property
     def is_refused(self) -> bool:
@@ -195,21 +201,21 @@ class Poster:
 
     async def _attempt_once(
         self, attempt: Callable[[float], Awaitable[HttpReply]], metric: str
-    ) -> bool:
+    ) -> HttpReply | None:
         if self._not_before > self._agent.reactor.seconds():
-            return False
+            return None
         deadline = self.deadline()
         await self._wait_for_rate()
         reply = await attempt(deadline)
         self._note(reply)
         if reply.is_accepted:
             self._agent.metrics.count(metric)
-            return True
+            return reply
         self._round_failed_at = self._agent.reactor.seconds()
         if self._failures == 1:
             name, why = self._target.name, reply.problem
             self._agent.logger.warning("Failed to post problems to %s, retrying: %s", name, why)
-        return False
+        return reply
 
     async def _with_outputs(self, report: Report) -> Report:
         """Return the report with the check output of its first few unhealthy service instances.
@@ -228,8 +234,7 @@ class Poster:
             self._problem.set(None)
             return
         self._agent.metrics.count("failed")
-        if reply.is_retryable:
-            self._not_before = self._agent.reactor.seconds() + reply.pause
+        self._not_before = self._agent.reactor.seconds() + reply.pause
         self._failures += 1
         if self._failures >= FAILURES_MAX:
             self._report_problem(reply)
@@ -254,12 +259,36 @@ class Poster:
         if missing > 0:
             await self._agent.sleep(missing / self._rate)
 
-    async def _attempt_report(self, report: Report, deadline: float) -> HttpReply:
+    async def _attempt_report(self, report: Report, refusals: int, deadline: float) -> HttpReply:
+        """Post a report, in simpler words if the receiver refuses its text.
+
+        No status tells a bad text from a receiver in trouble. So after a status that may pass, the
+        bare text is tried only if the report has been refused before, as `refusals` counts.
+        """
+        # A pause may be too long to wait for within one attempt, so the two texts take turns.
+        is_paced = self._refusal is not None and self._refusal.pause > 0
+        if is_paced and refusals and refusals % 2 == 0 and (bare := self.format.bare_body(report)):
+            return await self._attempt(bare, report.id, deadline)
         reply = await self._attempt(self.format.body(report), report.id, deadline)
         if reply.status in TOO_LONG and (shorter := self.format.shorter_body(report)):
-            await self._wait_for_rate()
-            return await self._attempt(shorter, report.id, deadline)
+            reply = await self._attempt_after(reply, shorter, report.id, deadline)
+        is_refused = reply.status != 0 and not reply.is_accepted
+        is_lasting = refusals > 0 or not reply.is_retryable
+        if is_refused and is_lasting and (bare := self.format.bare_body(report)):
+            reply = await self._attempt_after(reply, bare, report.id, deadline)
         return reply
+
+    async def _attempt_after(
+        self, refusal: HttpReply, body: bytes, id_: str, deadline: float
+    ) -> HttpReply:
+        """Post another body after the refusal's pause; return the refusal if time runs out."""
+        if (earliest := self._agent.reactor.seconds() + refusal.pause) >= deadline:
+            return refusal
+        if refusal.pause:
+            self._not_before = earliest
+            await self._agent.sleep(refusal.pause)
+        await self._wait_for_rate()
+        return await self._attempt(body, id_, deadline)
 
     async def _attempt(self, body: bytes, id_: str, deadline: float) -> HttpReply:
         agent, started = self._agent, self._agent.reactor.seconds()

@@ -34,7 +34,8 @@ class Receiver(ThreadingHTTPServer):
         self.answer: tuple[int, Mapping[str, str]] = (204, {})
         """Status and headers of all later answers."""
         self.refuses: Callable[[Any], bool] = lambda post: False
-        """Chooses posts that get status 503 and are not recorded."""
+        """Chooses posts that get `refusal` and are not recorded."""
+        self.refusal: tuple[int, Mapping[str, str]] = (503, {})
 
     @property
     def address(self) -> str:
@@ -78,7 +79,7 @@ class _Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["Content-Length"]))
         server = self.server
-        status, headers = 503, {}
+        status, headers = server.refusal
         if not server.refuses(json.loads(body)):
             server.requests.append(Request(self.path, self.headers, body))
             status, headers = server.answers.pop(0) if server.answers else server.answer

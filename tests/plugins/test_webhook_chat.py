@@ -314,7 +314,11 @@ def test_further_instances_on_one_host_are_told_apart():
     [
         ("check 'disk' is critical: it's full (again)", None),
         ("größe-1 on n2 has failed", None),
-        ("serfctl maint -disable, within return_timeout", None),
+        (
+            "serfctl maint -disable, within return_timeout",
+            "serfctl maint -disable, within `return_timeout`",
+        ),
+        ("check 'root_disk' is critical", "check `'root_disk'` is critical"),
         ("cannot write /etc/hosts, now", "cannot write `/etc/hosts`, now"),
         ("a__b__c or --- or _x_y", "`a__b__c` or `---` or `_x_y`"),
         ("raise `quorum`, or wait", "raise 'quorum', or wait"),

@@ -20,6 +20,8 @@ class Format:
     """Whether problems that begin or end together need a post each."""
     is_for_people = False
     """Whether a person reads the posts, and so is spared the problems that follow from another."""
+    has_keys = True
+    """Whether the receiver gets the key of each problem, and so waits for an end with that key."""
 
     def __init__(self, node: str) -> None:
         self.node = node
@@ -31,6 +33,10 @@ class Format:
 
     def shorter_body(self, report: Report) -> bytes | None:
         """Return a body for a receiver that may have found `body` too long, if there is one."""
+        return None
+
+    def bare_body(self, report: Report) -> bytes | None:
+        """Return a body with a short text and no markup, if the format has a text for people."""
         return None
 
 

@@ -29,6 +29,9 @@ VALUE_MAX = 200
 """The most characters that a message shows of a name, of a member's tags or of a payload."""
 SENTENCE_MAX = 512
 """The most characters that a message shows of a problem's cause, or of its remedy."""
+SHORT_TEXT_MAX = 2000
+"""The most characters of a text that the receiver has refused whole. This is what Discord accepts
+in a message."""
 
 HEALTH_WORDS = {
     "passing": "passing",
@@ -43,8 +46,14 @@ _VERBS = {
     "member-update": "has changed",
     "member-reap": "has been forgotten",
 }
-_INERT_WORD = re.compile(r"\(?'?-{0,2}[^\W_]+(['_-][^\W_]+)*'?\)?[,.:;]?")
-"""A word in which no chat finds emphasis, a link, a mention or an emoji."""
+_INERT_WORD = re.compile(r"\(?'?-{0,2}[^\W_]+(['-][^\W_]+)*'?\)?[,.:;]?")
+"""A word in which no chat finds emphasis, a link, a mention or an emoji. Telegram takes every `_`
+for the start of italics, even within a word."""
+_LOOKALIKES = {ord(it): ord(it) + 0xFEE0 for it in "!#$&()*+<=>@[\\]^_`{|}~"} | {
+    ord("-"): 0x2010,
+    ord("."): 0x2024,
+}
+"""For each character that some chat reads as markup, a similar one: mostly its full-width form."""
 
 
 class Quote(Protocol):
@@ -134,6 +143,11 @@ def as_code(value: str, length_max: int = VALUE_MAX) -> str:
     """Return `value` as a short Markdown code span, in which no emphasis, link or mention works."""
     text = escaped(value, length_max).replace("`", "'")
     return f"`{text or ' '}`"
+
+
+def without_markup(text: str) -> str:
+    """Return `text` with a lookalike in place of each character that could be markup."""
+    return text.translate(_LOOKALIKES)
 
 
 def _sentence(text: str, quote: Quote, length_max: int = SENTENCE_MAX) -> str:

@@ -2,12 +2,14 @@
 
 from ..reports import Report
 from .own import Format, encode, timestamp
-from .sentences import as_code, escaped, lines_of, shortened
+from .sentences import SHORT_TEXT_MAX, as_code, escaped, lines_of, plain, shortened, without_markup
 
 BLOCK_MAX = 3000
 """Characters that Slack accepts in one block."""
 TEXT_MAX = 16_000
 """Characters of `text`. Mattermost splits a message of more than 16,383."""
+
+_AS_IT_IS = {"mrkdwn": False, "unfurl_links": False, "unfurl_media": False}
 
 
 class Slack(Format):
@@ -18,6 +20,7 @@ class Slack(Format):
     """
 
     is_for_people = True
+    has_keys = False
 
     def body(self, report: Report) -> bytes:
         """Return the message, with a block for each line."""
@@ -28,11 +31,14 @@ class Slack(Format):
             {
                 "text": "\n".join(lines_of(report, as_code, TEXT_MAX)),
                 "blocks": [*blocks, {"type": "context", "elements": [origin]}],
-                "mrkdwn": False,
-                "unfurl_links": False,
-                "unfurl_media": False,
+                **_AS_IT_IS,
             }
         )
+
+    def bare_body(self, report: Report) -> bytes:
+        """Return the message as one short text, without blocks."""
+        text = "\n".join(lines_of(report, plain, SHORT_TEXT_MAX))
+        return encode({"text": without_markup(text), **_AS_IT_IS})
 
 
 def _plain(text: str) -> dict[str, object]:

@@ -10,21 +10,18 @@ import string
 import sys
 from collections.abc import Callable, Mapping
 from typing import Any, Literal, NoReturn, TypeAlias
-from urllib.parse import quote_plus
+from urllib.parse import quote_plus, unquote_plus
 
 from serfd.hooks import UserEvent, readable
 
 from ..reports import Report
 from .own import Format, encode, fields_of
-from .sentences import as_code, length_of, lines_of, plain
+from .sentences import SHORT_TEXT_MAX, Quote, as_code, length_of, lines_of, plain, without_markup
 
 ContentType: TypeAlias = Literal[
     "application/json", "application/x-www-form-urlencoded", "text/plain"
 ]
 
-SHORT_TEXT_MAX = 2000
-"""Without `text_max`, the characters of a text that the receiver has refused whole. This is what
-Discord accepts in a message."""
 STATES = ("firing", "resolved")
 
 LISTS = ("members", "changes", "problems")
@@ -70,6 +67,7 @@ class Template(Format):
         self.is_per_member = not variables.isdisjoint((*OF_ONE_MEMBER, *OF_ONE_CHANGE))
         self.is_per_problem = self.is_per_member or not variables.isdisjoint(OF_ONE_PROBLEM)
         self.is_for_people = not variables.isdisjoint(_IN_WORDS) and "problems" not in variables
+        self.has_keys = not variables.isdisjoint(("key", "problems"))
 
     def body(self, report: Report) -> bytes:
         """Return the body, in which each value is encoded as the content type requires."""
@@ -79,6 +77,38 @@ class Template(Format):
         """Return the body with texts of `SHORT_TEXT_MAX`, unless `text_max` is set or they fit."""
         shorter = self._body(report, self._text_max or SHORT_TEXT_MAX)
         return None if shorter == self.body(report) else shorter
+
+    def bare_body(self, report: Report) -> bytes | None:
+        """Return the body with short texts that have no markup, not even the template's own.
+
+        A text is a JSON string, a form's field or a plain body with `$summary` or `$markdown`.
+        """
+        if not self.is_for_people:
+            return None
+        known = self._values(report)
+        text_max = min(self._text_max or SHORT_TEXT_MAX, SHORT_TEXT_MAX)
+
+        def values(source: str) -> dict[str, Any]:
+            return known | _in_words(report, source, known, text_max, quote=plain)
+
+        def string(source: str) -> Any:
+            if not _words_in(source):
+                return _json_value(source, known)
+            return without_markup(_filled(source, values(source), str))
+
+        def field(source: str) -> str:
+            filled = _filled(source, values(source), quote_plus)
+            name, equals, value = filled.partition("=")
+            bare = name + equals + quote_plus(without_markup(unquote_plus(value)))
+            return bare if _words_in(source) else filled
+
+        match self._content_type:
+            case "application/json":
+                return encode(_with_strings(self._parsed, string))
+            case "application/x-www-form-urlencoded":
+                return "&".join(map(field, self._parsed.strip().split("&"))).encode()
+            case "text/plain":
+                return str(string(self._parsed)).encode()
 
     def _body(self, report: Report, text_max: int) -> bytes:
         known = self._values(report)
@@ -127,20 +157,25 @@ class Template(Format):
 
 
 def _in_words(
-    report: Report, source: str, known: Mapping[str, Any], text_max: int
+    report: Report, source: str, known: Mapping[str, Any], text_max: int, quote: Quote | None = None
 ) -> dict[str, str]:
     """Return the values of `$summary` and `$markdown` for the template string `source`.
 
-    They are shortened so that the filled-in string has at most `text_max` characters.
+    They are shortened so that the filled-in string has at most `text_max` characters. `quote`
+    replaces the way in which each of the two shows names.
     """
-    found = (each["named"] or each["braced"] for each in _Text.pattern.finditer(source))
-    names = [name for name in found if name in _IN_WORDS]
-    if not names:
+    if not (names := _words_in(source)):
         return {}
     # A text whose other variables exceed the limit, such as `$members`, is no chat message.
     room = text_max - length_of(_filled(source, known, str))
     length_max = (room if room > 0 else text_max) // len(names)
-    return {it: "\n".join(lines_of(report, _IN_WORDS[it], length_max)) for it in names}
+    return {it: "\n".join(lines_of(report, quote or _IN_WORDS[it], length_max)) for it in names}
+
+
+def _words_in(source: str) -> list[str]:
+    """Return `summary` or `markdown` for each time that a template string has that variable."""
+    found = (each["named"] or each["braced"] for each in _Text.pattern.finditer(source))
+    return [name for name in found if name in _IN_WORDS]
 
 
 def _parse(source: str) -> Any:

@@ -1,6 +1,6 @@
 """Tells the receiver the news of a round: as messages, or as alerts that must be repeated."""
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping
 from typing import Protocol
 
 from serfd.hooks import Agent, readable
@@ -10,6 +10,7 @@ from ..notices import MEMBER, Notice
 from ..posting import Poster
 from ..reports import PROBLEMS, Report, new_id
 from ..timing import PROBLEM_REPEAT_INTERVAL, REPEAT_INTERVAL, ROUND_INTERVAL
+from .backlog import Backlog
 from .findings import Look
 from .told import Told
 
@@ -41,8 +42,7 @@ class MessageTeller:
         self._poster = poster
         self._told = told
         self._go_on = go_on
-        self._failed: Report | None = None
-        """The last report if it was not accepted, so that the next attempt has the same id."""
+        self._backlog = Backlog(poster.format)
         self._in_doubt: set[str] = set()
         """The keys of the notices that another side of a partition may have ended."""
         self._ran_until = told.last_change()
@@ -53,16 +53,15 @@ class MessageTeller:
         return bool(self._repetitions(look))
 
     async def tell(self, news: list[Notice], look: Look) -> bool:
-        """Post the news, or its first notice if each needs a post of its own."""
-        if replaced := _replaced(news, self._told.open):
+        """Post the news, or as much of it as the backlog allows in one post."""
+        if not self._poster.format.has_keys and (replaced := _replaced(news, self._told.open)):
             self._told.amend(replaced)
             news = [each for each in news if each not in replaced]
         if any(map(self._refutes_own_failure, news)):
             self._in_doubt = set(self._told.open)
         self._in_doubt &= look.found.keys()
         news = [*news, *self._repetitions(look)]
-        is_single = self._poster.format.is_per_problem
-        now = news[:1] if is_single else sorted(news, key=lambda each: each.rank)
+        now = self._backlog.next_post(news)
         if now and not await self._post(now):
             return False
         if repeated := [each for each in now if each.key in self._in_doubt]:
@@ -88,15 +87,18 @@ class MessageTeller:
         return [each for each in going_on if each.key in self._in_doubt and not each.is_muted]
 
     async def _post(self, news: list[Notice]) -> bool:
-        agent, failed = self._agent, self._failed
+        agent, backlog = self._agent, self._backlog
         report = Report(new_id(agent), agent.wall_clock(), PROBLEMS, (), notices=news)
-        if failed is not None and _states(failed.notices) == _states(news):
-            report = report._replace(id=failed.id, time=failed.time)
-        self._failed = report
-        if is_accepted := await self._poster.post_once(report):
-            self._failed = None
+        report = backlog.as_first_attempted(report)
+        reply = await self._poster.post_once(report, backlog.refusals(news[0]))
+        if reply is None or reply.status == 0:
+            return False
+        if reply.is_accepted:
+            backlog.accepted(news)
             self._told.record(news)
-        return is_accepted
+        else:
+            backlog.refused(news)
+        return reply.is_accepted
 
 
 class AlertTeller:
@@ -124,7 +126,7 @@ class AlertTeller:
             return True
         notices = [*news, *self._going_on(look)]
         body = self._alerts.of_notices(notices, with_remedies=self._with_remedies)
-        if not await self._poster.repeat(body):
+        if not await self._poster.post_alerts(body, has_news=bool(news)):
             return False
         now = self._agent.reactor.seconds()
         self._repeat_at = {each.key: now + _repeat_after(each) for each in notices}
@@ -146,12 +148,8 @@ def _repeat_after(notice: Notice) -> float:
     return (REPEAT_INTERVAL if notice.is_direct else PROBLEM_REPEAT_INTERVAL) - ROUND_INTERVAL
 
 
-def _states(notices: Sequence[Notice]) -> list[tuple[str, bool]]:
-    return [(each.key, each.ended is None) for each in notices]
-
-
 def _replaced(news: Collection[Notice], told: Mapping[str, Notice]) -> list[Notice]:
-    """Return the ends of those problems that go on with another severity, and so are no news."""
+    """Return the ends of those problems that go on with another severity: no news for a person."""
     ended = {each.key: each for each in news if each.ended is not None}
     going_on = {
         (each.kind, each.subject, member)

@@ -1,0 +1,70 @@
+"""`Backlog`: decides which news goes into the next post, so that a refused text blocks no other.
+
+A receiver may refuse a text for good, for example because of a word in it. That notice is never
+dropped, but those that were refused less often go first. Notices that keep being refused together
+are split in halves, until the one at fault is alone.
+"""
+
+from collections.abc import Sequence
+from typing import TypeAlias
+
+from ..formats.own import Format
+from ..notices import Notice
+from ..reports import Report
+
+SPLIT_AFTER = 3
+"""The refusals after which a message is split. By then, it has been tried without markup."""
+
+_State: TypeAlias = tuple[str, bool]
+"""A notice's key, and whether the notice goes on."""
+
+
+class Backlog:
+    """Remembers the failed attempts to post each notice, for as long as that notice is news."""
+
+    def __init__(self, format_: Format) -> None:
+        self._format = format_
+        self._refusals: dict[_State, int] = {}
+        self._attempted: dict[_State, Report] = {}
+        """The reports that were not accepted, by their first notice."""
+
+    def next_post(self, news: Sequence[Notice]) -> list[Notice]:
+        """Return the part of the news to post now, and forget all that is no longer news."""
+        states = set(map(_state, news))
+        self._refusals = {it: count for it, count in self._refusals.items() if it in states}
+        self._attempted = {it: report for it, report in self._attempted.items() if it in states}
+        fewest = min(map(self.refusals, news), default=0)
+        first = [each for each in news if self.refusals(each) == fewest]
+        if self._format.is_per_problem:
+            return first[:1]
+        if not self._format.is_for_people:
+            return sorted(news, key=lambda each: each.rank)
+        first.sort(key=lambda each: each.rank)
+        return first if fewest < SPLIT_AFTER else first[: (len(first) + 1) // 2]
+
+    def as_first_attempted(self, report: Report) -> Report:
+        """Return a report with the id and time of an earlier attempt to post the same, if any."""
+        states = [*map(_state, report.notices)]
+        earlier = self._attempted.get(states[0])
+        if earlier is not None and [*map(_state, earlier.notices)] == states:
+            report = report._replace(id=earlier.id, time=earlier.time)
+        self._attempted[states[0]] = report
+        return report
+
+    def refusals(self, notice: Notice) -> int:
+        """Return how often the receiver has refused a post with this notice."""
+        return self._refusals.get(_state(notice), 0)
+
+    def refused(self, notices: Sequence[Notice]) -> None:
+        """Note that the receiver has answered a post of these notices, and not accepted it."""
+        self._refusals |= {_state(each): self.refusals(each) + 1 for each in notices}
+
+    def accepted(self, notices: Sequence[Notice]) -> None:
+        """Note an accepted post. The receiver may have been down, so the rest is tried together."""
+        self._attempted.pop(_state(notices[0]), None)
+        rest = self._refusals.keys() - set(map(_state, notices))
+        self._refusals = dict.fromkeys(rest, SPLIT_AFTER - 1)
+
+
+def _state(notice: Notice) -> _State:
+    return notice.key, notice.ended is None
