@@ -30,6 +30,7 @@ from serfd.host.guest_loop import GuestLoop
 from serfd.host.hook_caller import Runtime
 from serfd.host.hook_calls import SERVICE_CHANGED, HookCall, HookResult, Outcome, call_for
 from serfd.host.loader import without_waiting
+from serfd.host.resync.resyncs import Resyncs
 from serfd.host.runner import PluginRunner, PluginState
 from serfd.host.watchdog import Watchdog
 from serfd.http.messages import HttpAnswer, HttpRequest, problem
@@ -82,6 +83,7 @@ class PluginHost:
         self._journal = journal
         self._opener = PortOpener(clock) if opener is None else opener
         self.runtime = Runtime(clock, loop, self._opener, self.watchdog)
+        self._resyncs = Resyncs(agent)
         self._runners: dict[str, PluginRunner] = {}
         self._replaced: dict[str, PluginRunner] = {}
         """The plugins that a reload has replaced or removed, until they have stopped."""
@@ -340,7 +342,8 @@ class PluginHost:
             if old is not None:
                 old.hand_over(mailbox)
         plugin.agent.ask_plugin = self._http_requested
-        new = PluginRunner(plugin, mailbox, self._agent.metrics, self.runtime, self._hook_timeout)
+        metrics, resync = self._agent.metrics, self._resyncs.of(plugin)
+        new = PluginRunner(plugin, mailbox, metrics, self.runtime, self._hook_timeout, resync)
         if old is not None:
             new.take_over_from(old, self._agent)
         return new
@@ -443,6 +446,7 @@ class PluginHost:
         await self._changing.run(lambda: None)
         await self._close(last, max(0.0, deadline - self._clock.seconds()))
         self._opener.close_unused()
+        await self._resyncs.stop()
 
     async def _close(self, leaving: Sequence[PluginRunner], limit: float) -> None:
         """Stop these plugins within `limit` seconds, at most half of it for waiting events."""
