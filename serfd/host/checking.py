@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from serfd.config import msgspec_errors, unknown_keys
 from serfd.config.durations import Seconds, parse_duration
+from serfd.config.redaction import redacted, without_secrets
 from serfd.config.settings import ABOVE_TABLES, Config
 from serfd.errors import ConfigError
 from serfd.host.secret_names import SECRET_NAME
@@ -256,13 +257,15 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
         return msgspec.convert(table, kind, dec_hook=_seconds)
     except msgspec.ValidationError as error:
         invalid = msgspec_errors.parse(error, table, kind, _seconds)
-        raise ConfigError(f"plugin {name!r}: {_explain(invalid, section)}") from None
+        raise ConfigError(
+            f"plugin {name!r}: {without_secrets(_explain(invalid, section))}"
+        ) from None
     except ConfigError as error:
-        raise ConfigError(f"plugin {name!r}: {error}") from None
+        raise ConfigError(f"plugin {name!r}: {redacted(str(error))}") from None
     except (TypeError, ValueError, NameError, NotImplementedError) as error:
-        raise ConfigError(f"plugin {name!r}: {where} is invalid: {error}") from None
+        raise ConfigError(f"plugin {name!r}: {where} is invalid: {redacted(str(error))}") from None
     except (Exception, SystemExit) as error:  # the plugin's own check, which may read a file
-        why = f"{type(error).__name__}: {error}"
+        why = f"{type(error).__name__}: {redacted(str(error))}"
         raise ConfigError(f"plugin {name!r}: checking [plugins.{name}] failed: {why}") from error
 
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, TypeAlias, TypeVar
 from msgspec import Struct, structs
 
 from serfd.config.load import OWN_TABLES
+from serfd.config.redaction import redacted
 from serfd.errors import ConfigError, UnavailableError
 from serfd.host.checking import Definition, hook_options
 from serfd.host.dead_hooks import classes_with_hooks
@@ -249,7 +250,7 @@ def run_plugin_code(call: Callable[[], T], what: str, path: Path | None) -> T:
         return call()
     except ConfigError as error:
         # The message is written for the operator, who does not need the place in the code.
-        raise type(error)(f"{what}: {error}") from error
+        raise type(error)(f"{what}: {redacted(str(error))}") from error
     # SystemExit: a file that calls sys.exit() must not end a running daemon at its reload.
     except (Exception, SystemExit) as error:
         frames = traceback.extract_tb(error.__traceback__)
@@ -258,7 +259,8 @@ def run_plugin_code(call: Callable[[], T], what: str, path: Path | None) -> T:
             place = f"{error.filename}:{error.lineno}"
         else:
             place = f"{own[-1].filename}:{own[-1].lineno}" if own else "before its first line"
-        text = f"{what}: {place}: {type(error).__name__}: {error}{_next_step(error, path)}"
+        why = f"{type(error).__name__}: {redacted(str(error))}"
+        text = f"{what}: {place}: {why}{_next_step(error, path)}"
         # Most errors can disappear by themselves, for example when a database is up again. Wrong
         # syntax and missing packages cannot.
         kind = ConfigError if isinstance(error, (SyntaxError, ImportError)) else UnavailableError

@@ -10,6 +10,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from serfd.agent.agent import Agent
+from serfd.config.redaction import known_secrets
 from serfd.errors import UnavailableError
 from serfd.host.checking import HostKeys
 from serfd.host.child.process import STACK_TIME, ChildProcess, Process, Spawn
@@ -81,7 +82,7 @@ class Child:
         self.is_alive, self.may_end, self._silence = True, False, None
         self._look()
         file = found if isinstance(found, PluginFile) else None
-        arguments = found.name, file, self.table, self.host_keys
+        arguments = found.name, file, self.table, self.host_keys, known_secrets()
         self.setting_names = await self._load(
             "its import", "prepare", *arguments, blocking=blocking
         )
