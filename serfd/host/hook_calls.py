@@ -5,6 +5,7 @@ from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from serfd.agent.mailbox import Lost, Pending
+from serfd.config.redaction import redacted
 from serfd.events import MemberEvent, Query, ServiceEvent, UserEvent
 from serfd.metrics import Metrics
 
@@ -132,7 +133,7 @@ class Tally:
         """Count an error or a timeout, and keep it as the last one."""
         self.timeouts += timed_out
         self.errors += not timed_out
-        self.last_error = _shortened(" ".join(why.split()))
+        self.last_error = _shortened(" ".join(redacted(why).split()))
         self._metrics.count(self._errors_metric)
 
     def judge_function(self, number: int, *, is_failing: bool) -> None:
