@@ -16,6 +16,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
+from serfd.config.redaction import redacted
 from serfd.logs.others import Others
 
 C = TypeVar("C", bound=type)
@@ -125,7 +126,7 @@ def _watching(method: Callable[..., "Deferred[Any]"]) -> Callable[..., "Deferred
         unhandled.failResult = None
         agent.logger.error(
             "agent.%s() has failed, and nothing has awaited it or handled the error: %s: %s",
-            method.__name__, type(failure.value).__name__, failure.getErrorMessage(),
+            method.__name__, type(failure.value).__name__, redacted(failure.getErrorMessage()),
         )  # fmt: skip
 
     return call

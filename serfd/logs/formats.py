@@ -9,6 +9,7 @@ from typing import Final
 
 from twisted.python.failure import Failure
 
+from serfd.config.redaction import redacted
 from serfd.config.settings import LOG_LEVELS
 from serfd.text import escape_line, escape_lines
 
@@ -91,7 +92,7 @@ def details_of(record: logging.LogRecord) -> str:
     else:
         details = record.__dict__.get("details", "")
         text = details.getTraceback() if isinstance(details, Failure) else str(details)
-    return _without_middle(text.rstrip("\n"))
+    return _without_middle(redacted(text).rstrip("\n"))
 
 
 @cache
@@ -107,11 +108,16 @@ def _stamp(second: int) -> str:
 
 
 def message_of(record: logging.LogRecord) -> str:
+    """Return a record's text, without secrets if it may quote an exception."""
     try:
-        return record.getMessage()
+        text = record.getMessage()
     except (TypeError, ValueError, KeyError, IndexError):
         # A wrong format is a bug in serfd or a plugin, but logging must never interrupt the caller.
-        return f"{record.msg!r} does not fit its arguments {record.args!r}"
+        text = f"{record.msg!r} does not fit its arguments {record.args!r}"
+    values = (record.msg, *(record.args or ()))
+    has_details = record.exc_info or "details" in record.__dict__
+    has_error = any(isinstance(each, BaseException | Failure) for each in values)
+    return redacted(text) if has_details or has_error else text
 
 
 def _cut(escaped: str, text: str) -> str:
