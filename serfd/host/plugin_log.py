@@ -17,6 +17,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from serfd.config.redaction import redacted
+from serfd.host.ordinary_logging import OwnMessages, prepare_for_plugins
 from serfd.logs.others import Others
 
 C = TypeVar("C", bound=type)
@@ -32,6 +33,7 @@ def adopt_logger(module: str, plugin: str) -> None:
 
     Of several tables that share the module, the records bear the name of the last one loaded.
     """
+    prepare_for_plugins(_is_adopted)
     if module.partition(".")[0] in ("", "serfd"):
         return
     logger = logging.getLogger(module)
@@ -54,7 +56,10 @@ class _Renaming(logging.Handler):
         # In a daemon, serfd's records do not reach handlers that a plugin has given to the root.
         if not _SERFD.propagate and record.levelno >= logging.root.level:
             for handler in logging.root.handlers:
-                if not isinstance(handler, Others) and record.levelno >= handler.level:
+                if (
+                    not isinstance(handler, Others | OwnMessages)
+                    and record.levelno >= handler.level
+                ):
                     handler.handle(record)
         record.name = self._logger
 
@@ -80,15 +85,26 @@ class _Warnings:
 def _logger_of(file: str) -> logging.Logger | None:
     """Return the adopted logger of the module that was read from a file, if there is one."""
     for name, module in reversed(list(sys.modules.items())):
-        if getattr(module, "__dict__", {}).get("__file__") == file:
-            while name:
-                logger = logging.root.manager.loggerDict.get(name)
-                if isinstance(logger, logging.Logger) and any(
-                    isinstance(each, _Renaming) for each in logger.handlers
-                ):
-                    return logger
-                name = name.rpartition(".")[0]
+        is_its_file = getattr(module, "__dict__", {}).get("__file__") == file
+        if is_its_file and (logger := _adopted_logger(name)) is not None:
+            return logger
     return None
+
+
+def _adopted_logger(module: str) -> logging.Logger | None:
+    """Return the adopted logger of a module or of a package that contains it, if there is one."""
+    while module:
+        logger = logging.root.manager.loggerDict.get(module)
+        if isinstance(logger, logging.Logger) and any(
+            isinstance(each, _Renaming) for each in logger.handlers
+        ):
+            return logger
+        module = module.rpartition(".")[0]
+    return None
+
+
+def _is_adopted(module: str) -> bool:
+    return _adopted_logger(module) is not None
 
 
 def logs_unawaited_failures(kind: C) -> C:

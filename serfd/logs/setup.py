@@ -1,6 +1,7 @@
 """Sends the log to the console, to syslog, and to the ring that RPC monitors read."""
 
 import logging
+from functools import cache
 from typing import Final, TextIO
 
 from serfd.logs.console import Console
@@ -10,6 +11,11 @@ from serfd.logs.ring import LogRing
 from serfd.logs.syslog import Syslog
 
 _ROOT: Final = logging.getLogger("serfd")
+_FIELD_SWITCHES: Final = {
+    name: getattr(logging, name)
+    for name in ("logThreads", "logProcesses", "logMultiprocessing", "_srcfile")
+}
+"""The variables that make `logging` collect optional fields, with their original values."""
 
 
 def set_up(
@@ -24,7 +30,7 @@ def set_up(
 
     All logs: serfd's own, Twisted's, and the warnings and errors of other libraries. With
     `as_json`, the stream receives JSON objects; with `held`, it receives nothing until `show_held`.
-    The ring receives every level, as Serf's monitor does; with the switches set below, a line that
+    The ring receives every level, as Serf's monitor does; without the optional fields, a line that
     only the ring receives costs 4 µs.
 
     Raises ValueError if there is no such level.
@@ -45,10 +51,19 @@ def send_to(handlers: list[logging.Handler]) -> None:
         *(handler for handler in others.handlers if not isinstance(handler, Others)),
         Others(_ROOT),
     ]
-    # serfd's formats do not use these, and collecting them takes time (logging, "Optimization").
-    logging.logThreads = logging.logProcesses = logging.logMultiprocessing = False
-    logging._srcfile = None
+    _skip_unused_fields()
     route_twisted()
+
+
+@cache  # once, so that a worker that a plugin forks keeps the fields
+def _skip_unused_fields() -> None:
+    """Save the time for the fields that serfd's formats do not use (logging, "Optimization")."""
+    vars(logging).update(dict.fromkeys(_FIELD_SWITCHES))
+
+
+def collect_all_fields() -> None:
+    """Give records their caller, thread and process again, for the handlers of plugins."""
+    vars(logging).update(_FIELD_SWITCHES)
 
 
 def set_level(level: str) -> None:

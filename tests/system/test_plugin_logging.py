@@ -1,0 +1,55 @@
+"""A plugin uses `logging` as any program does, although the daemon has configured it."""
+
+import re
+
+import pytest
+
+pytestmark = pytest.mark.daemon
+
+PLUGIN = """
+import logging, sys
+from serfd.hooks import hookimpl
+
+library = {"__name__": "library"}
+exec("import logging\\ndef call(level, text): logging.getLogger('http').log(level, text)", library)
+
+logging.info("hidden before basicConfig")
+logging.basicConfig(level=logging.INFO, filename=f"{FOLDER}/basic.txt")
+own = logging.FileHandler(f"{FOLDER}/own.txt")
+own.setFormatter(logging.Formatter("%(process)d %(threadName)s %(funcName)s %(message)s"))
+logging.root.addHandler(own)
+logging.getLogger("quiet").setLevel(logging.ERROR)
+
+@hookimpl
+def start():
+    logging.info("by the root")
+    logging.LoggerAdapter(logging.getLogger("inventory")).info("by a name")
+    logging.debug("hidden below the level")
+    logging.getLogger("quiet").info("hidden by its logger")
+    library["call"](logging.INFO, "hidden URL")
+    library["call"](logging.WARNING, "by a library")
+    logging.getLogger(__name__).warning("by the module")
+"""
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+def test_basic_config_shows_the_plugins_messages_and_no_librarys(agents, tmp_path, own_process):
+    (tmp_path / "talk.py").write_text(f"FOLDER = {str(tmp_path)!r}{PLUGIN}")
+    plugins = {"talk": {"own_process": own_process}}
+    config = {"log_level": "DEBUG", "plugin_dirs": [str(tmp_path)], "plugins": plugins}
+    agent = agents.start("serfd", "n1", config=config)
+    agent.wait_for_log("by the module")
+    assert re.findall(r"\[\w+\] \S+ (?:by|hidden) .*", agent.log()) == [
+        "[INFO] root: by the root",
+        "[INFO] inventory: by a name",
+        "[WARN] http: by a library",
+        "[WARN] plugins.talk: by the module",
+    ]
+    lines = (tmp_path / "own.txt").read_text().splitlines()
+    assert [re.sub(r"^\d+ MainThread ", "", line) for line in lines] == [
+        "start by the root",
+        "start by a name",
+        "call by a library",
+        "start by the module",
+    ]
+    assert not (tmp_path / "basic.txt").exists()
