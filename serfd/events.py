@@ -157,6 +157,13 @@ class Member(Struct, frozen=True):
     """Empty unless the member is in maintenance that should end by itself, as for a reboot. Then it
     is `"expected"`, or `"overdue"` once the member says that its `return_timeout` has passed."""
 
+    def __repr__(self) -> str:
+        """Show the address and the status as text, and the optional fields only if they are set."""
+        shown = {"name": self.name, "address": self.address, "status": self.status.text}
+        optional = {"since": self.since, "services": self.services, "unattended": self.unattended}
+        fields = {**shown, "tags": self.tags, **{key: it for key, it in optional.items() if it}}
+        return f"Member({', '.join(f'{key}={value!r}' for key, value in fields.items())})"
+
     @property
     def ip(self) -> str:
         """The IP address as text, such as `fd00::7`; an IPv4-mapped address is written as IPv4."""

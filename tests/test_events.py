@@ -37,3 +37,12 @@ def test_statuses_and_events_have_serfs_names() -> None:
         "member-update",
         "member-reap",
     ]
+
+
+def test_a_member_is_printed_with_its_address_and_status_as_text() -> None:
+    member = Member("n", b"\x0a\0\0\7", 7946, {"role": "web"}, Status.FAILED, VSN, since=5.0)
+    assert str(member) == (
+        "Member(name='n', address='10.0.0.7:7946', status='failed', tags={'role': 'web'}, "
+        "since=5.0)"
+    )
+    assert f"{member.status}" == "4"
