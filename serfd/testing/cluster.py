@@ -6,7 +6,7 @@ from contextlib import ExitStack, contextmanager
 from os import PathLike, fspath
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from types import TracebackType
+from types import ModuleType, TracebackType
 from typing import Any
 
 from serfd.agent.agent import Agent, PluginStats
@@ -119,7 +119,7 @@ class SerfCluster:
 
     def load(
         self,
-        plugin: str | PathLike[str] | type,
+        plugin: str | PathLike[str] | type | ModuleType,
         name: str = "",
         /,
         *,
@@ -131,8 +131,10 @@ class SerfCluster:
         Its `start` hook has finished when this returns. Raises ConfigError, as the daemon does.
 
         Args:
-            plugin: its file, its class, or the name of an installed or bundled plugin.
-            name: the name of its table; by default that of the file or class, in lower case.
+            plugin: its file, its imported module or class, or the name of an installed or bundled
+                plugin. A file is imported anew, so load the module to keep what a test has patched.
+            name: the name of its table; by default that of the file or module, or that of the class
+                in lower case.
             on: its node; or several, for a list of their instances. If the plugin has a setting
                 `on`, it is that setting, unless the setting is optional and the value names nodes.
             settings: the keys of the table.

@@ -13,6 +13,9 @@ from serfd.net.timer import Timer
 
 PATIENCE = 1.0
 """Real seconds for which virtual time stands still while a task may be waiting for a socket."""
+LOOK_TIME_MAX = 0.05
+"""The most real seconds between two looks at the sockets that count towards `PATIENCE`. A longer
+pause was no wait for a socket, but for example one at a breakpoint."""
 POLL_INTERVAL = 0.05
 """Virtual seconds between later looks at the sockets."""
 
@@ -24,7 +27,7 @@ class VirtualLoop(GuestLoop):
         self._in_thread = in_thread
         self._from_threads: deque[Callable[[], None]] = deque()
         self._poll = Timer(reactor, self._look)
-        self._patient_until = 0.0
+        self._patience = self._looked_at = 0.0
         super().__init__(reactor)
 
     def run_in_executor(self, executor: Any, func: Any, *args: Any) -> "asyncio.Future[Any]":  # type: ignore[override]
@@ -40,13 +43,15 @@ class VirtualLoop(GuestLoop):
         self._from_threads.append(function)
 
     def _watch_sockets(self) -> None:
-        self._patient_until = monotonic() + PATIENCE
+        self._patience, self._looked_at = PATIENCE, monotonic()
         self._poll.set(0)
 
     def _look(self) -> None:
         while self._from_threads:
             self._from_threads.popleft()()
-        is_patient = bool(self._sockets.get_map()) and monotonic() < self._patient_until
+        before, self._looked_at = self._looked_at, monotonic()
+        self._patience -= min(self._looked_at - before, LOOK_TIME_MAX)
+        is_patient = bool(self._sockets.get_map()) and self._patience > 0
         is_patient = is_patient and any(map(_awaits_outside, asyncio.all_tasks(self)))
         is_ready = self._sockets.select(0.005 if is_patient and not self._due else 0)
         if is_patient or self._sockets.get_map() or asyncio.all_tasks(self):

@@ -1,7 +1,8 @@
-"""Makes the plugins of a test available to the loader: files, and classes through stand-ins."""
+"""Makes the plugins of a test available to the loader: files, and others through stand-ins."""
 
 from os import PathLike, fspath
 from pathlib import Path
+from types import ModuleType
 
 from msgspec import Struct
 from msgspec.structs import FieldInfo, fields
@@ -11,27 +12,27 @@ from serfd.package_files import bundled_plugins
 
 __all__ = ["PluginFiles"]
 
-CLASSES: dict[str, type] = {}
-"""The plugins that were given as classes. The files that stand in for them import this table."""
+CLASSES: dict[str, type | ModuleType] = {}
+"""The plugins that were given as classes or modules. Their stand-ins import this table."""
 
 
 class PluginFiles:
     """Resolves the plugins of one cluster to names that the plugin loader can find."""
 
     def __init__(self, base: Path, stand_ins: Path, plugin_dirs: list[str]) -> None:
-        """Relative paths start at `base`; files for classes are written to `stand_ins`."""
+        """Relative paths start at `base`; files for imported plugins go to `stand_ins`."""
         self._base = base
         self._stand_ins = stand_ins
         self._keys: list[str] = []
         self.folders = [*plugin_dirs, str(stand_ins)]
         """The directories that the loader searches."""
 
-    def find(self, plugin: str | PathLike[str] | type) -> str:
+    def find(self, plugin: str | PathLike[str] | type | ModuleType) -> str:
         """Return the plugin's name in the configuration and make it available to the loader.
 
         Raises ValueError if there is no such file.
         """
-        if isinstance(plugin, type):
+        if isinstance(plugin, type | ModuleType):
             return self._write_stand_in(plugin)
         name_or_path = fspath(plugin)
         if not name_or_path.endswith(".py") and "/" not in name_or_path:
@@ -52,14 +53,16 @@ class PluginFiles:
         return next((each for each in fields(kind) if each.encode_name == key), None)
 
     def forget(self) -> None:
-        """Drop the references to classes."""
+        """Drop the references to classes and modules."""
         for key in self._keys:
             CLASSES.pop(key, None)
 
-    def _write_stand_in(self, plugin: type) -> str:
-        """Write a file whose `Plugin` is this class, because the loader only knows files."""
-        own = plugin.__name__.lower()
-        name = own if own != "plugin" else plugin.__module__.rpartition(".")[2]
+    def _write_stand_in(self, plugin: type | ModuleType) -> str:
+        """Write a file whose `Plugin` is this class or module; the loader only knows files."""
+        if isinstance(plugin, ModuleType):
+            name = plugin.__name__.rpartition(".")[2]
+        elif (name := plugin.__name__.lower()) == "plugin":
+            name = plugin.__module__.rpartition(".")[2]
         key = f"{name} {id(plugin)}"
         CLASSES[key] = plugin
         self._keys.append(key)

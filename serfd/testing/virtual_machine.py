@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 from itertools import cycle
-from time import monotonic
 from typing import Any, ParamSpec, TypeVar
 
 from twisted.internet.defer import Deferred, execute
@@ -16,12 +15,12 @@ from twisted.internet.process import reapAllProcesses
 from serfd.address import GOSSIP_PORT
 from serfd.agent.agent import Agent
 from serfd.config.settings import Config
-from serfd.host.off_cpu import seconds_lost
 from serfd.net.reactor import MonotonicReactor
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import Process
 from serfd.subprocesses.pid_file import PidFiles
 from serfd.subprocesses.process import ProcessResult, run_process
+from serfd.testing.own_clock import OwnClock
 from serfd.testing.virtual_driver import VirtualDriver
 from serfd.testing.virtual_reactor import VirtualReactor
 
@@ -40,8 +39,8 @@ class VirtualThreads:
     """Threads for which virtual time stands still."""
 
     def __init__(self) -> None:
-        self.seconds = 0.0
-        """The real time that they have taken."""
+        self.clock = OwnClock()
+        """The clock of the main thread, which stands still while it waits for one of these."""
         # The threads stay alive: a new thread may get the identity of one that has ended.
         self._threads = [ThreadPoolExecutor(1) for _ in range(THREADS)]
         self._turns = cycle(self._threads)
@@ -54,11 +53,8 @@ class VirtualThreads:
         So objects that must stay in one thread, such as SQLite's connections, fail as they do in
         the daemon.
         """
-        started = monotonic()
-        running = next(self._turns).submit(function, *args, **kwargs)
-        result = execute(running.result)
-        self.seconds += monotonic() - started
-        return result
+        with self.clock.stopped():
+            return execute(next(self._turns).submit(function, *args, **kwargs).result)
 
     def end(self) -> None:
         """End the threads."""
@@ -77,25 +73,23 @@ class VirtualMachine:
         self.threads = VirtualThreads()
         self.log_suffix = ""
         """Added to the names of the plugins' loggers, to tell nodes apart."""
-        self._seconds_in_programs = 0.0
 
     def wall_clock(self) -> float:
         """Return the virtual seconds since 1970, which are the same on all nodes."""
         return EPOCH + self.reactor.seconds()
 
     def own_seconds(self) -> float:
-        """Real seconds, without the time of threads, programs and the rest of a busy machine."""
-        return monotonic() - self._seconds_in_programs - self.threads.seconds - seconds_lost()
+        """Real seconds, without the time of threads, programs, debuggers and a busy machine."""
+        return self.threads.clock.seconds()
 
     def run_program(self, argv: Sequence[str], **options: Any) -> "Deferred[ProcessResult]":
         """Run a real program to its end, like `Agent.run`; `timeout` is in real seconds."""
-        started = monotonic()
-        reactor = _real_reactor()
-        result = run_process(reactor, argv, **options)
-        while not result.called:
-            reactor.iterate(POLL_INTERVAL)
-            reapAllProcesses()
-        self._seconds_in_programs += monotonic() - started
+        with self.threads.clock.stopped():
+            reactor = _real_reactor()
+            result = run_process(reactor, argv, **options)
+            while not result.called:
+                reactor.iterate(POLL_INTERVAL)
+                reapAllProcesses()
         return result
 
     def running_for(self, pid_file: str) -> float | None:

@@ -68,7 +68,8 @@ def test_the_signatures_of_the_main_reference_need_no_other_page():
     signatures = re.findall(r"^(?:- )?`\w+([(:][^`]*)`", MAIN, re.MULTILINE)
     used = set(re.findall(r"(?<![\w'])_?[A-Z]\w+", " ".join(signatures)))
     assert {"Member", "Instance", "InStep"} <= used
-    standard = {*dir(builtins), *typing.__all__, *collections.abc.__all__, "Path", "PathLike"}
+    standard = {*dir(builtins), *typing.__all__, *collections.abc.__all__}
+    standard |= {"ModuleType", "Path", "PathLike"}
     assert used - standard - names(MAIN) == {"Deferred"}  # which the introduction explains
 
 

@@ -1,6 +1,7 @@
 """Plugins of a test, given as files, classes or names."""
 
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 
@@ -42,3 +43,27 @@ def test_a_class_gets_a_file_until_it_is_forgotten(files: PluginFiles, tmp_path:
     assert Ping in CLASSES.values()
     files.forget()
     assert Ping not in CLASSES.values()
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+@pytest.mark.parametrize(
+    "hooks",
+    [
+        "class Settings(Struct): to: str\n"
+        "@hookimpl\ndef member_failed(members, settings): page(settings.to, members[0].name)",
+        "class Plugin:\n class Settings(Struct): to: str\n"
+        " @hookimpl\n def member_failed(self, members, settings): page(settings.to, 'n3')\n"
+        " def __init__(self, agent, settings): pass",
+    ],
+    ids=["functions", "class"],
+)
+def test_an_imported_module_keeps_its_patches(serf_cluster, hooks, own_process):
+    pager, paged = ModuleType("site.pager"), []
+    exec(f"from serfd.hooks import Struct, hookimpl\n{hooks}", vars(pager))
+    pager.page = lambda *words: paged.append(words)
+    cluster = serf_cluster(3)
+    loaded = cluster.load(pager, to="ops", own_process=own_process)
+    cluster.fail("n3")
+    assert paged == [("ops", "n3")]
+    assert loaded is pager or type(loaded) is pager.Plugin
+    assert cluster.stats().name == "pager"

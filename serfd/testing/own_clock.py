@@ -1,0 +1,53 @@
+"""`OwnClock`: the real time by which the testing kit judges whether a plugin blocks."""
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from time import monotonic
+from types import FrameType
+
+from serfd.host.attribution import callers, module_of
+from serfd.host.off_cpu import seconds_lost
+
+
+class OwnClock:
+    """Counts real seconds, but not in a debugger, nor while the machine runs other processes.
+
+    The watchdog reads this clock from a signal handler while a hook blocks. That is how the clock
+    sees a debugger on the stack.
+    """
+
+    def __init__(self) -> None:
+        self._last = self._seconds = monotonic() - seconds_lost()
+        self._is_stopped = self._was_debugging = False
+
+    def seconds(self) -> float:
+        """Return the time. An interval that begins or ends in a debugger does not count."""
+        now, is_debugging = monotonic() - seconds_lost(), _is_debugging(sys._getframe())
+        elapsed, self._last = now - self._last, now
+        if not (self._is_stopped or is_debugging or self._was_debugging):
+            self._seconds += elapsed
+        self._was_debugging = is_debugging
+        return self._seconds
+
+    @contextmanager
+    def stopped(self) -> Iterator[None]:
+        """Stand still in this block."""
+        self.seconds()
+        outer, self._is_stopped = self._is_stopped, True
+        try:
+            yield
+        finally:
+            self.seconds()
+            self._is_stopped = outer
+
+
+def _is_debugging(frame: FrameType) -> bool:
+    """Whether pdb is being imported, or a debugger that builds on `bdb` has stopped the program."""
+    for each in callers(frame):
+        module, function = module_of(each), each.f_code.co_name
+        if (module, function) == ("pdb", "<module>") or (
+            module == "bdb" and function.startswith("dispatch_")
+        ):
+            return True
+    return False
