@@ -377,9 +377,12 @@ COMMANDS = {
         Command(
             "plugin",
             "tools.plugin",
-            "Creates a plugin and its tests, or installs one",
-            arguments="new NAME | install|remove PACKAGE... | rebuild",
+            "Creates a plugin and its tests, tries one, or installs one",
+            arguments="new NAME | try FILE | install|remove PACKAGE... | rebuild",
             about="new writes NAME.py, with settings and two hooks, and test_NAME.py.\n"
+            "try runs a plugin while simulated members join, leave and fail, and prints its hook\n"
+            "calls and its log. It needs no daemon, but the plugin's side effects are real.\n"
+            "It exits with 1 if a hook fails.\n"
             "With the Debian package, install adds or upgrades plugins and libraries, given by\n"
             "name, file or URL. It restarts serfd if code was replaced, as does remove.\n"
             "rebuild installs them again for another version of serfd or Python.",
@@ -388,9 +391,11 @@ COMMANDS = {
                 Option(
                     "dir",
                     "DIR",
-                    "where to write them; created if missing",
+                    "for new; created if missing",
                     default="the working directory",
                 ),
+                Option("set", "KEY=VALUE", "for try: a setting of the plugin", many=True),
+                Option("config", "FILE", "for try: a file with the plugin's table", many=True),
             ),
         ),
         Command(

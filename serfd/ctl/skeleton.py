@@ -65,6 +65,8 @@ def test_it_does_not_answer_other_queries(serf_cluster):
 _NEXT_STEPS = """\
 Wrote @FILES@.
 
+See its hooks run among simulated members:
+    serfctl plugin try @FILE@
 Run its tests with pytest, which must be installed next to serfd once:
     @INSTALL@
     @PYTHON@ -m pytest @TEST@
@@ -89,6 +91,7 @@ def next_steps(name: str, directory: str, paths: list[str]) -> str:
     `paths` are those of `files`; `directory` is an absolute path.
     """
     text = _NEXT_STEPS.replace("@FILES@", " and ".join(paths)).replace("@TEST@", paths[-1])
+    text = text.replace("@FILE@", shlex.quote(paths[0]))
     text = text.replace("@PYTHON@", shlex.quote(sys.executable or "python3"))
     text = text.replace("@INSTALL@", install_command("pytest"))
     return text.replace("@DIR@", directory).replace("@NAME@", name)

@@ -103,10 +103,18 @@ def test_the_guides_plugins_pass_the_guides_tests(tmp_path):
     assert (done.returncode, "2 passed" in done.stdout) == (0, True), done.stdout + done.stderr
 
 
+def test_the_guide_writes_a_member_as_json(serf_cluster):
+    names = {}
+    exec(found(r"```python\n(.*?)```", section("Try and debug"), re.DOTALL), names)
+    text = names["as_json"](serf_cluster(1, tags={"role": "web"}).member("n1"))
+    assert text == '{"name": "n1", "ip": "10.0.0.1", "status": "alive", "tags": {"role": "web"}}'
+
+
 def test_the_guides_configuration_runs_the_guides_plugins(serf_cluster, tmp_path):
     save_the_guides_plugins(tmp_path)
     files = [tmp_path / "plugins.toml", tmp_path / "web1.toml"]
-    texts = re.findall(r"```toml\n(.*?)```", section("Install it"), re.DOTALL)
+    pages = section("Install it") + (ROOT / "docs/guides/testing-plugins.md").read_text()
+    texts = re.findall(r"```toml\n(.*?)```", pages, re.DOTALL)
     for file, text in zip(files, texts, strict=True):
         file.write_text(text.replace("https://provider.example.com", "http://127.0.0.1:1"))
     cluster = serf_cluster(1, plugin_dirs=[str(tmp_path)], plugins=load(files).plugins)

@@ -37,16 +37,22 @@ def help(given: Parsed) -> str:
 
 
 def plugin(given: Parsed) -> str:
-    """Write the files of a new plugin, or change the packages that are added to serfd's own."""
-    if given.arguments[:1] in (["install"], ["remove"], ["rebuild"]):
+    """Write or try a plugin, or change the packages that are added to serfd's own."""
+    action = given.arguments[0] if given.arguments else ""
+    for option, its_action in (("dir", "new"), ("set", "try"), ("config", "try")):
+        if given.values.get(option) and action != its_action:
+            raise Misuse(f"-{option} is only for {its_action}.")
+    if action == "try":
+        from serfd.ctl.commands.plugin_try import plugin_try
+
+        return plugin_try(given)
+    if action in ("install", "remove", "rebuild"):
         from serfd.ctl.commands.packages import change_packages
 
-        if given.text("dir"):
-            raise Misuse("-dir is only for new.")
-        return change_packages(given.arguments[0], given.arguments[1:])
+        return change_packages(action, given.arguments[1:])
     from serfd.ctl import skeleton
 
-    if len(given.arguments) != 2 or given.arguments[0] != "new":
+    if len(given.arguments) != 2 or action != "new":
         raise Misuse("new and a name must be specified.")
     name, directory = given.arguments[1], given.text("dir")
     # serfd has the same rule for the file's name and the table [plugins.NAME].

@@ -1,0 +1,68 @@
+"""`plugin try`: runs a plugin's hooks among simulated members."""
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from serfd.config import files, toml
+from serfd.config.load import check
+from serfd.ctl.invocation import Failure, Misuse, say
+from serfd.errors import ConfigError
+from serfd.options import Parsed
+from serfd.testing.trial import try_plugin
+
+_TAKEN_OVER = ("tags", "own_process", "hook_timeout", "resync_members")
+"""The settings of `-config` that apply besides the plugin's table. Others would make the simulated
+members use a real daemon's files, checks and plugins."""
+
+
+def plugin_try(given: Parsed) -> str:
+    """Print each hook call with the plugin's log. Raises Failure if a hook fails."""
+    if len(given.arguments) != 2:
+        raise Misuse("try and one file must be specified.")
+    file = _plugin_path(given.arguments[1])
+    try:
+        tables = files.read(given.texts("config"))
+        name, table = _table_of(file.stem, check(tables).plugins)
+        table |= dict(map(_setting, given.texts("set")))
+        settings = {key: tables.merged[key] for key in _TAKEN_OVER if key in tables.merged}
+        say(
+            "The members are simulated, but the plugin's side effects are real: it writes its\n"
+            "files, runs its programs and sends its requests.\n"
+        )
+        failures = try_plugin(file, name, table, settings, say)
+    except ConfigError as error:
+        raise Failure(str(error)) from None
+    if failures:
+        raise Failure(f"\nFailed calls: {len(failures)}. The first: {failures[0]}")
+    return "\nNo hook has failed.\n"
+
+
+def _plugin_path(argument: str) -> Path:
+    """Return the plugin's file, or its folder if it has several modules. Raises Failure."""
+    path = Path(argument).absolute()
+    if path.name == "__init__.py":
+        path = path.parent
+    if not (path.is_file() and path.suffix == ".py") and not (path / "__init__.py").is_file():
+        found = "is no plugin" if path.exists() else "does not exist"
+        raise Failure(f"{argument} {found}: expected a .py file, or a folder with __init__.py")
+    return path
+
+
+def _table_of(file: str, tables: Mapping[str, Mapping[str, Any]]) -> tuple[str, dict[str, Any]]:
+    """Return the name and the settings of the first table for a plugin; by default an empty one."""
+    for name, table in tables.items():
+        if table.get("plugin", name) == file:
+            return name, {key: value for key, value in table.items() if key != "plugin"}
+    return file, {}
+
+
+def _setting(word: str) -> tuple[str, Any]:
+    """Parse `KEY=VALUE`. A value that is not valid TOML is a string. Raises Failure."""
+    key, equals, value = word.partition("=")
+    if not key or not equals:
+        raise Failure("-set expects KEY=VALUE, such as -set retries=3")
+    try:
+        return key, toml.read(f"value = {value}")["value"]
+    except ValueError:
+        return key, value

@@ -1,0 +1,98 @@
+"""`serfctl plugin try`, as a program, because it takes over the process's logging."""
+
+import subprocess
+import sys
+
+import pytest
+
+HEADER = "import logging\nfrom serfd.hooks import Struct, hookimpl\n"
+SETTINGS = """
+class Settings(Struct):
+    url: str
+    retries: int = 0
+@hookimpl
+def member_leave(members, settings): print(settings.url, settings.retries + 1, members[0].tags)
+"""
+
+
+@pytest.fixture
+def tried(tmp_path):
+    def tried(source, *options, file="probe.py", typed=""):
+        (tmp_path / file).parent.mkdir(exist_ok=True)
+        (tmp_path / file).write_text(HEADER + source)
+        command = [sys.executable, "-m", "serfd.program", "plugin", "try", file, *options]
+        return subprocess.run(command, cwd=tmp_path, input=typed, capture_output=True, text=True)
+
+    return tried
+
+
+@pytest.mark.slow
+def test_it_prints_each_call_and_then_what_the_plugin_logs_and_prints(tried):
+    done = tried(
+        "logging.basicConfig(level='INFO')\n"
+        "@hookimpl\ndef member_join(agent, members): agent.logger.debug('hi %s', members[0].name)\n"
+        "@hookimpl\ndef member_leave(): logging.info('bye')\n"
+        "@hookimpl\nasync def member_failed(members): print(members[0].status.text)\n",
+        file="probe/__init__.py",
+    )
+    assert (done.returncode, done.stderr) == (0, "")
+    expected = ["side effects are real", "member_join('n3')", "plugins.probe: hi n3"]
+    expected += ["member_leave('n3')", "root: bye", "member_failed('n4')", "\nfailed\n"]
+    assert sorted(expected, key=done.stdout.index) == expected
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("hook", ["start", "member_join", "stop"])
+def test_a_hook_that_raises_gets_its_traceback_and_status_1(tried, hook):
+    done = tried(f"@hookimpl\ndef {hook}(): raise OSError('no disk')\n")
+    assert done.returncode == 1
+    assert f'probe.py", line 4, in {hook}' in done.stdout
+    assert "n4 fails" in done.stdout
+    assert "OSError: no disk" in done.stderr
+
+
+@pytest.mark.slow
+def test_settings_come_from_a_configuration_and_from_options(tried, tmp_path):
+    (tmp_path / "serfd.toml").write_text(
+        'state_dir = "real"\nown_process = true\n[tags]\nrole = "web"\n[plugins.other]\n'
+        '[plugins.mine]\nplugin = "probe"\nurl = "old"\nretries = 2\n'
+    )
+    done = tried(SETTINGS, "-config", "serfd.toml", "-set", "url=http://a/?b=c")
+    assert "\nhttp://a/?b=c 3 {'role': 'web'}\n" in done.stdout
+    assert not (tmp_path / "real").exists()
+
+
+@pytest.mark.slow
+def test_a_wrong_setting_is_named(tried):
+    done = tried(SETTINGS, "-set", "url=a", "-set", "retries=true")
+    assert done.returncode == 1
+    assert "retries" in done.stderr
+    assert "Traceback" not in done.stderr
+
+
+@pytest.mark.slow
+def test_quitting_the_debugger_ends_the_run(tried):
+    done = tried(
+        "@hookimpl\ndef member_leave(members):\n breakpoint()\n pass\n", typed="p 6*7\nq\n"
+    )
+    assert (done.returncode, "42" in done.stdout, "n4 fails" in done.stdout) == (1, True, False)
+
+
+@pytest.mark.parametrize(
+    ("argv", "error"),
+    [
+        ("try", "try and one file must be specified."),
+        ("try nowhere.py", "nowhere.py does not exist: expected a .py file"),
+        ("try .", ". is no plugin: expected a .py file"),
+        ("try a.py -set secret", "-set expects KEY=VALUE"),
+        ("try a.py -config nowhere.toml", "nowhere.toml"),
+        ("try a.py -dir b", "-dir is only for new."),
+        ("new b -set a=1", "-set is only for try."),
+    ],
+)
+def test_wrong_arguments_are_explained(run, tmp_path, monkeypatch, argv, error):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "a.py").touch()
+    code, out, err = run("plugin", *argv.split())
+    assert (code, out) == (1, "")
+    assert error in err
