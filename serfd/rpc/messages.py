@@ -178,6 +178,14 @@ class PackedMembers:
         return b"".join((_members_head(len(some)), *some))
 
 
+def with_missing(body: bytes, members: Sequence[Member]) -> bytes:
+    """Return a reply of `PackedMembers` with the further key `Missing`, if there are `members`."""
+    if not members:
+        return body
+    # Both are packed maps with one key, whose first byte is the header.
+    return b"".join((b"\x82", body[1:], pack({"Missing": list(map(_member, members))})[1:]))
+
+
 def packed_instance(instance: Instance) -> bytes:
     """Encode an entry of `instances_body`."""
     service = instance.service

@@ -1,6 +1,6 @@
 """`Remembered`: the failed members that the member list lacks since a restart of serfd."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 
 from serfd.events import Member
 from serfd.host.plugin_agent import PluginAgent
@@ -27,6 +27,16 @@ class Remembered:
         if self._by_name is None:
             self._by_name = {each.name: each for each in self._agent._agent.outages.remembered()}
         return self._by_name
+
+    def added_to(
+        self, listed: Sequence[Member], selection: Callable[[Member], object]
+    ) -> Sequence[Member]:
+        """Return `listed`, which is sorted by name, with the remembered members of a selection."""
+        found = filter(selection, self.by_name.values())
+        if not (more := [each for each in found if self._agent.member(each.name) is None]):
+            return listed
+        by_name = {each.name: each for each in (*more, *listed)}
+        return [by_name[name] for name in sorted(by_name)]
 
     def _outdate(self) -> None:
         self._by_name = None

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import gc
 
+from serfd.client import commands
 from serfd.ctl.invocation import Failure, Misuse, complain, connect, parse_tags, render
 from serfd.ctl.output import address_text, json_text, member_name
 from serfd.text import shown
@@ -40,9 +41,14 @@ def inventory(given: Parsed) -> str:
     tags = {tag: _whole(pattern) for tag, pattern in parse_tags(given.texts("tag")).items()}
     # A long list consists of many objects, none of them garbage, and this process soon ends.
     gc.disable()
+    request = commands.members_filtered(tags=tags, status=_whole(given.text("status", "alive")))
     with connect(given) as client:
-        found = client.members_filtered(tags=tags, status=_whole(given.text("status", "alive")))
-    groups, variables, left_out = render(inventory_of, found)
+        reply = client.answer(request)
+        listed = request.read(reply)
+    # The agent lists no member that failed before its restart, but it remembers them.
+    groups, variables, left_out = render(
+        lambda missing: inventory_of([*listed, *missing]), reply.get("Missing", ())
+    )
     if host:
         if host not in variables:
             complain(f"serfctl inventory: there is no host {shown(host)}")

@@ -16,8 +16,8 @@ def unsafe(text):
 def listed(run):
     """A function that returns the inventory of these members, and the lines on stderr."""
 
-    def listed(*members, argv=("--list",)):
-        with RecordedAgent(HELLO + reply(2, "", {"Members": members})) as agent:
+    def listed(*members, argv=("--list",), **more):
+        with RecordedAgent(HELLO + reply(2, "", {"Members": members, **more})) as agent:
             code, out, err = run("inventory", *argv, "-rpc-addr", agent.address)
         assert code == 0
         return json.loads(out), err.splitlines()
@@ -62,6 +62,15 @@ def test_members_are_hosts_in_groups_by_status_and_tag(listed):
         "tag_canary": ["web1"],
         "tag_dc_us_east": ["web2"],
         "tag_role_web": ["web1", "web2"],
+    }
+
+
+def test_a_member_that_failed_before_the_agents_restart_is_a_host(listed):
+    found, _ = listed(member_map("web2"), Missing=[member_map("web1", Status="failed")])
+    assert groups(found) == {
+        "serf": ["web1", "web2"],
+        "status_alive": ["web2"],
+        "status_failed": ["web1"],
     }
 
 
