@@ -45,6 +45,7 @@ from serfd.rpc.messages import (
     string,
     string_map,
     strings,
+    with_missing,
 )
 from serfd.rpc.records import EventFilter, RecordSender
 from serfd.serf.keys import INSTALL, LIST, REMOVE, USE
@@ -229,7 +230,10 @@ def members(session: Session) -> Body:
 
 
 async def members_filtered(session: Session, tags: dict[str, str], status: str, name: str) -> Body:
-    """List the members whose tags, status and name match regular expressions (spec/rpc 5)."""
+    """List the members whose tags, status and name match regular expressions (spec/rpc 5).
+
+    If `status` selects failed members, the reply's `Missing` has those that are only remembered.
+    """
     if len(tags) > TAG_FILTERS_MAX:
         raise CommandError(f"{len(tags)} tags to filter by: the limit is {TAG_FILTERS_MAX}")
     statuses = [each for each in Status if not status or _matcher(status)(each.text)]
@@ -243,7 +247,8 @@ async def members_filtered(session: Session, tags: dict[str, str], status: str, 
             await session.next_iteration()
         some = range(start, min(start + MEMBERS_PER_ITERATION, len(members)))
         found += [i for i in some if wanted(members[i])]
-    return all_members.body_of(found)
+    remembered = session.agent.outages.remembered() if status and Status.FAILED in statuses else ()
+    return with_missing(all_members.body_of(found), list(filter(wanted, remembered)))
 
 
 async def tags(session: Session, changed: dict[str, str], deleted: list[str]) -> None:
