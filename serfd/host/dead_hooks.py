@@ -20,7 +20,8 @@ def dead_hooks(definition: Definition, module: ModuleType | None, content: bytes
     warnings = list(_unmarked(definition))
     if module is not None and content:
         warnings += _outside(definition, module)
-        for source in (content, *_sources_of_classes(definition, module)):
+        warnings += _defined_twice(ast.parse(content))
+        for source in _sources_of_classes(definition, module):
             warnings += _defined_twice(ast.parse(source))
     return warnings
 
