@@ -88,7 +88,7 @@ def test_a_plugins_folder_may_have_litter_but_no_dangling_link(tmp_path):
     (bundled / "a/.#b.py").symlink_to("user@host.123")
     (bundled / "a/._b.py").write_bytes(b"\0\5\x16\7")
     places = Places([str(own)], bundled)
-    assert places.find("a", "a").others == ()
+    assert places.find("a", "a").path == bundled / "a"
     (own / "a.py").symlink_to("gone")
     with pytest.raises(ConfigError, match=r"a\.py: it is a link"):
         places.find("a", "a")

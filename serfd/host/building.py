@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 from serfd.config.durations import Seconds
 from serfd.config.settings import TlsFiles
 from serfd.errors import ConfigError
-from serfd.host import specs
+from serfd.host import origins, specs
 from serfd.host.checking import (
     Definition,
     HostKeys,
@@ -26,7 +26,9 @@ from serfd.host.checking import (
 )
 from serfd.host.dead_hooks import dead_hooks
 from serfd.host.finding import Found, PluginFile, run_plugin_code
+from serfd.host.origins import Origin
 from serfd.host.plugin_agent import PluginAgent
+from serfd.host.plugin_folders import outdated_modules
 from serfd.host.plugin_log import adopt_logger
 from serfd.host.plugin_modules import forget_module
 from serfd.host.specs import HOOKS, PROJECT
@@ -115,6 +117,10 @@ class LoadedPlugin:
     """How often an event is delivered again after its hook has failed."""
     resync_members: bool = False
     """Whether serfd makes up for the joins, leaves and failures that the plugin has missed."""
+    imported: Origin | None = None
+    """Marks the threads and timers that the import of a user's file has started in this process."""
+    built: Origin | None = None
+    """The same for those of the instance of a user's plugin."""
 
     @property
     def module_name(self) -> str:
@@ -141,6 +147,7 @@ class Prepared(Struct, frozen=True):
     warnings: Sequence[str]
     make: Callable[[PluginAgent], object]
     """Makes the instance."""
+    imported: Origin | None
 
     @property
     def setting_names(self) -> frozenset[str]:
@@ -150,16 +157,22 @@ class Prepared(Struct, frozen=True):
 
 def prepare(found: Found, table: Mapping[str, Any], host_keys: HostKeys) -> Prepared:
     """Import and check a plugin. Raises ConfigError."""
-    if not found.is_bundled:
+    imported = None
+    if isinstance(found, PluginFile) and not found.is_bundled:
         adopt_logger(found.module_name, found.name)  # already for the records of its import
-    definition, module = found.load()
+        imported = origins.follow_file(found.module_name, found.name)
+    with origins.loading(imported):
+        definition, module = found.load()
     if not found.is_bundled:
         home = definition.__name__ if isinstance(definition, ModuleType) else definition.__module__
         adopt_logger(home, found.name)
+        origins.follow_package(home)
     check_hooks(found.name, definition)
     # Parsing the bundled files again would only slow down the start.
     content = found.content if isinstance(found, PluginFile) and not found.is_bundled else b""
     warnings = dead_hooks(definition, module, content)
+    if isinstance(found, PluginFile):
+        warnings += outdated_modules(found.path)
     for warning in warnings:
         log.warning("plugin %s: %s", found.name, warning)
     settings = typed_settings(found.name, definition, table)
@@ -170,7 +183,7 @@ def prepare(found: Found, table: Mapping[str, Any], host_keys: HostKeys) -> Prep
         if isinstance(definition, type)
         else lambda agent: ModulePlugin(definition)
     )
-    return Prepared(found, table, host_keys, definition, settings, module, warnings, make)
+    return Prepared(found, table, host_keys, definition, settings, module, warnings, make, imported)
 
 
 def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
@@ -180,11 +193,13 @@ def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
     """
     found = prepared.found
     path = found.path if isinstance(found, PluginFile) else None
-    plugin: object = run_plugin_code(
-        lambda: prepared.make(agent),
-        f"plugin {found.name!r} could not be built from [plugins.{found.name}]",
-        path,
-    )
+    built = None if found.is_bundled else Origin(found.name)
+    with origins.loading(built):
+        plugin: object = run_plugin_code(
+            lambda: prepared.make(agent),
+            f"plugin {found.name!r} could not be built from [plugins.{found.name}]",
+            path,
+        )
     manager = _manager()
     try:
         manager.register(plugin, found.name)
@@ -216,6 +231,8 @@ def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
         event_retries=prepared.host_keys.event_retries,
         resync_members=prepared.host_keys.resync_members,
         is_dropped=found.is_dropped,
+        imported=prepared.imported,
+        built=built,
     )
 
 

@@ -1,6 +1,7 @@
 """Finds plugins: files in directories, installed packages, and the plugins that come with serfd."""
 
 import inspect
+import os
 import stat
 import sys
 import traceback
@@ -15,11 +16,13 @@ from msgspec import Struct, structs
 from serfd.config.load import OWN_TABLES
 from serfd.config.redaction import redacted
 from serfd.errors import ConfigError, UnavailableError
+from serfd.host import own_writes
 from serfd.host.checking import Definition, hook_options
 from serfd.host.dead_hooks import classes_with_hooks
 from serfd.host.drop_ins import INIT, PLUGIN_NAME
 from serfd.host.installed_packages import may_have_entry_points
 from serfd.host.other_writers import other_writers
+from serfd.host.plugin_folders import data_hash, entries_of, version_of
 from serfd.host.plugin_modules import Source, offer_to_workers
 from serfd.host.specs import HOOKS
 from serfd.installation import are_added_packages_outdated, install_command
@@ -65,9 +68,10 @@ class PluginFile(Struct, frozen=True):
     path: Path
     """The plugin's `.py` file, or its folder if it has several modules."""
     content: bytes
-    others: tuple[tuple[str, int], ...] = ()
-    """The path of each other module in the plugin's folder, with a hash of its content, so that a
-    change to any of them changes `digest`."""
+    version: int = 0
+    """Changes when a user changes a module or a data file in the plugin's folder."""
+    roots: tuple[str, ...] = ()
+    """The real path of the plugin's folder, and of the target of each link in it."""
     is_bundled: bool = False
     """Whether the plugin comes with serfd."""
     is_dropped: bool = False
@@ -80,9 +84,9 @@ class PluginFile(Struct, frozen=True):
 
     @property
     def digest(self) -> str:
-        """A hash of the plugin's path and source code, comparable only within this process."""
+        """A hash of the plugin's path and files, comparable only within this process."""
         # hash() instead of hashlib, which would load OpenSSL: 3 MB.
-        return f"{hash((self.path, self.content, self.others)) & 0xFFFFFFFFFFFFFFFF:016x}"
+        return f"{hash((self.path, self.content, self.version)) & 0xFFFFFFFFFFFFFFFF:016x}"
 
     @property
     def module_name(self) -> str:
@@ -105,6 +109,7 @@ class PluginFile(Struct, frozen=True):
         sys.modules[self.module_name] = module
         if not self.is_bundled:
             offer_to_workers(self.module_name, source)
+            own_writes.watch(self.roots)
         what = f"plugin {self.name!r} cannot be imported"
         run = source.exec_cached if self.is_bundled else source.exec_module
         run_plugin_code(lambda: run(module), what, self.path)
@@ -303,9 +308,14 @@ def _read(name: str, path: Path, origin: str) -> PluginFile:
     try:
         if not path.is_dir():
             return PluginFile(name, source, path, _source(path))
-        files = sorted(each for each in path.rglob("*.py") if not is_litter(each.name))
-        others = tuple((str(each), hash(_source(each))) for each in files if each != path / INIT)
-        return PluginFile(name, source, path, _source(path / INIT), others)
+        content, entries = _source(path / INIT), entries_of(path)
+        roots = tuple(map(os.path.realpath, (path, *filter(os.path.islink, entries))))
+        hashes = {}
+        for each in (each for each in entries if not os.path.isdir(each)):
+            # A linked directory may have modules for others, whose faults are not the plugin's.
+            is_own = each.suffix == ".py" and each.parent.resolve().is_relative_to(roots[0])
+            hashes[str(each)] = hash(_source(each)) if is_own else data_hash(each)
+        return PluginFile(name, source, path, content, version_of(path, hashes), roots)
     except OSError as error:
         raise _unreadable(name, path, error) from None
 

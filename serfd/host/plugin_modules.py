@@ -8,8 +8,8 @@ a worker gets a pickled copy of `sys.path` first, and an entry of that list brin
 import logging
 import sys
 from collections.abc import Sequence
-from importlib.machinery import ModuleSpec, SourceFileLoader
-from types import ModuleType
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from types import CodeType, ModuleType
 from typing import NamedTuple
 
 
@@ -46,7 +46,7 @@ _sources: dict[str, Source] = {}
 
 def offer_to_workers(name: str, source: Source) -> None:
     """Let workers that start from now on import the module of this name."""
-    _sources[name] = source
+    _arrive({name: source})
     # A plugin's own process has inherited the entry as a plain string.
     sys.path[:] = [*(each for each in sys.path if each != _ENTRY), _ENTRY]
 
@@ -72,10 +72,10 @@ _ENTRY = _Entry("/dev/null/serfd-plugins")
 
 
 def _arrive(sources: dict[str, Source]) -> _Entry:
-    """Make the files importable in the worker that unpickles the entry."""
+    """Make the files importable in this process, such as a worker that unpickles the entry."""
     _sources.update(sources)
     if _Finder not in sys.meta_path:
-        sys.meta_path.append(_Finder)
+        sys.meta_path.insert(0, _Finder)
     return _ENTRY
 
 
@@ -84,5 +84,21 @@ class _Finder:
     def find_spec(
         name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        source = _sources.get(name)
-        return None if source is None else ModuleSpec(name, source)  # type: ignore[arg-type]
+        if name in _sources:
+            return ModuleSpec(name, _sources[name])  # type: ignore[arg-type]
+        if name.partition(".")[0] not in _sources:
+            return None
+        spec = PathFinder.find_spec(name, path, target)
+        if spec is not None and isinstance(spec.loader, SourceFileLoader):
+            spec.loader = _UncachedLoader(name, spec.loader.path)
+        return spec
+
+
+class _UncachedLoader(SourceFileLoader):
+    """Loads the other modules of a plugin's folder.
+
+    Cached bytecode would hide an edit that keeps a file's size and its time in whole seconds.
+    """
+
+    def get_code(self, fullname: str) -> CodeType:
+        return self.source_to_code(self.get_data(self.path), self.path)

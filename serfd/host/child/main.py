@@ -9,12 +9,14 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from random import Random
 from threading import RLock, get_ident
 from typing import Any
 
 from twisted.python.failure import Failure
 
+from serfd.host import own_writes
 from serfd.host.child.process import STACK_SIGNAL
 from serfd.host.child.server import PluginServer
 from serfd.host.guest_loop import GuestLoop
@@ -68,7 +70,10 @@ class _Link:
         self._replies = self.server.bridge.codec.unpacker()
         self._messages = self.server.bridge.codec.unpacker()
         logs.send_to([log])
+        bridge = self.server.bridge
+        own_writes.listeners.append(partial(bridge.tell, bridge.other, "wrote"))
         # A worker that the plugin forks has no socket to the daemon.
+        os.register_at_fork(after_in_child=own_writes.listeners.clear)
         os.register_at_fork(after_in_child=lambda: logs.set_up("INFO", sys.stderr))
 
     def doRead(self) -> None:

@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred
 from serfd.agent.agent import Agent
 from serfd.config.redaction import known_secrets
 from serfd.errors import UnavailableError
+from serfd.host import own_writes
 from serfd.host.checking import HostKeys
 from serfd.host.child.process import STACK_TIME, ChildProcess, Process, Spawn
 from serfd.host.child.replica import MemberFeed, Update
@@ -211,6 +212,9 @@ class _Services:
     def fetch_members(self, changed: Callable[[], None]) -> Update:
         self._feed = self._feed or MemberFeed(self.agent, changed)
         return self._feed.fetch()
+
+    def wrote(self, path: str) -> None:
+        own_writes.record(path)
 
     def record(self, method: str, *args: object, **kwargs: object) -> None:
         getattr(self.agent.metrics, method)(*args, **kwargs)

@@ -1,0 +1,152 @@
+"""Which changes in a plugin's folder a reload applies."""
+
+import os
+import sys
+
+import pytest
+
+from serfd.host import own_writes, plugin_folders
+from tests.host.hosting import start, turns
+
+CODE = """
+import logging, os, sqlite3, tempfile
+from pathlib import Path
+HERE = Path(__file__).parent
+@hookimpl
+def user_event(event): exec(event.payload.decode())
+"""
+
+
+def write(path, text="new"):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text)
+
+
+@pytest.fixture
+def folder(plugins):
+    (folder := plugins.own / "a").mkdir()
+    plugins.write_module("__init__", CODE, to=folder)
+    write(folder / "body.txt", "old")
+    return folder
+
+
+def is_replaced(plugins, held):
+    [new] = plugins.load("a", held=held)
+    assert (new.module is held[0].module) == (new is held[0])
+    return new is not held[0]
+
+
+@pytest.mark.parametrize("name", ["body.txt", "new.txt", ".env", "deep/er/x.json", "deep/x.py"])
+def test_a_changed_or_new_file_replaces_the_plugin(plugins, folder, name):
+    held = plugins.load("a")
+    write(folder / name)
+    assert is_replaced(plugins, held)
+
+
+def test_a_removed_file_replaces_the_plugin_and_a_touched_one_does_not(plugins, folder):
+    held = plugins.load("a")
+    os.utime(folder / "body.txt", (1, 1))
+    assert not is_replaced(plugins, held)
+    (folder / "body.txt").unlink()
+    assert is_replaced(plugins, held)
+
+
+@pytest.mark.parametrize("changed", ["file.txt", "lib/words.py", "lib/words.txt"])
+def test_changes_are_seen_through_links(plugins, folder, tmp_path, changed):
+    for name in ("file.txt", "lib/words.py", "lib/words.txt"):
+        write(tmp_path / name, "old")
+    for name in ("file.txt", "lib"):
+        (folder / name).symlink_to(tmp_path / name)
+    (tmp_path / "lib/circle").symlink_to(folder)
+    (tmp_path / "lib/dangling.py").symlink_to("gone")
+    os.mkfifo(folder / "pipe")
+    held = plugins.load("a")
+    assert not is_replaced(plugins, held)
+    write(tmp_path / changed)
+    assert is_replaced(plugins, held)
+
+
+def test_caches_environments_and_leftovers_of_editors_are_no_changes(plugins, folder):
+    write(folder / "env/pyvenv.cfg")
+    write(folder / "cache/CACHEDIR.TAG")
+    held = plugins.load("a")
+    for name in [
+        "env/lib/x.py",
+        "cache/x",
+        "__pycache__/x",
+        ".git/index",
+        "body.txt~",
+        ".body.txt.swp",
+    ]:
+        write(folder / name)
+    write(folder / "venv/pyvenv.cfg")
+    assert not is_replaced(plugins, held)
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "(HERE / 'body.txt').write_text('own')",
+        "(HERE / 'body.txt').unlink()",
+        "(HERE / 'out').mkdir(); (HERE / 'out/x').touch()",
+        "fd, path = tempfile.mkstemp(dir=HERE); os.close(fd); os.replace(path, HERE / 'body.txt')",
+        "db = sqlite3.connect(HERE / 'x.db'); db.execute('create table t (x)'); db.close()",
+    ],
+)
+def test_what_the_plugin_writes_is_no_change(plugins, folder, host, agent, clock, code):
+    held, _ = start(host, plugins, "a")
+    agent.user_event_happens(payload=code.encode())
+    turns(clock)
+    assert host.stats()[0].last_error == ""
+    assert not is_replaced(plugins, held)
+    write(folder / "other.txt")
+    assert is_replaced(plugins, held)
+
+
+def test_many_temporary_files_displace_no_file_that_is_still_written(
+    plugins, folder, host, agent, clock, monkeypatch
+):
+    monkeypatch.setattr(own_writes, "WRITTEN_MAX", 10)
+    held, _ = start(host, plugins, "a")
+    code = (
+        "(HERE / 'log').touch()\nfor _ in range(30): tempfile.NamedTemporaryFile(dir=HERE).close()"
+    )
+    agent.user_event_happens(payload=code.encode())
+    turns(clock)
+    assert (folder / "log").exists()
+    assert len(own_writes._written) <= 10
+    assert not is_replaced(plugins, held)
+
+
+def test_an_edit_that_keeps_a_modules_size_and_time_is_applied(plugins, folder, monkeypatch):
+    monkeypatch.setattr(sys, "dont_write_bytecode", False)
+    plugins.write_module("__init__", f"from .words import WORD{CODE}", to=folder)
+    for word in ("one", "two"):
+        write(folder / "words.py", f"WORD = {word!r}")
+        os.utime(folder / "words.py", (1, 1))
+        assert word == plugins.load("a")[0].module.WORD
+
+
+def test_a_changed_module_that_was_imported_by_its_absolute_name_causes_a_warning(
+    plugins, folder, monkeypatch
+):
+    monkeypatch.syspath_prepend(folder)
+    write(folder / "absolute_words.py", "WORD = 'old'")
+    plugins.write_module("__init__", f"import absolute_words{CODE}", to=folder)
+    assert plugins.load("a")[0].warnings == []
+    write(folder / "absolute_words.py", "WORD = 'newer'")
+    [warning] = plugins.load("a")[0].warnings
+    assert warning.startswith("the module absolute_words has changed, but keeps its old code")
+    assert sys.modules.pop("absolute_words").WORD == "old"
+
+
+def test_a_large_file_counts_by_its_time_and_a_large_folder_is_logged(
+    plugins, folder, monkeypatch, caplog
+):
+    monkeypatch.setattr(plugin_folders, "COMPARED_SIZE_MAX", 2)
+    monkeypatch.setattr(plugin_folders, "ENTRIES_MAX", 2)
+    write(folder / "late.txt")
+    held = plugins.load("a")
+    assert f"a reload misses changes of {folder}/late.txt" in caplog.text
+    os.utime(folder / "body.txt", (1, 1))
+    assert is_replaced(plugins, held)
