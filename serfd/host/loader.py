@@ -290,8 +290,15 @@ class _Loader:
         if not keys.own_process:
             if found.module_name and found.module_name not in sys.modules:
                 self._undo[found.name].callback(forget_module, found.module_name)
-            with self._limited(found.name, "its import", keys):
-                return prepare(found, table, keys)
+            try:
+                with self._limited(found.name, "its import", keys):
+                    return prepare(found, table, keys)
+            except ConfigError as error:
+                await self._blame_process(error, found, table, keys)
+                raise
+        return await self._prepare_child(found, table, keys)
+
+    async def _prepare_child(self, found: Found, table: Mapping[str, Any], keys: HostKeys) -> Child:
         from serfd.host.child.supervisor import Child
 
         hook_timeout = max(self._config.hook_timeout, keys.hook_timeout or 0)
@@ -308,11 +315,37 @@ class _Loader:
             return checked
         agent = PluginAgent(self._agent, checked.found.name, self._state_root)
         if isinstance(checked, Prepared):
-            with self._limited(checked.found.name, "__init__", checked.host_keys):
-                return build(checked, agent)
+            found, keys = checked.found, checked.host_keys
+            try:
+                with self._limited(found.name, "__init__", keys):
+                    return build(checked, agent)
+            except ConfigError as error:
+                await self._blame_process(error, found, checked.table, keys)
+                raise
         from serfd.host.child.stand_in import build_in
 
         return await build_in(checked, agent, blocking=self._blocking)
+
+    async def _blame_process(
+        self, error: ConfigError, found: Found, table: Mapping[str, Any], keys: HostKeys
+    ) -> None:
+        """Raise `error` with advice if a plugin that fails in a reload loads in a new process.
+
+        A library may refuse to register a name twice, as Prometheus's client does for a metric.
+        """
+        cause = error.__cause__
+        is_everywhere = isinstance(cause, SyntaxError | NameError | ModuleNotFoundError | OSError)
+        if self._blocking or found.is_bundled or is_everywhere or not isinstance(cause, Exception):
+            return
+        try:
+            child = await self._prepare_child(found, table, keys)
+            await child.build(blocking=False)
+        except SerfdError:
+            return
+        raise type(error)(
+            f"{error}; it loads in a new process, so it probably fails because the daemon has "
+            f"loaded it before: set own_process = true in [plugins.{found.name}], or restart serfd"
+        ) from cause
 
     def _limited(self, name: str, what: str, keys: HostKeys) -> AbstractContextManager[None]:
         if self._watchdog is None:
