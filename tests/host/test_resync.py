@@ -13,7 +13,6 @@ from serfd.host.resync import resync
 from serfd.storage.writer import Writer
 from serfd.testing import SerfCluster
 
-
 pytestmark = pytest.mark.slow
 
 
