@@ -153,7 +153,7 @@ class Agent(RunningNode):
         """The part that tells draining members whether this node's plugins have applied a drain."""
         from serfd.agent.drain.readers import Readers
 
-        return Readers(self, self.watches)
+        return Readers(self, self.watches, lambda: self.plugins())
 
     @cached_property
     def service_changes(self) -> "ServiceChanges":

@@ -9,7 +9,7 @@ from weakref import WeakKeyDictionary
 
 from twisted.internet import defer
 
-from serfd.agent.drain.readers import WHOLE_MEMBERS
+from serfd.agent.drain.readers import MEMBER_LIST
 from serfd.agent.view.may_act import is_usual_distrust
 from serfd.agent.view.selection import NOT_WELL, Selection
 from serfd.events import Instance, Member, Status
@@ -80,8 +80,9 @@ def keep_in_step(
     30 s, or after the seconds of a `RetryLater`. `serfctl status` lists the failure until a call
     succeeds. The log has it once, and at the level DEBUG each attempt with its traceback.
 
-    A drain or a deploy that changes who is in the list waits until a call has succeeded with that
-    change. So a list of members holds up no drain of an instance, and `all_members` none at all.
+    A drain or a deploy waits until a call has succeeded with its change; with `all_members`, none
+    does. Without `service`, a drain of an instance waits only while the function works: if it
+    fails, cannot start, has no holder or keeps its old list, the drain names it as unconfirmed.
 
     Args:
         agent: the plugin's agent.
@@ -225,8 +226,9 @@ class InStep:
         if not all_members:
             phrases = Phrases(name, "is about to be updated", "is being updated")
             wait = None if self._lease is None else self._lease.wait_for_holder
-            runs.progress.take(phrases, service or WHOLE_MEMBERS, tags, wait)
-        runs.progress.can_change, runs.progress.is_unlisted = self._can_change, self._is_unlisted
+            runs.progress.take(phrases, service or MEMBER_LIST, tags, wait)
+        runs.progress.can_change = runs.progress.has_tags
+        runs.progress.is_unlisted = self._is_unlisted
         _OPEN[agent].add(name)
         self._end = agent.at_stop(self._suspend)
         if self._lease is None:
@@ -261,9 +263,6 @@ class InStep:
 
     def _inputs(self) -> object:
         return self._watch.version, self._agent.trust, self._agent.catalog
-
-    def _can_change(self, member: str, instance: str) -> bool:
-        return bool(self._service or not instance) and self._runs.progress.has_tags(member)
 
     def _is_unlisted(self, member: str) -> bool:
         listed = self._listed

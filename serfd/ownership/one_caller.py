@@ -87,7 +87,7 @@ class OneCaller:
         self._applied = Topic(f"in-step {name}", _Question, _Answer)
         self._who_holds = Topic(f"holder {name}", bool, str)
         self._ends = [
-            agent.answer(self._applied, lambda _, question: self._judge(question)),
+            agent.answer(self._applied, self._reply),
             agent.answer(self._who_holds, lambda *_: self.holder),
             agent.later(0, self._end_leftovers),
             agent.every(PLUGINS_START, self._check_voters),
@@ -122,7 +122,7 @@ class OneCaller:
 
     async def wait_for_holder(self, change: MaintenanceChange) -> None:
         """Return when a call of the holder has succeeded with the change of a drain."""
-        if not self._progress.can_change(change.member, change.instance):
+        if not self._progress.can_change(change.member):
             return
         change.share(self._name)
         last = _Answer("")
@@ -237,21 +237,29 @@ class OneCaller:
         return found
 
     async def _ask_holder(self, question: _Question) -> _Answer:
-        agent = self._agent
+        agent, is_optional = self._agent, self._progress.is_optional(question.instance)
         if not agent.trust:
             return _Answer(agent.trust.reason, is_stuck=True)
         if not (holder := await self._find_holder()):
             # A takeover ends within seconds, but a forced drain must not wait for a lost quorum.
-            is_stuck = holder is None or bool(self._lease.outage)
+            is_stuck = is_optional or holder is None or bool(self._lease.outage)
             return _Answer(f"{self._name} has no holder", is_stuck=is_stuck)
         answer = await agent.ask(holder, self._applied, question)
         if isinstance(answer, NoAnswer):
             return _Answer(f"{holder}, which holds {self._name}, does not answer")
+        if is_optional and not (answer.why or answer.session):
+            return _Answer(f"{holder}, which holds {self._name}, cannot confirm", is_stuck=True)
         why = answer.why and f"on {holder}: {answer.why}"
         return _Answer(why, answer.is_stuck, answer.session, answer.needed)
 
+    def _reply(self, _: str, question: _Question) -> _Answer:
+        answer = self._judge(question)
+        # 0.6.0 would wait for a stuck holder. An answer without a session confirms nothing.
+        is_excused = answer.is_stuck and self._progress.is_optional(question.instance)
+        return _Answer("") if is_excused else answer
+
     def _judge(self, question: _Question) -> _Answer:
-        if not self._progress.can_change(question.member, question.instance):
+        if not self._progress.can_change(question.member):
             return _Answer("")  # 0.6.0 asks about such drains too
         if not self.is_held:
             return _Answer(f"{self._name} is being handed over")
@@ -260,7 +268,9 @@ class OneCaller:
         if question.digest != self._digest(question.member, question.instance):
             return _Answer("the change has not reached it")
         verdict = self._progress.judge(
-            question.member, is_withdrawn=question.is_withdrawn,
+            question.member,
+            is_withdrawn=question.is_withdrawn,
+            instance=question.instance,
             needed=question.needed if question.session == self._session else 0,
         )  # fmt: skip
         why = printable(verdict.why)[:WHY_MAX]

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import NamedTuple
 
+from serfd.agent.drain.readers import MEMBER_LIST
 from serfd.agent.drain.values import MaintenanceChange
 from serfd.agent.services.node_health import TAG
 from serfd.agent.view.selection import Selection
@@ -29,7 +30,7 @@ class Verdict(NamedTuple):
     why: str = ""
     """Why the change is not applied yet; empty if it is."""
     is_stuck: bool = False
-    """Whether the old list is kept on purpose."""
+    """Whether the old list is kept on purpose, or an optional run has failed."""
 
 
 def service_names(service: str | Sequence[str]) -> tuple[str, ...]:
@@ -56,10 +57,10 @@ class RunProgress:
         self._kept: Collection[str] | None = None
         self.changes = Wakeup(agent.reactor)
         """To be woken when the result of `is_current` may have changed."""
-        self.can_change: Callable[[str, str], bool] = lambda member, _: (
+        self.can_change: Callable[[str], bool] = lambda member: (
             member == agent.name or self.has_tags(member)
         )
-        """Says whether a drain of a member, or of the instance with this id, matters to a run."""
+        """Says whether a drain of a member, or of one of its instances, matters to a run."""
         self.is_unlisted: Callable[[str], bool] = lambda _: False
         """Says whether the outside surely lacks a member, so that its withdrawal needs no run."""
 
@@ -110,7 +111,13 @@ class RunProgress:
         member = self._agent.member(name)
         return member is None or Selection(tags=self._tags)(member)
 
-    def judge(self, member: str, *, is_withdrawn: bool, needed: int = 0) -> Verdict:
+    def is_optional(self, instance: str) -> bool:
+        """Whether a drain of the instance with this id waits only for runs that work."""
+        return bool(instance) and MEMBER_LIST in self._readers
+
+    def judge(
+        self, member: str, *, is_withdrawn: bool, needed: int = 0, instance: str = ""
+    ) -> Verdict:
         """Return how far a member's change, which this node has seen, is applied.
 
         `needed` comes from the last verdict on that change. Without it, a drain would wait for ever
@@ -126,7 +133,7 @@ class RunProgress:
         if has_run and not (is_withdrawn and self._refusal and may_have):
             return Verdict(needed)
         if self._failure:
-            return Verdict(needed, self._failure)
+            return Verdict(needed, self._failure, is_stuck=self.is_optional(instance))
         subject, before_run, during_run = self._phrases
         if has_run:
             why = f"{subject} keeps its old list, because {self._refusal}"
@@ -134,11 +141,16 @@ class RunProgress:
         return Verdict(needed, f"{subject} {before_run if self._begun < needed else during_run}")
 
     async def _wait(self, change: MaintenanceChange) -> None:
-        if not self.can_change(change.member, change.instance):
+        if not self.can_change(change.member):
             return
         last = Verdict(0)
         while True:
-            now = self.judge(change.member, is_withdrawn=change.is_withdrawn, needed=last.needed)
+            now = self.judge(
+                change.member,
+                is_withdrawn=change.is_withdrawn,
+                needed=last.needed,
+                instance=change.instance,
+            )
             if not now.why:
                 return
             if now.why != last.why:

@@ -418,6 +418,58 @@ def test_during_an_outage_only_a_drain_that_changes_the_list_waits(
     assert drain.has_succeeded is not waits
 
 
+@pytest.mark.parametrize(
+    ("quorum", "own_process"),
+    [(None, False), (QUORUM, False), pytest.param(QUORUM, True, marks=pytest.mark.series)],
+)
+def test_a_drain_of_an_instance_waits_for_a_working_list_of_members(web, quorum, own_process):
+    routes = []
+
+    class Router:
+        def __init__(self, agent):
+            keep_in_step(agent, self.update, quorum=quorum)
+
+        async def update(self, members):
+            await asyncio.sleep(4)
+            routes[:] = [it.name for it in members if it.services[0].health == "passing"]
+
+    web.load(Router, on=web.names if quorum else "n1", own_process=own_process)
+    web.run(30)
+    for undo, expected in (False, ["n1", "n3"]), (True, web.names):
+        drain = Drain(web, Outside(), "n2", undo=undo)
+        while drain.result is None:
+            web.run(0.25)
+        assert (routes, drain.result.unconfirmed) == (expected, {})
+        assert "n1" in drain.result.confirmed
+
+
+@pytest.mark.parametrize(
+    ("fault", "quorum", "why"),
+    [
+        ("fails", None, "503"),
+        ("fails", QUORUM, "503"),
+        ("has no holder", "majority of 7", "members has no holder"),
+        ("keeps its list", None, "keeps its old list"),
+    ],
+)
+def test_a_list_of_members_that_does_not_work_is_named_as_unconfirmed(
+    web, outside, fault, quorum, why
+):
+    web.update_tags("n2", role="web")
+    web.load(outside.plugin(quorum=quorum, tags={"role": "web"}), on=web.names)
+    web.run(15)
+    with web.errors_allowed():
+        outside.error = OSError("503")
+        if fault == "keeps its list":
+            outside.error = None
+            web.update_tags("n2", health="critical")
+        drain = Drain(web, outside, "n2")
+        web.run(3)
+    outside.error = None
+    assert (drain.result.confirmed, sorted(drain.result.unconfirmed)) == ((), web.names)
+    assert why in drain.result.text
+
+
 @pytest.mark.parametrize("quorum", [None, QUORUM])
 @pytest.mark.parametrize("was_removed", [False, True])
 def test_the_drain_of_a_critical_instance_waits_only_if_the_outside_may_have_it(
@@ -460,6 +512,8 @@ def test_a_list_of_members_that_cannot_start_holds_up_no_drain_of_an_instance(
         drain = Drain(web, outside, "n3", instance)
         web.run(15)
     assert drain.has_succeeded is bool(instance)
+    if instance:
+        assert drain.result.unconfirmed == {"n2": "plugin inventory cannot start"}
 
 
 def test_the_holder_blames_no_table_for_a_failed_start(web):
@@ -583,7 +637,7 @@ def test_the_holder_confirms_no_change_that_it_has_not_seen(held, outside):
     assert [why for why, *_ in answers] == ["the change has not reached it", ""]
 
 
-def test_the_holder_tells_0_6_0_that_a_list_of_members_need_not_wait_for_an_instance(web, outside):
+def test_the_holder_tells_0_6_0_that_a_failing_list_of_members_need_not_be_awaited(web, outside):
     outside.error, answers = OSError("503"), []
     with web.errors_allowed():
         asker = web.load(outside.plugin(quorum=QUORUM), on=web.names)[0].agent

@@ -5,7 +5,7 @@ A reader is a plugin or a client that follows a service, for example to configur
 docs/spec/draining.md has the protocol.
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from itertools import count
 from typing import NamedTuple, TypeAlias
@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from serfd.agent import asking
 from serfd.agent.drain.rounds import RENEWAL
+from serfd.agent.plugin_stats import PluginStats
 from serfd.agent.running_node import RunningNode
 from serfd.agent.services.node_health import MAINTENANCE
 from serfd.agent.view.catalog import Catalog
@@ -24,8 +25,9 @@ from serfd.events import Member, Service, Status, Trust, health_in
 from serfd.net.timer import Timer
 from serfd.wire.drain_messages import READS_ALL, Apply, Outcome, Progress, encode_trailer
 
-WHOLE_MEMBERS = "~members"
-"""The `service` of a reader that only drains of whole members concern, not those of instances."""
+MEMBER_LIST = "~members"
+"""The `service` of a reader that follows a list of members. It may route to their instances, or be
+a mere inventory. So a drain of an instance waits for it while it works, and otherwise names it."""
 REQUESTS_MAX = 1024
 """The most drain requests that this node works on at a time; further requests stay pending."""
 SILENCE_MAX = 2 * asking.TIMEOUT + RENEWAL
@@ -93,8 +95,11 @@ def _shared_work(jobs: Mapping[_Reader, _Job]) -> tuple[str, ...]:
 class Readers:
     """Announces which services this node reads, and confirms drains that it has applied."""
 
-    def __init__(self, node: RunningNode, watches: Watches) -> None:
+    def __init__(
+        self, node: RunningNode, watches: Watches, plugins: Callable[[], Sequence[PluginStats]]
+    ) -> None:
         self._node = node
+        self._plugins = plugins
         self._watches = watches
         self._declared: dict[str, set[str]] = {}
         """The names of the services that each plugin reads. A stopped plugin keeps its entry,
@@ -190,7 +195,7 @@ class Readers:
 
     def _announced(self, services: set[str]) -> bytes:
         # Rules make services of tags, which the member that drains cannot know by these names.
-        reads_all = WHOLE_MEMBERS in services or (services and self._watches.rules)
+        reads_all = MEMBER_LIST in services or (services and self._watches.rules)
         return READS_ALL if reads_all else encode_trailer(services)
 
     def _announce(self) -> None:
@@ -246,21 +251,37 @@ class Readers:
             return progress(Outcome.PENDING, "the change has not reached it")
         services = self._affected(member, request.apply)
         self._start_jobs(request, services)
+        optional = {MEMBER_LIST} if request.apply.instance else set()
+        excuses = []  # why a reader that is not waited for cannot confirm
         running = {reader.plugin for reader in self._attached}
         for plugin, reads in self._declared.items():
-            if plugin not in running and not services.isdisjoint(map(str.lower, reads)):
-                return progress(Outcome.PENDING, f"plugin {plugin} is not running")
-        progress = partial(progress, shared=_shared_work(request.jobs))
+            if plugin not in running and (read := services.intersection(map(str.lower, reads))):
+                if not (read <= optional and self._cannot_start(plugin)):
+                    return progress(Outcome.PENDING, f"plugin {plugin} is not running")
+                excuses.append(f"plugin {plugin} cannot start")
+        awaited = dict(request.jobs)
+        for reader, job in request.jobs.items():
+            if reader.service in optional and job.outcome is Outcome.STUCK:
+                excuses.append(f"{reader.plugin}: {awaited.pop(reader).why}")
+        progress = partial(progress, shared=_shared_work(awaited))
         for outcome in (Outcome.PENDING, Outcome.STUCK):
-            for reader, job in request.jobs.items():
+            for reader, job in awaited.items():
                 if job.outcome is outcome:
                     return progress(outcome, f"{reader.plugin}: {job.why}")
         if is_isolated:
             return progress(Outcome.STUCK, trust.reason)
         for plugin, reads in self._unloaded.items():
             if not services.isdisjoint(map(str.lower, reads)):
-                return progress(Outcome.APPLIED, one_line(f"drop-in {plugin} is not loaded"))
-        return progress(Outcome.APPLIED)
+                excuses.append(f"drop-in {plugin} is not loaded")
+        return progress(Outcome.APPLIED, one_line(excuses[0]) if excuses else "")
+
+    def _cannot_start(self, plugin: str) -> bool:
+        """Whether a plugin that is not running has failed, and is not merely about to start."""
+        return any(
+            it.state == "failing" or (it.state == "starting" and it.last_error)
+            for it in self._plugins()
+            if it.name == plugin
+        )
 
     def _has_arrived(self, member: Member, apply: Apply) -> bool:
         # The health alone would not do. n1 is drained, returned and drained again; lb has heard
@@ -280,8 +301,9 @@ class Readers:
         """Return the services that a drain or return affects, plus the empty name for "all"."""
         if apply.instance:
             instance = self._index_of(member).by_id.get(apply.instance)
-            return {"", apply.service, "" if instance is None else instance.name.lower()}
-        return {"", WHOLE_MEMBERS, *Catalog(self._watches.rules).names_of(member)}
+            name = "" if instance is None else instance.name.lower()
+            return {"", MEMBER_LIST, apply.service, name}
+        return {"", MEMBER_LIST, *Catalog(self._watches.rules).names_of(member)}
 
     def _index_of(self, member: Member) -> _Index:
         """Return the index of a member's instances.
