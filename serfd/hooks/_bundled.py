@@ -14,6 +14,7 @@ from serfd.agent.view import may_act
 from serfd.agent.view.may_act import Situation
 from serfd.host.plugin_agent import PluginAgent
 from serfd.problems import Causes, due_to_any
+from serfd.storage.outdated_files import set_aside_after_older_release
 from serfd.toolkit.remembered import Remembered
 
 __all__ = [
@@ -53,16 +54,11 @@ def expect_service(agent: PluginAgent, service: str) -> Callable[[], None]:
 def is_outdated(path: Path | None, *, first_release: tuple[int, int]) -> bool:
     """Whether a release that does not know a file has run since the file was last written.
 
-    Such a file is no evidence: after a rollback, what it says may have changed without it. `path`
-    is directly in a plugin's `state_dir`, and `first_release` is the first that keeps it up.
+    Such a file is no evidence: after a rollback, what it says may have changed without it. So this
+    call logs the reason and renames it to `NAME.outdated`. Make the call in the plugin's `start`,
+    before the first write. `path` is directly in a plugin's `state_dir`, and `first_release` is the
+    first that keeps it up.
     """
-    try:
-        if path is None:
-            return False
-        written = path.stat().st_mtime
-    except OSError:
+    if path is None:
         return False
-    from serfd.storage.history_file import releases_since  # SQLite takes 1 MB
-
-    started = releases_since(path.parent.parent / history.FILE, written)
-    return any(release < first_release for release in started)
+    return set_aside_after_older_release(path, path.parent.parent / history.FILE, first_release)
