@@ -64,6 +64,15 @@ class Diagnosis(Struct, frozen=True):
     """Warnings about settings that work, but are unsafe."""
 
 
+class PluginChange(Struct, frozen=True, rename="pascal"):
+    """What a reload has done with one plugin."""
+
+    name: str
+    change: Literal["loaded", "replaced", "reconfigured", "unchanged", "removed"]
+    hooks: list[str] = []
+    warnings: list[str] = []
+
+
 class Reloaded(Struct, frozen=True):
     """The outcome of a reload."""
 
@@ -73,6 +82,7 @@ class Reloaded(Struct, frozen=True):
     """The settings that differ from those of the start, and that no reload applies."""
     refused: dict[str, str] = {}
     """Why each file of `drop_in_dir` that does not run as it is was refused, by its name."""
+    plugins: list[PluginChange] = []
 
 
 Report: TypeAlias = Callable[[NodeProblem], Callable[[], None]]
