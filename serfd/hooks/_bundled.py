@@ -6,6 +6,7 @@ with `own_process`, where `agent._agent` forwards to the daemon and only values 
 
 from collections.abc import Callable, Mapping
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from serfd.agent import history
 from serfd.agent.outages.rules import vanished
@@ -17,6 +18,9 @@ from serfd.problems import Causes, due_to_any
 from serfd.storage.outdated_files import set_aside_after_older_release
 from serfd.toolkit.remembered import Remembered
 
+if TYPE_CHECKING:
+    from serfd.host.resync.resync import Resync
+
 __all__ = [
     "UNMET",
     "Causes",
@@ -27,6 +31,7 @@ __all__ = [
     "expected_instances",
     "is_outdated",
     "may_act",
+    "resync_of",
     "situation_of",
     "vanished",
 ]
@@ -36,6 +41,12 @@ def situation_of(agent: PluginAgent) -> Situation:
     """Return the facts by which the rules of `may_act` judge this member now."""
     # In a process of its own, the plugin has a copy of the members, and its trust belongs to that.
     return agent._agent.outages.situation()._replace(trust=agent.trust)
+
+
+def resync_of(agent: PluginAgent) -> "Resync | None":
+    """Return what follows the plugin's joins and ends; None if it never had `resync_members`."""
+    resync: Resync | None = agent._agent.resync_of(agent.plugin)
+    return resync
 
 
 def expected_instances(agent: PluginAgent) -> Mapping[str, int]:
