@@ -1,7 +1,7 @@
 # `make run` and `make test` set up everything they need. `make` alone lists all commands.
 
 # The first of these that is new enough. To choose another: make PYTHON=python3.12
-PYTHON ?= $(shell for p in python3.11 python3.12 python3.13 python3.14 python3; do \
+PYTHON ?= $(shell for p in python3.11 python3.12 python3.13 python3.14 python3.15 python3; do \
 	$$p -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$p && break; done)
 BIN := .venv/bin
 # The latest release.
@@ -9,7 +9,7 @@ RELEASE ?= bf87fccc
 # The releases that `make test-deb` upgrades. A plugin may need a directory that 0.4.0 did not create.
 UPGRADED ?= 1c5f72d9 $(RELEASE)
 # The newest Python that serfd supports. If it is empty, the stages that need it are left out.
-NEWEST ?= $(or $(wildcard build/python/bin/python),python3.14)
+NEWEST ?= $(or $(wildcard build/python/bin/python),python3.15)
 # Where the Debian package gets its Python libraries: `own` or `debian`.
 LIBRARIES ?= own
 VERSION = $(shell sed -n 's/^__version__ = "\(.*\)"/\1/p' serfd/__init__.py)
@@ -52,6 +52,7 @@ LIBRARY_TESTS = tests/checks tests/config tests/discovery tests/http tests/net t
 PYTHON_TESTS = tests/host/child tests/http tests/net tests/subprocesses tests/client/test_aio.py \
 	tests/client/test_tls.py tests/ctl/test_invocation.py tests/host/test_hook_caller.py \
 	tests/host/test_plugin_tasks.py tests/host/test_watchdog.py tests/system/test_plugin_workers.py \
+	tests/system/test_plugin_logging.py tests/storage/test_outdated_files.py tests/testing/test_own_clock.py \
 	tests/test_aio.py tests/test_text.py tests/test_user_files.py
 
 # .ci/run puts the programs here that Debian lacks, or that must not be installed.
@@ -159,7 +160,7 @@ lowest-rest: .venv-lowest/dev
 		$(LIBRARY_TESTS:%=--deselect %) --ignore tests/sim --ignore tests/test_site.py
 	.venv-lowest/bin/pytest $(REPORT) tests/system/test_rpc_ways.py tests/system/test_plugins.py
 
-newest: .venv-newest/dev  ## the tests of what differs between Pythons, on another one: make newest NEWEST=python3.14
+newest: .venv-newest/dev  ## the tests of what differs between Pythons, on another one: make newest NEWEST=python3.15
 	.venv-newest/bin/pytest $(REPORT) $(FEW_EXAMPLES) -m "not interop and not long and not series" $(PYTHON_TESTS)
 
 newest-rest: .venv-newest/dev
