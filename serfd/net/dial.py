@@ -123,31 +123,42 @@ async def connected(
 async def dial(reactor: Any, host: str, port: int) -> PlainStream:
     """Connect to the first address of `host` that accepts, IPv4 first. Cancel to limit the time.
 
-    Raises Twisted's ConnectError, or ValueError if the name has no address.
+    Raises ValueError if the name has no address. If all addresses fail, it raises Twisted's
+    ConnectError for the first: "refused" over IPv4 says more than "no route" over IPv6.
     """
     if isIPAddress(host) or isIPv6Address(host):
         return await _connect(reactor, host, port)
     found = await resolve(reactor, host, default_port=port)
-    untried = sorted((each.host for each in found), key=lambda ip: ":" in ip)
-    outcomes: DeferredQueue[PlainStream | None] = DeferredQueue()
-    attempts: list[Deferred[Any]] = []
-    failures: list[ConnectError] = []
+    untried = sorted(dict.fromkeys(each.host for each in found), key=lambda ip: ":" in ip)
+    # A queue cannot hold a `Failure`, so an attempt that fails puts its exception there.
+    outcomes: DeferredQueue[PlainStream | Exception | None] = DeferredQueue()
+    attempts: list[Deferred[None]] = []
+    failures: dict[str, ConnectError] = {}
+    preferred = untried[0]
+
+    async def try_address(ip: str) -> None:
+        try:
+            outcome: PlainStream | Exception = await _connect(reactor, ip, port)
+        except ConnectError as error:
+            outcome = failures[ip] = error
+        except Exception as error:  # noqa: BLE001 - `dial` raises it
+            outcome = error
+        outcomes.put(outcome)
+
     try:
         while untried or len(failures) < len(attempts):
             if untried:
-                connecting = Deferred.fromCoroutine(_connect(reactor, untried.pop(0), port))
-                attempts.append(connecting.addBoth(outcomes.put))
+                attempts.append(Deferred.fromCoroutine(try_address(untried.pop(0))))
             arrival = outcomes.get()
             if untried:
                 _ = arrival.addTimeout(ATTEMPT_DELAY, reactor, lambda *_: None)
-            try:
-                outcome = await arrival
-            except ConnectError as error:
-                failures.append(error)
+            outcome = await arrival
+            if outcome is None or isinstance(outcome, ConnectError):
                 continue
-            if outcome is not None:
-                return outcome
-        raise failures[0]
+            if isinstance(outcome, Exception):
+                raise outcome
+            return outcome
+        raise failures[preferred]
     finally:
         for attempt in attempts:
             attempt.cancel()

@@ -199,6 +199,24 @@ def test_a_name_is_reached_behind_an_address_that_refuses_and_one_that_is_silent
         assert HttpTarget(f"http://localhost:{port}/200").post(1.5).run(b"").status == 200
 
 
+def test_a_name_whose_addresses_all_refuse_at_once_is_reported_like_one_address(run, monkeypatch):
+    with socket() as stopped:
+        stopped.bind(("127.0.0.1", 0))
+        port = stopped.getsockname()[1]
+        addresses = [Address(ip, port) for ip in ("127.0.0.1", "::1")]
+        monkeypatch.setattr("serfd.net.dial.resolve", lambda *_, **__: succeed(addresses))
+        for kind, target, more in [
+            ("tcp", "{}", {}),
+            ("tcp", "{}", {"tls": True}),
+            ("http", "http://{}/", {}),
+            ("http", "https://{}/", {}),
+            ("grpc", "{}", {}),
+        ]:
+            finding = run(**{kind: target.format(f"localhost:{port}")}, **more)
+            assert finding == run(**{kind: target.format(f"127.0.0.1:{port}")}, **more)
+            assert "refused" in finding.note
+
+
 def test_a_server_that_answers_byte_by_byte_or_not_at_all_has_failed_in_time(run):
     for answers in ([b"%c" % byte for byte in OK * 20], []):
         with server(*answers) as address:
