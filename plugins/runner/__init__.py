@@ -263,7 +263,9 @@ class Plugin:
         self._files.append(file)
 
     def _has_program(self, name: str) -> bool:
-        return self._agent.running_for(str(self._file(name, "pid")), adopt=False) is not None
+        # Rollbacks and deploys wait for a program with `drain`, so no later run would end it.
+        adopt = bool(self._settings.jobs[name].drain)
+        return self._agent.running_for(str(self._file(name, "pid")), adopt=adopt) is not None
 
     def _file(self, name: str, suffix: str) -> Path:
         return job_file(self._agent, name, suffix)

@@ -124,6 +124,9 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     converge: bool = False
     """With `drain`: a member that differs from the last successful deploy runs it by itself."""
 
+    converge_retry: bool = False
+    """With `converge`: a failed rollback or catch-up is repeated until it succeeds."""
+
     def __post_init__(self) -> None:
         """Check the values that types cannot describe."""
         if bool(self.command) == bool(self.unit):
@@ -179,6 +182,8 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             is_set = getattr(self, field.name) != field.default
             if field.name in (*keys, *others) and is_set and not self.drain:
                 raise ValueError(f"{field.name} needs drain")
+        if self.converge_retry and not self.converge:
+            raise ValueError("converge_retry needs converge")
         if self.converge and (self.unsigned or self.runs_by_itself):
             raise ValueError(
                 "converge repeats signed requests: it excludes unsigned, every and cron"

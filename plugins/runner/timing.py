@@ -80,6 +80,10 @@ LOOSE_END_TIME: Final = 20.0
 AFTERMATH_INTERVAL: Final = 15.0
 """The time from a failed deploy to the first look whether `converge` has undone it, and between two
 such looks. Its problem lasts at least this long, so that it is posted."""
+RETRY_PAUSE_FIRST: Final = 10.0
+"""With `converge_retry`, the pause after a member's first failed attempt. It then doubles."""
+RETRY_PAUSE_MAX: Final = 60.0
+"""The longest such pause."""
 HOLD_TIME: Final = 10.0
 """For how long a member that has just started keeps a service with `converge` withdrawn while it
 has not heard from the others."""

@@ -48,7 +48,7 @@ def fewest_serving(site, seconds):
 
 def test_going_back_stops_at_its_first_failure_also_after_restarts(site):
     site = site(5, converge=True)
-    site.broken = {("n6", 2)} | {(name, 1) for name in site.webs}
+    site.broken = {("n6", 2), ("n2", 1)}
     site.deploy(2, seconds=45)
     assert sorted(site.runs[5:]) == [("n2", 1), ("n6", 1)]
     (problem,) = site.problems("n4")

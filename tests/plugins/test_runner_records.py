@@ -338,7 +338,7 @@ def test_the_members_that_a_failed_deploy_has_changed_go_back_one_at_a_time(site
     site.broken = {("n5", 2)}
     site.deploy(2, seconds=70)
     assert sorted(site.runs[4:]) == [(name, 1) for name in site.webs]
-    assert site.most_at_once == 2, "the member that serves nothing does not wait"
+    assert (site.runs[4], site.most_at_once) == (("n5", 1), 1), "the one at fault goes first"
     assert site.served() == dict.fromkeys(site.webs, 1)
     assert set(site.states().values()) == {("v1", "current")}
 

@@ -1,7 +1,8 @@
 """`CatchUp`: compares what this member has installed of a service with what it should have.
 
 It should have the last deploy that has succeeded. A difference is a problem. With `converge`, the
-member also runs that deploy's job by itself, once; `peers.py` has the brakes on that.
+member also runs that deploy's job by itself: once, or with `converge_retry` until it succeeds.
+`peers.py` has the brakes on that.
 """
 
 from collections.abc import Mapping
@@ -18,8 +19,10 @@ from .catch_up_rules import Course, Facts, course, keeps_hold
 from .exchange import Exchange
 from .ledger import Ledger
 from .older_releases import adopt_older_parts
-from .peers import Peers, Standing
+from .patience import Patience
+from .peers import Peers, Position, Standing
 from .records import Record
+from .stability import any_works
 from .withdrawals import Withdrawals
 
 
@@ -82,11 +85,29 @@ class CatchUp:
         self._peers: Peers | None = None
         self._asked_in_round = -1
         """The value of `Exchange.rounds` when this member, being stopped, has last asked."""
+        self._patience = Patience(agent)
+        self._facts_then: Facts | None = None
+        """The facts of the last review."""
+        self._is_repairing = False
+        """Whether this member, which served nothing, is going through the steps of a deploy."""
+        self._replaced = ""
+        """The id of the deploy that this member had before it last began to catch up."""
+
+    def position(self, deploy: str) -> Position:
+        """Return this member's answer to one that wants the deploy with this id."""
+        standing = self.standing(deploy)
+        is_claiming = bool(self._peers and self._peers.is_claiming) and not self._serves()
+        return Position(
+            standing=standing,
+            is_repairing=self._is_repairing or is_claiming,
+            ticket=self._patience.ticket if self._awaits_repair(deploy, standing) else None,
+            replaced=self._replaced if standing is Standing.CURRENT else "",
+        )
 
     def standing(self, deploy: str) -> Standing:
         """Return where this member stands with the deploy that has this id."""
         installed = self._ledger.installed(self._service)
-        if self._peers and self._peers.is_claiming:
+        if self._peers and self._peers.is_claiming and self._standing is Standing.WAITING:
             return Standing.CLAIMING
         if self._is_attempting or self._standing is Standing.WAITING:
             return self._standing
@@ -130,6 +151,20 @@ class CatchUp:
             if is_concerned and may_have_missed and members != {agent.name}:
                 self._withdrawals.hold(name)
 
+    def _awaits_repair(self, deploy: str, standing: Standing) -> bool:
+        """Whether this member serves nothing, and will run the job as soon as it may.
+
+        That holds before it hears that the failed deploy has ended, which the asker may know first.
+        """
+        facts, peers = self._facts_then, self._peers
+        if not (facts and facts.can_converge and facts.is_target) or self._serves():
+            return False
+        if standing is Standing.FAILED:
+            return self._course.is_pending and not self._patience.pause_left
+        is_stuck = self._course is Course.STOP or self._failed_in_round >= 0
+        differs = standing in (Standing.DIFFERS, Standing.REPAIRING)
+        return differs and not is_stuck and peers is not None and peers.deploy == deploy
+
     def _review(self) -> None:
         agent, ledger, service = self._agent, self._ledger, self._service
         adopt_older_parts(ledger, service, agent.name)
@@ -138,6 +173,7 @@ class CatchUp:
         if self._withdrawals.is_held(service) and not keeps_hold(facts):
             self._withdrawals.end_hold(service)
             facts = self._facts(target)  # its instances may serve now
+        self._facts_then = facts
         self._course = decided = course(facts)
         if decided is Course.SERVE and target.job:
             self._obstacle = f"fewer than {target.job.healthy_min} other instances are healthy"
@@ -148,21 +184,29 @@ class CatchUp:
         self._watch_members(is_waiting=decided.is_pending or decided is Course.STOP or is_held)
         if is_held and not facts.has_waited and not self._timer.is_set:
             self._timer.set_at(self._patient_until)
-        self._act(target, decided, is_informed=facts.is_informed)
+        if decided.is_pending and (pause := self._patience.pause_left):
+            self._timer.set_within(pause)
+        elif decided is Course.STOP and target.job and (left := self._recovery_left(target.job)):
+            self._timer.set_within(left)
+        self._act(target, decided, facts)
 
-    def _act(self, target: _Target, decided: Course, *, is_informed: bool) -> None:
+    def _act(self, target: _Target, decided: Course, facts: Facts) -> None:
         if self._is_attempting:
             return
         self._standing = Standing.CURRENT if decided is Course.NOTHING else Standing.DIFFERS
-        if not (target.record and target.job and target.argv and is_informed):
+        if not (target.record and target.job and target.argv and facts.is_informed):
             return
         if decided is Course.BEGIN:
             self._is_attempting = True
-            self._standing = Standing.WAITING if self._serves() else Standing.REPAIRING
+            repair = Standing.FAILED if facts.has_tried else Standing.REPAIRING
+            self._standing = Standing.WAITING if self._serves() else repair
             _ = self._agent.as_task(self._attempt(target.record, target.job, target.argv))
         elif decided is Course.STOP and self._asked_in_round < self._exchange.rounds:
             self._asked_in_round = self._exchange.rounds
-            _ = self._agent.as_task(self._ask_again(self._brakes(target.record)))
+            # A critical member also looks for one that catching up has cured.
+            is_critical = self._patience.is_critical
+            asked = self._deployer.roster(target.job) if is_critical else self._brakes(target)
+            _ = self._agent.as_task(self._ask_again(asked))
 
     def _target(self) -> _Target:
         if (wanted := self._ledger.wanted(self._service)) is None:
@@ -176,6 +220,10 @@ class CatchUp:
 
     def _facts(self, target: _Target) -> Facts:
         agent, job, installed = self._agent, target.job, self._ledger.installed(self._service)
+        is_same = target.record is not None and target.record.id == installed.id
+        has_tried = is_same and installed.is_catch_up
+        has_failed = has_tried and not installed.is_complete
+        self._patience.observe(is_critical=self._is_critical(), has_failed=has_failed)
         # Only a member that may catch up looks at all others, and at its programs.
         acting_job = job if target.difference and target.argv else None
         return Facts(
@@ -184,13 +232,14 @@ class CatchUp:
             is_target=self._is_target(target),
             is_informed=self._exchange.is_settled and may_act.may_take_turns(situation_of(agent)),
             has_waited=agent.reactor.seconds() >= self._patient_until,
-            has_tried=bool(target.record and target.record.id == installed.id)
-            and installed.is_catch_up,
+            has_tried=has_tried,
             is_attempting=self._is_attempting,
             others_serve=acting_job is not None and self._do_others_serve(acting_job),
-            is_braked=bool(acting_job and target.record and self._brakes(target.record)),
+            is_braked=bool(acting_job and self._brakes(target)),
             serves_minimum=bool(acting_job and acting_job.healthy_min) and self._serves(),
             is_free=acting_job is not None and self._is_free(),
+            is_returned=has_tried and not self._withdrawals.is_kept_out(self._service),
+            retries=job is not None and job.converge_retry,
         )
 
     def _is_target(self, target: _Target) -> bool:
@@ -206,17 +255,25 @@ class CatchUp:
     def _problem_of(self, target: _Target, decided: Course) -> NodeProblem | None:
         if not target.difference:
             return None
-        remedy = target.remedy
-        if decided.is_pending:
+        remedy, may_pass = target.remedy, decided.is_pending
+        if may_pass and target.record and self.standing(target.record.id) is Standing.FAILED:
+            remedy = "catching up has failed, and is repeated until it succeeds: correct the cause"
+            may_pass = False
+        elif decided.is_pending:
             remedy = "wait: it catches up by itself" + (self._obstacle and f"; {self._obstacle}")
+        elif decided is Course.GIVE_UP and target.job and target.job.converge_retry:
+            remedy = "catching up is not repeated after an operator has returned it: deploy again"
         elif decided is Course.GIVE_UP:
             remedy = "its one attempt to catch up has failed: correct the cause, and deploy again"
-        elif decided is Course.STOP and target.record:
-            where = self._brakes(target.record)[0]
-            remedy = f"catching up has failed on {where}: correct the cause, and deploy again"
+        elif decided is Course.STOP and target.job:
+            step = "; this member follows when that has succeeded"
+            if not target.job.converge_retry:
+                step = ", and deploy again"
+            where = self._brakes(target)[0]
+            remedy = f"catching up has failed on {where}: correct the cause{step}"
         return NodeProblem(
             "deploy", target.difference, remedy,
-            subject=f"version of {self._service}", may_pass=decided.is_pending,
+            subject=f"version of {self._service}", may_pass=may_pass,
             due_to=f"deploy {target.record.job}" if target.record else "",
         )  # fmt: skip
 
@@ -262,7 +319,14 @@ class CatchUp:
 
     def _serves(self) -> bool:
         agent = self._agent
-        return any(each.is_healthy for each in agent.catalog.instances([agent.me], self._service))
+        return any_works(agent.catalog.instances([agent.me], self._service))
+
+    def _is_critical(self) -> bool:
+        """Whether this member serves nothing, but may recover by itself: nobody keeps it out."""
+        agent, service = self._agent, self._service
+        if instances := agent.catalog.instances([agent.me], service):
+            return not self._serves() and any(each.health == "critical" for each in instances)
+        return bool(self._ledger.installed(service).id) and not self._withdrawals.of(service)
 
     def _do_others_serve(self, job: Job) -> bool:
         """Whether other members have `healthy_min` healthy instances, and at least one."""
@@ -276,7 +340,8 @@ class CatchUp:
             self._agent.name in it.unfinished for it in self._ledger.of(self._service)
         )
         is_busy = is_expected or self._deployer.is_busy(self._service)
-        return not is_busy and self._exchange.rounds > self._failed_in_round
+        is_pausing = self._patience.pause_left or self._exchange.rounds <= self._failed_in_round
+        return not (is_busy or is_pausing)
 
     def _has_something_to_lose(self, wanted: Record) -> bool:
         """Whether this member serves, or would if it did not hold back a newer version."""
@@ -284,10 +349,22 @@ class CatchUp:
         is_newer = ledger.installed(service).is_complete and not ledger.has_missed(wanted)
         return self._serves() or (is_newer and self._withdrawals.is_held(service))
 
-    def _brakes(self, wanted: Record) -> list[str]:
-        """Return the members whose failures forbid this one to catch up."""
-        failed_on = self._peers.failed_on(wanted) if self._peers else []
-        return failed_on if failed_on and self._has_something_to_lose(wanted) else []
+    def _brakes(self, target: _Target) -> list[str]:
+        """Return the members whose failures forbid this one to catch up now."""
+        wanted, job, peers = target.record, target.job, self._peers
+        if not (wanted and job and peers and (failed_on := peers.failed_on(wanted))):
+            return []
+        may_recover = self._recovery_left(job) and not peers.has_cured(self._installed_id)
+        return failed_on if may_recover or self._has_something_to_lose(wanted) else []
+
+    def _recovery_left(self, job: Job) -> float:
+        """Return the seconds for which another's failure still holds back this critical member."""
+        assert self._peers is not None
+        return self._patience.recovery_left(self._peers.last_failure_at, job.healthy_timeout)
+
+    @property
+    def _installed_id(self) -> str:
+        return self._ledger.installed(self._service).id
 
     async def _attempt(self, wanted: Record, job: Job, argv: list[str]) -> None:
         ledger, service = self._ledger, self._service
@@ -297,31 +374,45 @@ class CatchUp:
                 await self._agent.sleep(ASK_INTERVAL)  # no event announces the end of their turn
                 return
             # The questions take time, and may have brought newer records.
-            now_wanted = ledger.wanted(service) or wanted
+            target = self._target()
+            now_wanted = target.record or wanted
             is_overtaken = ledger.installed(service) != before or now_wanted.id != wanted.id
-            if not (is_overtaken or self._brakes(now_wanted) or self._deployer.is_busy(service)):
-                if self._standing is Standing.WAITING:
-                    self._standing = Standing.WORKING
-                self._obstacle = await self._deployer.run_alone(wanted, argv)
-                self._standing = Standing.DIFFERS
-                if ledger.installed(service) == before:
-                    self._failed_in_round = self._exchange.rounds
+            if not (is_overtaken or self._brakes(target) or self._deployer.is_busy(service)):
+                await self._run(wanted, argv)
         finally:
-            self._is_attempting = False
+            self._is_attempting = self._is_repairing = False
             self.review_soon()
 
+    async def _run(self, wanted: Record, argv: list[str]) -> None:
+        before = self._ledger.installed(self._service)
+        if self._standing is Standing.WAITING:
+            self._standing = Standing.WORKING
+        else:
+            self._is_repairing = True
+        if before.id != wanted.id:
+            self._replaced = before.id
+        self._obstacle = await self._deployer.run_alone(wanted, argv)
+        self._standing = Standing.DIFFERS
+        self._patience.attempt_ended()
+        if self._ledger.installed(self._service) == before:
+            self._failed_in_round = self._exchange.rounds
+
     async def _has_turn(self, wanted: Record, job: Job) -> bool:
-        """Ask the other members; one that serves nothing does not wait for them."""
+        """Ask the other members. One that is out of use waits for them only to repeat the job."""
         assert self._peers is not None
         peers, members = self._peers, partial(self._deployer.roster, job)
         if self._standing is Standing.WAITING:
             return await peers.has_place(members, job.at_once or 1)
-        if self._has_something_to_lose(wanted):
+        is_repeat = self._standing is Standing.FAILED
+        if is_repeat or self._patience.is_critical:
+            if not await peers.may_repair(members, self._patience.ticket, self._installed_id):
+                return False
+        elif self._has_something_to_lose(wanted):
             await peers.ask(members())  # for `_brakes`
-        return not self._serves()
+        return self._withdrawals.is_kept_out(self._service) if is_repeat else not self._serves()
 
     async def _ask_again(self, members: list[str]) -> None:
-        """Ask the members whose failures stop this one whether a deploy has repaired them."""
+        """Ask the members whose failures stop this one whether they have been repaired."""
         assert self._peers is not None
         await self._peers.ask(members)
         self.review_soon()

@@ -24,11 +24,15 @@ class Facts:
     others_serve: bool
     """Other members have `healthy_min` healthy instances, and at least one."""
     is_braked: bool
-    """Catching up has failed on another member, and would take this one out of use too."""
+    """Catching up has failed on another member, and this one serves, or may yet recover."""
     serves_minimum: bool
     """It has a healthy instance, and the job has a `healthy_min`."""
     is_free: bool
     """No deploy or program is under way here, and no attempt has just failed."""
+    is_returned: bool = False
+    """An operator has ended the maintenance that its failed attempt had left."""
+    retries: bool = False
+    """The job has `converge_retry`."""
 
 
 class Course(Enum):
@@ -38,7 +42,7 @@ class Course(Enum):
     TELL = auto()
     """Only an operator can give it the right version."""
     GIVE_UP = auto()
-    """Its one attempt has failed."""
+    """Its attempt has failed, and is not repeated."""
     STOP = auto()
     """It keeps what it has, because another member's attempt has failed."""
     WAIT = auto()
@@ -55,7 +59,7 @@ class Course(Enum):
 def keeps_hold(facts: Facts) -> bool:
     """Whether a service that the member has withdrawn at its start stays withdrawn."""
     is_decided = facts.is_informed or facts.has_waited
-    catches_up = facts.differs and facts.can_converge and not facts.is_braked
+    catches_up = facts.differs and facts.can_converge and not (facts.is_braked or facts.is_returned)
     return not is_decided or (catches_up and facts.others_serve)
 
 
@@ -64,7 +68,7 @@ def course(facts: Facts) -> Course:
     if not facts.is_attempting:
         if not (facts.differs and facts.is_target):
             return Course.NOTHING
-        if facts.has_tried:
+        if facts.has_tried and (facts.is_returned or not facts.retries):
             return Course.GIVE_UP
         if not facts.can_converge:
             return Course.TELL

@@ -2,10 +2,10 @@
 
 The service is withdrawn from the start of DRAINING to the start of RETURNING, even if its instances
 are replaced meanwhile. If the part fails after the job's program has started, the service stays
-withdrawn, unless it has already returned and still passes its checks.
+withdrawn, unless it has already returned, and still passes its checks or will be rolled back.
 """
 
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from math import inf
 from typing import Any, Final
 
@@ -19,7 +19,7 @@ from ..programs import Programs
 from ..run import Run
 from ..timing import ASK_INTERVAL, QUIET_TIME, RETURN_TIME
 from .reporter import Reporter
-from .stability import Stability
+from .stability import Stability, any_works
 from .steps import TRANSITIONS, DeployState, Step, roll_call_state, time_limits
 from .turn import OwnTurn, Stopped, Turn
 from .withdrawals import Withdrawals, at_step, named
@@ -69,6 +69,8 @@ class Part:
         errors."""
         self._objection = ""
         """Why this part will fail; it goes on for now, because its program has started."""
+        self._is_giving_way = False
+        """Whether this catch-up ends with its program, because a deploy waits for that."""
         self._has_returned = False
         """Whether this member's own instances are among those that must stay healthy."""
         self._stability = Stability(agent, self._service, self._finished)
@@ -92,12 +94,15 @@ class Part:
         """How far this member is in the deploy, as it answers when another member asks."""
         return roll_call_state(self._step, is_repair=self._is_repair)
 
-    async def carry_out(self, programs: Programs) -> None:
-        """Take this member through the deploy's steps, and report the result even on an error."""
+    async def carry_out(self, programs: Programs, *, is_blocked: Callable[[], bool]) -> None:
+        """Take this member through the deploy's steps, and report the result even on an error.
+
+        `is_blocked()` returns whether an earlier program still runs, for which this part waits.
+        """
         self._set_deadline()
         self._reporter.write(self._step)
         try:
-            await self._unless_aborted(self._wait_and_drain())
+            await self._unless_aborted(self._wait_and_drain(is_blocked))
             self._enter(Step.RUNNING)
             self._take_over()
             self._reporter.install(is_complete=False)
@@ -107,6 +112,8 @@ class Part:
             self._result = await programs.carry_out(self.run)
             if self._result.get("exit") != 0:
                 self._end(Step.FAILED)
+            elif self._is_giving_way:
+                self._leave_to_a_deploy()
             elif not self._step.is_final:
                 await self._unless_aborted(self._check_and_return())
                 self._end(Step.FAILED if self._objection else Step.DONE, self._objection)
@@ -125,6 +132,23 @@ class Part:
         self._end(Step.FAILED, why)
         if self._work is not None:
             self._work.cancel()
+
+    def give_way(self) -> None:
+        """End this catch-up because a deploy has come: now, or when its program has ended."""
+        if self._step is Step.RUNNING:
+            self._is_giving_way = True
+        else:
+            self._leave_to_a_deploy()
+
+    def leave(self, why: str) -> None:
+        """End this part because the plugin stops, which is the reason `why` if that fails it.
+
+        A member that only watches, and has been drained for its stop, has done its share.
+        """
+        is_well = self._has_returned and not (self._objection or self._stability.faults())
+        if is_well and self._stability.is_drained(self._agent.name):
+            self._end(Step.DONE)
+        self.abort(why)
 
     def stop(self, why: str) -> None:
         """End the deploy for the reason `why`, without leaving this member half done.
@@ -169,10 +193,16 @@ class Part:
 
     # Before the program.
 
-    async def _wait_and_drain(self) -> None:
+    async def _wait_and_drain(self, is_blocked: Callable[[], bool]) -> None:
         """Wait for this member's turn, and drain the service once enough others are healthy."""
         agent, job, turn = self._agent, self._job, self._turn
         await turn.wait(is_repair=self._is_repair)
+        if is_blocked():
+            self._awaited = "waiting for the end of an earlier run of the job"
+            self._say(self._awaited)
+        while is_blocked():
+            await agent.sleep(ASK_INTERVAL)
+            turn.check()
         if self._is_watching:
             self._stability.watch(self.stop)
             while self._stability.faults():  # either their news is late, or `stop` is called soon
@@ -196,10 +226,12 @@ class Part:
         job = self._job
         self._withdrawal = self._withdrawals.new(self.run.id, self.run.name)
         self._left_before = self._withdrawals.of(self._service)
+        own = self._agent.catalog.instances([self._agent.me], self._service)
+        keep = 0 if self.is_catch_up and not any_works(own) else job.healthy_min
         self._enter(Step.DRAINING)
         try:
             state = await self._agent.drain(
-                self._withdrawal, keep=job.healthy_min, force=not job.healthy_min,
+                self._withdrawal, keep=keep, force=not keep,
                 timeout=job.drain_timeout, delay=job.drain_delay, progress=self._show,
             )  # fmt: skip
         except LastInstance:
@@ -257,6 +289,24 @@ class Part:
 
     # The end.
 
+    def _leave_to_a_deploy(self) -> None:
+        """End this catch-up without counting it as a failed attempt.
+
+        The service stays withdrawn, so that the deploy begins with this member. If the deploy stops
+        before it runs here, this member catches up again.
+        """
+        why = "a deploy goes first"
+        if self._step not in (Step.RUNNING, Step.CHECKING):
+            self.abort(why)
+            return
+        if self._current() is not None:
+            self._withdrawals.put(at_step(self._withdrawal, Step.RUNNING))
+        self._reporter.forget_attempt()
+        self._enter(Step.FAILED)
+        self._reporter.write(Step.SKIPPED, why)
+        if self._work is not None:
+            self._work.cancel()
+
     def _end(self, step: Step, why: str = "") -> None:
         if self._step.is_final:
             return
@@ -312,6 +362,8 @@ class Part:
                     withdrawals.put(earlier[0])
                 else:
                     withdrawals.release(current)
+        elif self._has_returned and self._reporter.rollback:
+            pass  # if it is critical, it may recover like the members before it
         elif last is Step.RUNNING or current is not None or not self._passes_checks():
             withdrawals.put(at_step(self._withdrawal, Step.FAILED))
 

@@ -1,22 +1,26 @@
 """`Peers`: asks the other members of a service where they stand with its wanted version.
 
 Nobody watches members that catch up by themselves, so they need brakes of their own: at most
-`at_once` of them stop serving at a time, and none does after the job has failed on another.
+`at_once` of them stop serving at a time, and none does after the job has failed on another. Members
+that serve nothing go before those; their attempts are *repairs*. A repair waits for the others too
+if the member is merely critical, or repeats a failed attempt.
 
-Before it stops serving, a member *claims* a place, and then asks all others. Of two that do so at
-the same time, at least one sees the other's claim. While it has to wait, a member asks only those
-that are in its way.
+Before it begins, a member *claims* a place, and then asks all others. Of two that do so at the same
+time, at least one sees the other's claim. While it has to wait, a member asks only those that are
+in its way.
 """
 
 from collections.abc import Callable, Collection, Mapping
 from enum import StrEnum
+from math import inf
 from typing import Final
 
-from serfd.hooks import Agent, NoAnswer, Status, Topic
+from serfd.hooks import Agent, NoAnswer, Status, Struct, Topic
 
 from .exchange import Exchange
 from .older_releases import PENDING
 from .records import Record
+from .stability import any_works
 from .steps import Step
 
 
@@ -33,23 +37,70 @@ class Standing(StrEnum):
     WORKING = "working"
     """It has stopped serving in order to catch up."""
     REPAIRING = "repairing"
-    """It catches up, and takes no place because it served nothing before."""
+    """It catches up, and served nothing before."""
     FAILED = "failed"
-    """Its one attempt has failed, and no deploy has run there since."""
+    """Its attempt has failed, and neither another one nor a deploy has made up for that."""
 
 
-STANDING: Final = Topic("standing", tuple[str, str], Standing)
+class Position(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A member's standing, and how far it is with a repair."""
+
+    standing: Standing
+    is_repairing: bool = False
+    """Whether it runs a repair, or has claimed the place for one."""
+    ticket: float | None = None
+    """Its rank among the members that wait to begin a repair, the lowest first; otherwise None."""
+    replaced: str = ""
+    """If it has caught up, the id of the deploy that it had before."""
+
+    @property
+    def goes_first(self) -> bool:
+        """Whether members that serve must wait for this one."""
+        return self.is_repairing or self.ticket is not None
+
+    @property
+    def for_older_release(self) -> Standing:
+        """The standing that makes a member with serfd 0.7.0 wait for a repair too."""
+        is_first_attempt = self.goes_first and self.standing is not Standing.FAILED
+        return Standing.WORKING if is_first_attempt else self.standing
+
+
+POSITION: Final = Topic("position", tuple[str, str], Position)
 """The question has a service's name, and the id of the deploy that the asker wants."""
+STANDING: Final = Topic("standing", tuple[str, str], Standing)
+"""What 0.7.0 knows instead of `POSITION`, with the same question."""
 
-Standings = Mapping[str, Standing | None]
-"""The standings of members by their names; None for one that has not answered."""
+Positions = Mapping[str, Position | None]
+"""The positions of members by their names; None for one that has not answered."""
 
 
-def in_the_way(me: str, standings: Standings) -> list[str]:
+def in_the_way(me: str, standings: Mapping[str, Standing | None]) -> list[str]:
     """Return the members that have a place or go before `me`; the nearest before it first."""
     placed = [k for k, it in standings.items() if it in (Standing.CLAIMING, Standing.WORKING, None)]
     waiting = [k for k, it in standings.items() if it is Standing.WAITING and k < me]
     return sorted(sorted(placed + waiting, reverse=True), key=lambda name: name > me)
+
+
+def awaited_to_stop_serving(me: str, positions: Positions, places: int) -> list[str]:
+    """Return the members for which `me` must wait before it stops serving; empty if it may."""
+    if first := [name for name, it in positions.items() if it and it.goes_first]:
+        return first[:1]
+    found = in_the_way(me, {name: it.standing if it else None for name, it in positions.items()})
+    return found[:places] if len(found) >= places else []
+
+
+def awaited_to_repair(me: str, ticket: float, positions: Positions) -> list[str]:
+    """Return the member for which `me` must wait before its repair; empty if it may begin.
+
+    A silent member does not count: one broken link must not keep a member out of use for good.
+    """
+    known = {name: it for name, it in positions.items() if it}
+    placed = Standing.CLAIMING, Standing.WORKING
+    if at_work := [name for name, it in known.items() if it.is_repairing or it.standing in placed]:
+        return at_work[:1]
+    queue = [(it.ticket, name) for name, it in known.items() if it.ticket is not None]
+    first = min([(ticket, me), *queue])[1]
+    return [] if first == me else [first]
 
 
 class Peers:
@@ -58,11 +109,20 @@ class Peers:
     def __init__(self, agent: Agent, exchange: Exchange, wanted: Record) -> None:
         self._agent, self._exchange, self._service = agent, exchange, wanted.service
         self.deploy = wanted.id
-        self._known: dict[str, Standing] = {}
+        self._known: dict[str, Position] = {}
         """The last answer of each member."""
         self.awaited: list[str] = []
         """The members that kept this one waiting when it last asked."""
+        self._repair_awaits: list[str] = []
+        """Likewise for a repair."""
         self.is_claiming = False
+        self._failures: dict[str, float] = {}
+        """The reactor time at which this member has learned of each failure in `failed_on`."""
+
+    @property
+    def last_failure_at(self) -> float:
+        """The reactor time at which `failed_on` has last named a further member."""
+        return max(self._failures.values(), default=-inf)
 
     def failed_on(self, wanted: Record) -> list[str]:
         """Return the other members on which catching up has failed.
@@ -70,36 +130,58 @@ class Peers:
         One that is gone cannot say so, but its entry in the record can. A member that has failed in
         the middle of its attempt counts too, because the job may have taken its machine down.
         """
-        names = {name for name, it in self._known.items() if it is Standing.FAILED}
+        names = {name for name, it in self._known.items() if it.standing is Standing.FAILED}
         for name, entry in wanted.catch_ups.items():
             status = member.status if (member := self._agent.member(name)) else None
             has_died = entry.is_under_way and status is Status.FAILED
             if has_died or (entry.step is Step.FAILED and status is not Status.ALIVE):
                 names.add(name)
+        now = self._agent.reactor.seconds()
+        self._failures = {name: self._failures.get(name, now) for name in names}
         return sorted(names)
 
+    def has_cured(self, installed: str) -> bool:
+        """Whether a member that had the deploy with the id `installed` has caught up and serves."""
+        agent = self._agent
+        names = (name for name, it in self._known.items() if it.replaced == installed != "")
+        members = [it for it in map(agent.member, names) if it and it.status is Status.ALIVE]
+        return any_works(agent.catalog.instances(members, self._service))
+
     async def has_place(self, members: Callable[[], Collection[str]], places: int) -> bool:
-        """Whether fewer than `places` of the `members` are in this one's way."""
+        """Whether this member may stop serving, as one of at most `places` of the `members`."""
         me = self._agent.name
-        found = in_the_way(me, await self.ask(self.awaited))
-        if len(found) < places:
-            self.is_claiming = True
-            try:
-                found = in_the_way(me, await self.ask(members()))
-            finally:
-                self.is_claiming = False
-        self.awaited = found[:places] if len(found) >= places else []
+        self.awaited = awaited_to_stop_serving(me, await self.ask(self.awaited), places)
+        if not self.awaited:
+            self.awaited = awaited_to_stop_serving(me, await self._claim(members()), places)
         return not self.awaited
+
+    async def may_repair(
+        self, members: Callable[[], Collection[str]], ticket: float, installed: str
+    ) -> bool:
+        """Whether this member is the next to repair itself, or may follow a successful repair.
+
+        `installed` is the id of the deploy that this member has.
+        """
+        before = {name: self._known.get(name) for name in self._repair_awaits}
+        if before and await self.ask(before) == before and not self.has_cured(installed):
+            return False
+        # Only the first in the queue gets to its claim, which the others' would keep disturbing.
+        for ask in self.ask, self._claim:
+            positions = await ask(members())
+            if self.has_cured(installed):
+                return True
+            self._repair_awaits = awaited_to_repair(self._agent.name, ticket, positions)
+            if self._repair_awaits:
+                return False
+        return True
 
     async def are_current(self, members: Callable[[], Collection[str]]) -> bool:
         """Whether all `members` have the deploy. One that lacked it last time is asked first."""
-        lacking = sorted(name for name, it in self._known.items() if it is not Standing.CURRENT)
-        if any(it is not Standing.CURRENT for it in (await self.ask(lacking[-1:])).values()):
-            return False
-        return all(it is Standing.CURRENT for it in (await self.ask(members())).values())
+        lacking = sorted(k for k, it in self._known.items() if it.standing is not Standing.CURRENT)
+        return await self._are_current(lacking[-1:]) and await self._are_current(members())
 
-    async def ask(self, members: Collection[str]) -> Standings:
-        """Return the standing of each of these members that is alive, except this one."""
+    async def ask(self, members: Collection[str]) -> Positions:
+        """Return the position of each of these members that is alive, except this one."""
         agent = self._agent
         asked = {
             name: agent.as_task(self._ask(name))
@@ -108,19 +190,40 @@ class Peers:
         }
         return {name: await answer for name, answer in asked.items()}
 
-    async def _ask(self, member: str) -> Standing | None:
+    async def _claim(self, members: Collection[str]) -> Positions:
+        self.is_claiming = True
+        try:
+            return await self.ask(members)
+        finally:
+            self.is_claiming = False
+
+    async def _are_current(self, members: Collection[str]) -> bool:
+        positions = (await self.ask(members)).values()
+        return all(it and it.standing is Standing.CURRENT for it in positions)
+
+    async def _ask(self, member: str) -> Position | None:
         agent, before = self._agent, self._known.get(member)
-        answer = await agent.ask(member, STANDING, (self._service, self.deploy))
+        question = self._service, self.deploy
+        answer = await agent.ask(member, POSITION, question)
+        if answer is NoAnswer.ABSENT:  # it runs 0.7.0, or as below
+            older = await agent.ask(member, STANDING, question)
+            if isinstance(older, Standing):
+                answer = Position(standing=older, is_repairing=older is Standing.REPAIRING)
+            else:
+                answer = older
         if answer is NoAnswer.SILENT:
             return None
         if isinstance(answer, NoAnswer):  # it runs 0.6.0, or lacks the job, or is starting
             is_pending = await agent.ask(member, PENDING, self._service) is True
-            standing = Standing.WAITING if is_pending else Standing.CURRENT
-        else:
-            standing = self._known[member] = answer
-        # Its records have the entries that `failed_on` needs if a member dies at work.
-        has_given_way = standing is Standing.DIFFERS and member in self.awaited
-        has_news = has_given_way or standing in (Standing.WORKING, Standing.FAILED)
-        if has_news and standing is not before:
+            return Position(standing=Standing.WAITING if is_pending else Standing.CURRENT)
+        self._known[member] = answer
+        # Its records have the entries that `failed_on` needs if a member dies at work or after it.
+        has_given_way = answer.standing is Standing.DIFFERS and member in self.awaited
+        has_news = has_given_way or _is_eventful(answer) or (before and _is_eventful(before))
+        if has_news and answer != before:
             await self._exchange.fetch(member, self._service)
-        return standing
+        return answer
+
+
+def _is_eventful(position: Position) -> bool:
+    return position.is_repairing or position.standing in (Standing.WORKING, Standing.FAILED)

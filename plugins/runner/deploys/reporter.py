@@ -68,6 +68,10 @@ class Reporter:
         """Store that the job is about to change this member, or has done so with success."""
         self._ledger.install(self.record.id, is_complete=is_complete, is_catch_up=self.is_catch_up)
 
+    def forget_attempt(self) -> None:
+        """Store that this catch-up is unfinished, but has not failed and so may be begun again."""
+        self._ledger.install(self.record.id, is_complete=False)
+
     async def stored(self) -> None:
         """Wait until the disk has what was written. A failure of the disk is a problem already."""
         await self._ledger.file.save_in_time()
@@ -75,6 +79,13 @@ class Reporter:
     def step_of(self, member: str) -> Step:
         """Return the last that this member has heard of another one's step."""
         return (self._ledger.get(self.record.id) or self.record).parts.get(member, EXPECTED).step
+
+    @property
+    def rollback(self) -> Record | None:
+        """The deploy to which the members go back by themselves if this one fails; or None."""
+        wanted = self._ledger.wanted(self.record.service)
+        goes_back = wanted and wanted.request and wanted.id != self.record.id
+        return wanted if goes_back and self.record.request else None
 
     @property
     def newer(self) -> Record | None:

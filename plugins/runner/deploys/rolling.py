@@ -22,7 +22,7 @@ from .ledger import Ledger
 from .loose_ends import LooseEnds
 from .older_releases import PENDING
 from .part import Part
-from .peers import STANDING, Standing
+from .peers import POSITION, STANDING, Position, Standing
 from .records import EXPECTED, TEXT_MAX, Entry, Record
 from .reporter import Reporter
 from .roll_call import RollCall
@@ -51,8 +51,9 @@ class Deploys:
         has_versions = any(job.version or job.converge for job in jobs.values())
         self._exchange = Exchange(agent, ledger, gate, self.review, keeps_asking=has_versions)
         self._loose_ends = LooseEnds(agent, ledger, self._exchange, self._roll_call, slots)
-        self._parts: dict[str, Part] = {}
-        """This member's parts in the deploys that are under way, by service name in lower case."""
+        self._parts: list[Part] = []
+        """This member's parts in the deploys that are under way. A service has at most one, and
+        before it a catch-up for whose program it waits."""
         self._authors: BoundedMap[str, str] = BoundedMap(REPORTS_MAX)
         """Who has asked for each recent deploy, by run id. That news may arrive before the
         request."""
@@ -72,7 +73,8 @@ class Deploys:
             for each in self._catch_ups.values():
                 each.hold_back()
         self._aftermath = Aftermath(agent, jobs, outcomes, self._catch_ups)
-        agent.answer(STANDING, lambda _, question: self._standing(*question))
+        agent.answer(POSITION, lambda _, question: self._position(*question))
+        agent.answer(STANDING, lambda _, question: self._position(*question).for_older_release)
         agent.answer(
             PENDING, lambda _, it: it in self._catch_ups and self._catch_ups[it].holds_others_up
         )
@@ -144,21 +146,16 @@ class Deploys:
 
         `running` is the id of a run of the same job that has not ended.
         """
-        rival = self._rival(run.job.drain.lower())
-        if not running and rival is not None and rival.is_catch_up and not rival.has_run:
-            rival.abort("a deploy goes first")
-            return self.refuse_if_busy(run)
+        rivals = self._rivals(run.job.drain.lower())
+        rival = next((each for each in rivals if not each.is_catch_up), None)
         if not (other := running or (rival.run.id if rival else "")):
             return False
         record = self._ledger.get(other)
-        title = record.title if record else f"deploy {other}"
         why = f"{'it' if running else 'another deploy'} is still running, as {other}"
-        if rival is not None and rival.is_catch_up:
-            why = f"it is still catching up with {title}"
-        elif record is not None:
+        if record is not None:
             why += (f": version {record.version}" if record.version else "") + record.by_author
         self._agent.logger.warning("Job %r (%s) is not run: %s", run.name, run.id, why)
-        if rival is None or rival.is_catch_up:
+        if rival is None:
             run.answer(error=why)
         else:  # so that serfctl can say how to stop that deploy
             run.answer(error=why, busy=rival.run.job.drain)
@@ -172,7 +169,7 @@ class Deploys:
         Whoever may start the job may stop it. Raises Refused.
         """
         request, is_signed = self._gate.open(payload, Stop)
-        parts = (it for it in self._parts.values() if it.run.id == request.stop)
+        parts = (it for it in self._parts if it.run.id == request.stop)
         if (part := next((it for it in parts if not it.is_catch_up), None)) is None:
             return {"state": "ended"} if self._ledger.get(request.stop) else None
         if not (is_signed or part.run.job.unsigned):
@@ -187,8 +184,8 @@ class Deploys:
         A job's program keeps running, and its service stays withdrawn.
         """
         self._is_stopped = True
-        for part in list(self._parts.values()):
-            part.abort("serfd or the plugin has stopped")
+        for part in list(self._parts):
+            part.leave("serfd or the plugin has stopped")
         self._roll_call.close()
         self._withdrawals.close()
         self._ledger.close()
@@ -205,6 +202,8 @@ class Deploys:
         elif not self.refuse_if_busy(run):
             if record is not None and record.parts.get(self._agent.name, EXPECTED).count:
                 self._slots.drop_reports(run.id)  # they are about an earlier run with this id
+            for catch_up in self._rivals(job.drain.lower()):
+                catch_up.give_way()
             try:
                 await self._go_through(self._new_part(run))
             finally:
@@ -231,7 +230,7 @@ class Deploys:
         if self._is_stopped:
             return True
         names = (name for name, job in self._jobs.items() if job.drain.lower() == service)
-        return self._rival(service) is not None or any(map(self._programs.has_program, names))
+        return bool(self._rivals(service)) or any(map(self._programs.has_program, names))
 
     async def run_alone(self, record: Record, argv: list[str]) -> str:
         """Catch up with a deploy that this member has missed; return why that has failed, or ""."""
@@ -252,13 +251,19 @@ class Deploys:
     # Steps.
 
     async def _go_through(self, part: Part) -> None:
-        service = part.run.job.drain.lower()
-        self._parts[service] = part
+        self._parts.append(part)
         try:
-            await part.carry_out(self._programs)
+            await part.carry_out(self._programs, is_blocked=partial(self._is_blocked, part))
         finally:
-            del self._parts[service]
+            self._parts.remove(part)
             self.review()
+
+    def _is_blocked(self, part: Part) -> bool:
+        """Whether a part must wait for a catch-up's program, even one from before a restart."""
+        service = part.run.job.drain.lower()
+        earlier = (it for it in self._rivals(service) if it is not part)
+        names = (k for k, it in self._jobs.items() if it.converge and it.drain.lower() == service)
+        return any(it.is_catch_up for it in earlier) or any(map(self._programs.has_program, names))
 
     def _has_service(self, service: str) -> bool:
         return any(self.is_target(it) for it in self._jobs.values() if it.drain.lower() == service)
@@ -297,19 +302,21 @@ class Deploys:
             outcomes=self._outcomes,
         )  # fmt: skip
 
-    def _rival(self, service: str) -> Part | None:
-        """Return a running part that conflicts with a deploy of `service`, or None.
+    def _rivals(self, service: str) -> list[Part]:
+        """Return the running parts that conflict with a deploy of `service`.
 
         Two parts conflict if they have the same service, or if either drains the whole member.
         """
-        for other, part in self._parts.items():
-            instances = self._withdrawals.instances(service) + self._withdrawals.instances(other)
-            if other == service or NODE in instances:
-                return part
-        return None
+        instances = self._withdrawals.instances
+        return [
+            part
+            for part in self._parts
+            if (other := part.run.job.drain.lower()) == service
+            or NODE in instances(service) + instances(other)
+        ]
 
     def _state(self, run: str, name: str) -> DeployState:
-        for part in self._parts.values():
+        for part in self._parts:
             if part.run.id == run and not part.is_catch_up:
                 return part.state
         record = self._ledger.get(run)
@@ -321,9 +328,9 @@ class Deploys:
         has_part = job is not None and job.drain and self._agent.name in self.roster(job)
         return DeployState.UNAWARE if has_part else DeployState.ABSENT
 
-    def _standing(self, service: str, deploy: str) -> Standing:
+    def _position(self, service: str, deploy: str) -> Position:
         catch_up = self._catch_ups.get(service)
-        return catch_up.standing(deploy) if catch_up else Standing.CURRENT
+        return catch_up.position(deploy) if catch_up else Position(standing=Standing.CURRENT)
 
     def _end_interrupted(self) -> None:
         """At the plugin's start, mark as failed the deploys that a crash has interrupted here."""

@@ -6,11 +6,16 @@ The member whose turn it is does the watching, and the last one goes on for `sta
 from collections.abc import Callable, Iterable
 from typing import Literal
 
-from serfd.hooks import Agent, Status, Timer
+from serfd.hooks import Agent, Instance, Status, Timer
 
 from ..timing import ASK_INTERVAL, RETURN_TIME
 
 Fault = Literal["critical", "gone"]
+
+
+def any_works(instances: Iterable[Instance]) -> bool:
+    """Whether an instance is healthy by its checks, and not merely served as a last resort."""
+    return any(each.health in ("passing", "warning") for each in instances)
 
 
 class Stability:
@@ -23,6 +28,9 @@ class Stability:
         """Since when each member is watched, on the reactor's clock."""
         self._served: dict[str, int] = {}
         """The number of instances of each member when it was last seen to serve."""
+        self._drained: set[str] = set()
+        """The members that were seen in maintenance, and have not served since. They may leave,
+        reboot or stop their instances."""
         before = agent.catalog.instances(agent.members(), service)
         self._never_served = {each.key for each in before if not each.is_healthy}
         """The instances that existed when the deploy began, and have not been seen healthy."""
@@ -32,6 +40,10 @@ class Stability:
     def faults(self) -> dict[str, Fault]:
         """Return what is wrong now with the instances of finished members, by their names."""
         return {name: fault for name in sorted(self._finished()) if (fault := self._fault(name))}
+
+    def is_drained(self, name: str) -> bool:
+        """Whether a member was in maintenance, and had not served again, at the last `faults`."""
+        return name in self._drained
 
     def watch(self, failed: Callable[[str], None]) -> None:
         """Call `failed(why)` at the first fault."""
@@ -58,17 +70,22 @@ class Stability:
 
     def _fault(self, name: str) -> Fault | None:
         member = self._agent.member(name)
+        instances = self._agent.catalog.instances([member] if member else [], self._service)
+        # A member that is gone still has the tags and instances that it last announced.
+        is_out = member is not None and member.tags.get("health") == "maint"
+        if is_out or {each.service.health for each in instances} == {"maint"}:
+            self._drained.add(name)
         if member is None or member.status is not Status.ALIVE:
-            return "gone"
-        instances = self._agent.catalog.instances([member], self._service)
+            return None if name in self._drained else "gone"
         if healthy := {each.key for each in instances if each.is_healthy}:
+            self._drained.discard(name)
             self._never_served -= healthy
             # The container of an earlier version that crashed says nothing about this one.
             old = self._never_served
             instances = [it for it in instances if not (it.service.has_ended and it.key in old)]
         if any(each.health == "critical" for each in instances):
             return "critical"
-        if len(instances) < self._served.get(name, 1):
+        if len(instances) < self._served.get(name, 1) and name not in self._drained:
             return "gone"
         if healthy:
             self._served[name] = len(instances)

@@ -116,6 +116,10 @@ class Withdrawals:
         """Whether a service is kept out of use because this member may have missed a deploy."""
         return any(each.step == HELD for each in self.of(service))
 
+    def is_kept_out(self, service: str) -> bool:
+        """Whether a deploy has withdrawn a service, and no operator has returned any of it."""
+        return any(it.step != HELD and it.is_lasting and not it.returned for it in self.of(service))
+
     def end_hold(self, service: str) -> None:
         """Put a service that `hold` has withdrawn back into use, unless a deploy now has it."""
         for each in self.of(service):

@@ -1,0 +1,69 @@
+"""`Patience`: how long a member that serves nothing waits before it runs a job by itself."""
+
+from typing import Final
+
+from serfd.hooks import Agent, Backoff
+
+from ..timing import RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX
+
+_PAUSES: Final = Backoff(RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX)
+
+
+class Patience:
+    """Times the pauses between one member's failed attempts, and its chance to recover."""
+
+    def __init__(self, agent: Agent) -> None:
+        self._agent = agent
+        self._critical_since: float | None = None
+        """The reactor time since which the member is critical; None while it is not."""
+        self._has_failed = False
+        self._attempts = 0
+        """How many attempts in a row have failed since the plugin started."""
+        self._ended_at, self._ended_on = agent.reactor.seconds(), agent.wall_clock()
+        """When the last attempt has ended, on the reactor's clock and in seconds since 1970."""
+
+    @property
+    def is_critical(self) -> bool:
+        """Whether the member serves nothing, but may recover by itself."""
+        return self._critical_since is not None
+
+    @property
+    def pause_left(self) -> float:
+        """Seconds until a failed attempt may be repeated."""
+        pause = _PAUSES.pause(max(1, self._attempts)) if self._has_failed else 0.0
+        return max(0.0, self._ended_at + pause - self._agent.reactor.seconds())
+
+    @property
+    def ticket(self) -> float:
+        """The member's rank in the queue for repairs, in which the lowest goes first.
+
+        A member that is out of use anyway risks nothing, so it goes before a critical one. Repeated
+        attempts come last, in the order of their failures, so that none starves.
+        """
+        if self._has_failed:
+            return self._ended_on
+        return 1.0 if self.is_critical else 0.0
+
+    def observe(self, *, is_critical: bool, has_failed: bool) -> None:
+        """Note the member's state. `has_failed`: it has begun to catch up, without success yet."""
+        if is_critical != self.is_critical:
+            self._critical_since = self._agent.reactor.seconds() if is_critical else None
+        self._has_failed = has_failed
+        if not has_failed:
+            self._attempts = 0
+
+    def attempt_ended(self) -> None:
+        """Begin the pause that follows if the attempt has failed."""
+        self._attempts += 1
+        self._ended_at, self._ended_on = self._agent.reactor.seconds(), self._agent.wall_clock()
+
+    def recovery_left(self, failure_at: float, seconds: float) -> float:
+        """Return what is left of the `seconds` in which a critical member may recover by itself.
+
+        They begin at the reactor time `failure_at`, when another member's attempt has failed, or
+        later when this one turns critical: otherwise each further blip would take out a member.
+        """
+        if self._critical_since is None:
+            return 0.0
+        since = max(self._critical_since, failure_at)
+        return max(0.0, since + seconds - self._agent.reactor.seconds())
