@@ -23,6 +23,7 @@ from serfd.agent.view.selection import NOT_WELL, Selection, lacks_tags
 from serfd.agent.view.watches import Watch
 from serfd.arguments import checked, checks_arguments
 from serfd.config.durations import Seconds
+from serfd.config.redaction import redacted
 from serfd.denials import permission_hint
 from serfd.events import Member, Trust
 from serfd.host.plugin_agent import PluginAgent
@@ -490,7 +491,7 @@ class GeneratedFile:
         if failure.check(CancelledError):
             failure.raiseException()
         is_known = failure.check(RenderError, OSError)
-        why = failure.getErrorMessage() + permission_hint(failure.value)
+        why = redacted(failure.getErrorMessage()) + permission_hint(failure.value)
         self._agent.logger.error(
             "leaving %s unchanged, next attempt within %g s: %s",
             self._settings.target, RETRY, why, extra={} if is_known else {"details": failure},
@@ -500,7 +501,7 @@ class GeneratedFile:
 
     def _count_failure(self, error: BaseException | None) -> None:
         self._agent.metrics.count("failures")
-        self._agent.failed(cause := f"{self._settings.target}: {error}")
+        self._agent.failed(cause := f"{self._settings.target}: {redacted(str(error))}")
         if isinstance(error, _ProgramError) and error.output:
             cause += f"; it printed: {error.output}"
         self._has_failed = True
