@@ -1,4 +1,4 @@
-"""What `serfctl info`, `status` and `plugins` print (spec/cli 2)."""
+"""What `serfctl info`, `status`, `plugins` and `reload` print (spec/cli 2)."""
 
 from __future__ import annotations
 
@@ -198,3 +198,21 @@ def plugins_text(plugins: Sequence[Mapping[str, Any]]) -> str:
                 f"{name} is {state}; its last error: {escape_line(plugin['LastError'])}\n"
             )
     return columns(rows) + "".join(errors)
+
+
+def hooks_text(plugins: Sequence[Mapping[str, Any]]) -> str:
+    """Format a line for each plugin whose hooks the agent names."""
+    lines = [f"Hooks of {it['Name']}: {', '.join(it['Hooks'])}" for it in plugins if "Hooks" in it]
+    return "".join(f"{escape_line(line)}\n" for line in lines)
+
+
+def changes_text(changes: Sequence[Mapping[str, Any]]) -> str:
+    """Format what a reload has done with each plugin, and the warnings about it."""
+    lines = []
+    for each in changes:
+        hooks = f" (hooks: {', '.join(each['Hooks']) or 'none'})"
+        lines.append(
+            f"Plugin {each['Name']}: {each['Change']}{'' if each['Change'] == 'removed' else hooks}"
+        )
+        lines += [f"  Warning for {each['Name']}: {warning}" for warning in each["Warnings"]]
+    return "".join(f"{escape_line(line)}\n" for line in lines)

@@ -29,7 +29,9 @@ from serfd.host.first_tags import FirstTags
 from serfd.host.guest_loop import GuestLoop
 from serfd.host.hook_caller import Runtime
 from serfd.host.hook_calls import SERVICE_CHANGED, HookCall, HookResult, Outcome, call_for
+from serfd.host.leftovers import Leftovers
 from serfd.host.loader import without_waiting
+from serfd.host.reload_report import changes_between
 from serfd.host.resync.resyncs import Resyncs
 from serfd.host.runner import PluginRunner, PluginState
 from serfd.host.watchdog import Watchdog
@@ -37,6 +39,7 @@ from serfd.http.messages import HttpAnswer, HttpRequest, problem
 from serfd.limits import LimitedLog, Shares
 from serfd.net.ports import Opener, PortOpener
 from serfd.net.reactor import MonotonicReactor
+from serfd.problems import PluginChange
 
 QUERIES_MAX = 64
 """The most queries that plugins work on at the same time; further ones are left unanswered. The
@@ -100,6 +103,11 @@ class PluginHost:
         self.unanswered = 0
         """The number of queries that no plugin got, because there were too many."""
         self._changing = DeferredLock()
+        self.last_reload: list[PluginChange] = []
+        """What the last reload has done with each plugin."""
+        # Simulated daemons share a process, in which they could not tell their threads apart.
+        is_real = isinstance(clock, MonotonicReactor)
+        self._leftovers = Leftovers(clock, agent.report_problem) if is_real else None
         self._unsubscribe: Callable[[], None] | None = None
         self._unfollow_services: Callable[[], None] | None = None
         """Ends the subscription to changes of services; None unless a plugin has
@@ -352,6 +360,7 @@ class PluginHost:
         if self._stopped:
             return
         before = self._runners
+        previous = {name: runner.plugin for name, runner in before.items()}
         running = {id(runner.plugin.plugin): runner for runner in before.values()}
         after: dict[str, PluginRunner] = {}
         changes: list[Deferred[None]] = []
@@ -375,6 +384,8 @@ class PluginHost:
         self._replaced = {old.plugin.name: old for old in leaving}
         await self._close(leaving, self._hook_timeout)
         self._replaced = {}
+        if self._leftovers is not None:
+            self._leftovers.take_stock([old.plugin for old in leaving], loaded)
         in_use = {id(runner.plugin.module) for runner in after.values()}
         for old in leaving:
             if old.plugin.name not in after:
@@ -394,6 +405,8 @@ class PluginHost:
         )
         await _all([*changes, *(new.start() for new in _ordered(self._to_start(), "start"))])
         self._opener.close_unused()
+        warnings = [] if self._leftovers is None or self._stopped else await self._leftovers.clear()
+        self.last_reload = list(changes_between(previous, loaded, warnings))
 
     def _to_start(self) -> list[PluginRunner]:
         """Return the runners of the plugins that have yet to start; none once the host stops."""

@@ -284,8 +284,13 @@ def plugins(session: Session) -> Body:
     names = {it.title().replace("_", ""): it for it in PluginStats.__struct_fields__}
     # The command `problems` reports these.
     del names["IsStalling"], names["IsBundled"], names["Outage"], names["HeldUpBy"]
-    found = session.agent.plugins()
-    return {"Plugins": [{name: getattr(each, it) for name, it in names.items()} for each in found]}
+    found = [
+        {name: getattr(each, it) for name, it in names.items()} for each in session.agent.plugins()
+    ]
+    for each in found:
+        if not each["Hooks"]:
+            del each["Hooks"]
+    return {"Plugins": found}
 
 
 def problems(session: Session) -> Body:
@@ -318,7 +323,11 @@ async def reload(session: Session) -> Body:
     if outcome.error:
         raise CommandError(outcome.error)
     failing = {each.name: each.last_error for each in agent.plugins() if each.state == "failing"}
-    return {"NeedsRestart": outcome.needs_restart, "Failing": outcome.refused | failing}
+    return {
+        "NeedsRestart": outcome.needs_restart,
+        "Failing": outcome.refused | failing,
+        "Plugins": msgspec.to_builtins(outcome.plugins),
+    }
 
 
 def doctor(session: Session, member: str) -> None:

@@ -134,3 +134,14 @@ def test_plugins_are_printed_in_columns_and_their_last_errors_below():
         "x\\n is failing; its last error: no\\tluck",
         "y is running; its last error: long ago",
     ]
+
+
+def test_hooks_and_warnings_stay_on_their_lines():
+    assert agent_output.hooks_text([PLUGIN, PLUGIN | {"Name": "x\n", "Hooks": ["a", "b"]}]) == (
+        "Hooks of x\\n: a, b\n"
+    )
+    idle = {"Name": "idle", "Change": "loaded", "Hooks": [], "Warnings": ["no\nluck"]}
+    assert agent_output.changes_text([idle]).splitlines() == [
+        "Plugin idle: loaded (hooks: none)",
+        "  Warning for idle: no\\nluck",
+    ]

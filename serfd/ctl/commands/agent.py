@@ -6,6 +6,8 @@ import sys
 
 from serfd.client.errors import SerfError
 from serfd.ctl.agent_output import (
+    changes_text,
+    hooks_text,
     info_json,
     info_text,
     plugins_text,
@@ -51,14 +53,19 @@ def plugins(given: Parsed) -> str:
         found = client.plugins()
     if as_json:
         return render(json_text, {"plugins": [_snake_case(plugin) for plugin in found]})
-    return render(plugins_text, found) if found else "No plugins are running.\n"
+    say(render(plugins_text, found) if found else "No plugins are running.\n")
+    # Not in the table, in which scripts look for words such as "fail".
+    sys.stderr.write(render(hooks_text, found))
+    return ""
 
 
 def reload(given: Parsed) -> str:
     """Make the agent read its configuration again, and show the outcome."""
     as_json = wants_json(given)
     with connect(given, "the agent to reload") as client:
-        outcome = render(_reload_outcome, client.call_patiently("reload", _LateReload(given).look))
+        reply = client.call_patiently("reload", _LateReload(given).look)
+    outcome = render(_reload_outcome, reply)
+    sys.stderr.write(render(changes_text, reply.get("Plugins", ())))  # which older agents lack
     say(render(json_text if as_json else _reload_text, outcome))
     if failing := outcome["failing"]:
         raise Failure(f"serfctl reload: {len(failing)} plugin(s) failing")

@@ -1,0 +1,200 @@
+"""`Leftovers`: the threads and timers that outlive their plugin in the daemon's process.
+
+A timer that would call a stopped plugin's own code is cancelled. A thread cannot be ended from
+outside, and a library may share its timers between plugins, so those are only reported.
+"""
+
+import gc
+import logging
+import re
+import sys
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from types import CoroutineType, FrameType, FunctionType, GeneratorType, MethodType
+from typing import Any, NamedTuple
+
+from twisted.internet.defer import Deferred
+from twisted.internet.task import LoopingCall, deferLater
+
+from serfd.host import origins
+from serfd.host.attribution import callers, module_of
+from serfd.host.building import LoadedPlugin
+from serfd.host.origins import Origin, origin_of
+from serfd.host.plugin_tasks import CLEANUP_TIME
+from serfd.net.threads import pool_of
+from serfd.net.timer import Timer
+from serfd.problems import NodeProblem, ProblemSet, Report
+
+LOOK_INTERVAL = 1.0
+"""Seconds between two looks at whether the reported threads and timers still run."""
+_WAIT_STEP = 0.05
+"""The same while a reload waits for them, which it does for at most `CLEANUP_TIME`."""
+_REFERENCES_MAX = 200
+"""The most objects that are examined to learn whose code a timer calls."""
+
+_WRAPPERS = (partial, MethodType, LoopingCall, Deferred, list, tuple, dict)
+"""What may stand between a timer and the function or coroutine that it runs."""
+_IDLE = re.compile(
+    r"threading|queue|concurrent\.futures\.thread|twisted\._threads\..*"
+    r"|twisted\.python\.(threadpool|context)|serfd\..*"
+)
+"""The modules in which a thread waits for work, or passes it on."""
+
+log = logging.getLogger("serfd.hooks.host")
+
+
+class _Leftover(NamedTuple):
+    plugin: str
+    what: str
+    runs: Callable[[], bool]
+
+
+class Leftovers:
+    """At each reload, call `take_stock` when the old plugins have stopped, and `clear` last."""
+
+    def __init__(self, reactor: Any, report: Report) -> None:
+        self._reactor = reactor
+        self._problems = ProblemSet(report)
+        self._live: set[Origin | None] = set()
+        self._stopped: dict[int, LoadedPlugin] = {}
+        """The plugins that this reload has stopped, by the id of their instance."""
+        self._found: dict[FrameType | LoopingCall, _Leftover] = {}
+        self._next_look = Timer(reactor, self._look)
+
+    def take_stock(self, stopped: Sequence[LoadedPlugin], running: Sequence[LoadedPlugin]) -> None:
+        """Note what is left of all plugins but the `running` ones, before any new one starts."""
+        self._next_look.cancel()
+        self._live = {None, *(it for each in running for it in (each.imported, each.built))}
+        self._stopped = {id(it.plugin): it for it in stopped if it.built is not None}
+        origins.run_instances({pool_of(it.name): it.built for it in running if it.built})
+        for thread in threading.enumerate():
+            if (plugin := self._stopped_owner(thread)) and (work := _work_of(thread)):
+                what = f"the thread {thread.name!r} in {module_of(work)}.{work.f_code.co_name}"
+                self._found[work] = _Leftover(plugin, what, partial(_is_working, thread, work))
+        for loop in origins.looping_calls:
+            if (origin := origin_of(loop)) and origin not in self._live:
+                what = f"a LoopingCall of {getattr(loop.f, '__qualname__', 'a function')}"
+                self._found[loop] = _Leftover(origin.plugin, what, partial(_is_looping, loop))
+
+    async def clear(self) -> list[tuple[str, str]]:
+        """Give the leftovers a moment to end, then cancel or report them.
+
+        Returns each warning with the name of its plugin.
+        """
+        deadline = self._reactor.seconds() + (CLEANUP_TIME if self._stopped else 0)
+        while self._reactor.seconds() < deadline and (self._remaining() or any(self._timers())):
+            await deferLater(self._reactor, _WAIT_STEP)
+        warnings: dict[tuple[str, str], None] = {}
+        for plugin, cancel in self._timers():
+            cancel()
+            warnings[plugin, "serfd has cancelled the timers that a stopped version had left"] = (
+                None
+            )
+        self._stopped = {}
+        origins.forget_all_but(self._live)
+        self._look()
+        warnings |= dict.fromkeys(
+            (plugin, f"{_cause(names)}; {_remedy(plugin)}")
+            for plugin, names in self._remaining().items()
+        )
+        for plugin, warning in warnings:
+            log.warning("plugin %s: %s", plugin, warning)
+        return list(warnings)
+
+    def _look(self) -> None:
+        remaining = self._remaining()
+        self._problems.replace(
+            NodeProblem(
+                "plugin",
+                f"plugin {plugin}: {_cause(names)}",
+                _remedy(plugin),
+                subject=f"leftovers of {plugin}",
+            )
+            for plugin, names in remaining.items()
+        )
+        if remaining:
+            self._next_look.set(LOOK_INTERVAL)
+
+    def _remaining(self) -> dict[str, list[str]]:
+        """Forget the leftovers that have ended; return the others' descriptions by plugin."""
+        self._found = {key: each for key, each in self._found.items() if each.runs()}
+        by_plugin: dict[str, list[str]] = {}
+        for each in self._found.values():
+            by_plugin.setdefault(each.plugin, []).append(each.what)
+        return by_plugin
+
+    def _stopped_owner(self, thread: threading.Thread) -> str:
+        """Return the name of the stopped plugin that a thread works for; "" if there is none."""
+        # A plugin's successor inherits its pools, which are named by Python and by Twisted.
+        if pool := re.fullmatch(rf"(?:PoolThread-)?{pool_of('(.+)')}[_-]\d+", thread.name):
+            return pool[1] if any(it.name == pool[1] for it in self._stopped.values()) else ""
+        origin = origin_of(thread)
+        return origin.plugin if origin and origin not in self._live else ""
+
+    def _timers(self) -> Iterator[tuple[str, Callable[[], object]]]:
+        """Yield each timer that calls a stopped plugin: that plugin, and what cancels the timer."""
+        # Each timer is examined when its turn comes, since cancelling one may have ended another.
+        for loop in list(origins.looping_calls):
+            if loop.running and (plugin := self._stopped_callee(loop)):
+                yield plugin, loop.stop
+        for call in self._reactor.getDelayedCalls():
+            if call.active() and (plugin := self._stopped_callee(call.func)):
+                yield plugin, call.cancel
+        for thread in (each for each in threading.enumerate() if isinstance(each, threading.Timer)):
+            if not thread.finished.is_set() and (plugin := self._stopped_callee(thread.function)):
+                yield plugin, thread.cancel
+
+    def _stopped_callee(self, function: object) -> str:
+        """Return the name of the stopped plugin that a function leads to; "" if there is none."""
+        reached = [function]
+        for each in reached:
+            if id(each) in self._stopped:
+                return self._stopped[id(each)].name
+            origin = origins.of_package(_module_of_code(each))
+            if origin and origin not in self._live:
+                return origin.plugin
+            if isinstance(each, _WRAPPERS):
+                reached += gc.get_referents(each)[: _REFERENCES_MAX - len(reached)]
+        return ""
+
+
+def _module_of_code(value: object) -> str:
+    """Return the module of a function or of an unfinished coroutine; "" for anything else."""
+    match value:
+        case FunctionType():
+            return str(value.__module__)
+        case CoroutineType(cr_frame=FrameType() as at) | GeneratorType(gi_frame=FrameType() as at):
+            return module_of(at)
+        case _:
+            return ""
+
+
+def _stack_of(thread: threading.Thread) -> list[FrameType]:
+    return list(callers(sys._current_frames().get(thread.ident or 0)))
+
+
+def _work_of(thread: threading.Thread) -> FrameType | None:
+    """Return the call that a thread was started or asked to make; None if it waits for one."""
+    frames = reversed(_stack_of(thread))
+    return next((each for each in frames if not _IDLE.fullmatch(module_of(each))), None)
+
+
+def _is_working(thread: threading.Thread, work: FrameType) -> bool:
+    return work in _stack_of(thread)
+
+
+def _is_looping(loop: LoopingCall) -> bool:
+    return loop.running
+
+
+def _cause(names: Sequence[str]) -> str:
+    more = f" and {len(names) - 1} more" if len(names) > 1 else ""
+    return f"what a stopped version has started still runs: {names[0]}{more}"
+
+
+def _remedy(plugin: str) -> str:
+    return (
+        f"end such work in the hook stop, or set own_process = true in [plugins.{plugin}]; "
+        "a restart of serfd ends it now"
+    )

@@ -1,0 +1,39 @@
+"""Describes what a reload has done with each plugin."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Literal
+
+from serfd.host.building import LoadedPlugin
+from serfd.problems import PluginChange, printable
+
+
+def changes_between(
+    before: Mapping[str, LoadedPlugin],
+    after: Sequence[LoadedPlugin],
+    leftovers: Sequence[tuple[str, str]],
+) -> Iterator[PluginChange]:
+    """Yield the plugins that run after a reload, in order, and then those that it has removed.
+
+    `leftovers` are warnings about stopped plugins, each with the name of its plugin.
+    """
+
+    def warnings(name: str, own: Sequence[str] = ()) -> list[str]:
+        return [*map(printable, (*own, *(text for plugin, text in leftovers if plugin == name)))]
+
+    for new in after:
+        change = _change(before.get(new.name), new)
+        yield PluginChange(new.name, change, list(new.hooks), warnings(new.name, new.warnings))
+    names = {each.name for each in after}
+    for name in before:
+        if name not in names:
+            yield PluginChange(name, "removed", warnings=warnings(name))
+
+
+def _change(
+    old: LoadedPlugin | None, new: LoadedPlugin
+) -> Literal["loaded", "replaced", "reconfigured", "unchanged"]:
+    if old is None:
+        return "loaded"
+    if old.plugin is not new.plugin:
+        return "replaced"
+    return "unchanged" if old.table == new.table else "reconfigured"
