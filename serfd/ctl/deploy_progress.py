@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 from hashlib import sha256
 
 from serfd.ctl.job_secret import opened, sealed
@@ -14,10 +15,14 @@ if TYPE_CHECKING:
     from collections.abc import Container, Mapping
     from typing import Any
 
+    from serfd.options import Parsed
+
 PROGRESS = "run-progress"
 """The name of the user events about a deploy."""
 EVENTS = f"user:{PROGRESS},member-failed,member-leave"
 """The types of the stream that `news` reads."""
+_REPEATED = ("secret-file", "rpc-addr", "rpc-tls-ca", "rpc-tls-cert", "rpc-tls-key")
+"""The options of `run` that a stop needs too. `-rpc-auth` is a secret, and is not printed."""
 
 
 class Deploy:
@@ -95,13 +100,20 @@ class Deploy:
             lines.append(f"In maintenance: instances on {names}; serfctl status there says why")
         return "".join(f"\n{escape_line(line)}" for line in lines)
 
-    def stop_hint(self) -> str:
-        """Return a further line if this deploy goes on, or the one that was in its way."""
+    def stop_hint(self, given: Parsed) -> str:
+        """Return further lines if this deploy goes on, or the one that was in its way."""
         if self._busy:
-            return f"\nTo stop the other deploy: serfctl deploys -stop {escape_line(self._busy)}"
-        if self._service and not self.is_over(self._ended | self._gone):
-            return f"\nTo stop the deploy: serfctl deploys -stop {escape_line(self._service)}"
-        return ""
+            which, service = "the other deploy", self._busy
+        elif self._service and not self.is_over(self._ended | self._gone):
+            which, service = "the deploy", self._service
+        else:
+            return ""
+        words = ["serfctl", "deploys", "-stop", service]
+        for option in _REPEATED:
+            if option in given.values:
+                words += [f"-{option}", given.text(option)]
+        token = "\nAdd your -rpc-auth to that command." if "rpc-auth" in given.values else ""
+        return f"\nTo stop {which}: {escape_line(shlex.join(words))}{token}"
 
     def _progressed(self, text: str) -> list[tuple[str, str, str]]:
         progress = json.loads(opened(text.encode(), self._secret))

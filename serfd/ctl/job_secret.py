@@ -13,6 +13,8 @@ from serfd.ctl.invocation import read_secret, variable
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
     from serfd.options import Parsed
 
 _LINE_ENDS = ("", "\n", "\r\n", "\n\n", "\r\n\n", "\r\n\r\n", "\r")
@@ -25,6 +27,13 @@ def given_secret(given: Parsed) -> str:
     if path := given.text("secret-file"):
         return read_secret(path, "the secret of the plugin runner")
     return variable("SERFD_RUNNER_SECRET")
+
+
+def secret_hint(answers: Iterable[Mapping[str, object]]) -> str:
+    """Return a further line if a member has refused a message for lack of the secret."""
+    if any(str(each.get("error")).endswith("it is not signed") for each in answers):
+        return "\nPass the secret of the plugin runner with -secret-file or SERFD_RUNNER_SECRET"
+    return ""
 
 
 def author() -> str:

@@ -5,6 +5,7 @@ Blocked TCP and a small MTU leave no trace in ordinary gossip, so only tests kee
 
 import logging
 import math
+import shlex
 from collections.abc import Callable, Coroutine, Iterable
 from random import Random
 from typing import Any, TypeVar
@@ -100,7 +101,8 @@ class Doctor:
             )
         failed = {each.name for each in agent.members() if each.status is Status.FAILED}
         if failed := failed - {each.name for each in visits}:
-            gaps.append(f"{len(failed)} failed member(s): try serfctl doctor {min(failed)}")
+            first = shlex.quote(min(failed))
+            gaps.append(f"{len(failed)} failed member(s): try serfctl doctor {first}")
         tested = [each.name for each in visits] + seeds.tested
         advice = [structs.replace(each, nodes=(agent.name,)) for each in self.advise()]
         return Diagnosis(list(dict.fromkeys(found)), tested, gaps, advice)

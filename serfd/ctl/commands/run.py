@@ -20,7 +20,7 @@ from serfd.ctl.invocation import (
     say,
     wants_json,
 )
-from serfd.ctl.job_secret import author, given_secret, sealed
+from serfd.ctl.job_secret import author, given_secret, sealed, secret_hint
 from serfd.ctl.output import json_text, payload_text
 from serfd.text import escape_line, escape_lines
 
@@ -77,7 +77,7 @@ def run(given: Parsed) -> str:
                 complain("The agent closed the connection: these are the results until then.")
         except KeyboardInterrupt:
             raise Failure(
-                "Interrupted; the job continues" + deploy.warning() + deploy.stop_hint()
+                "Interrupted; the job continues" + deploy.warning() + deploy.stop_hint(given)
             ) from None
         finally:
             signal.signal(signal.SIGTERM, on_terminate)
@@ -86,21 +86,22 @@ def run(given: Parsed) -> str:
         results.take(name, {"error": "no answer"})
     if as_json:
         say(json_text(dict(sorted(outcomes.items()))))
-    summary = _summary(outcomes, deploy)
+    summary = _summary(outcomes, deploy, given)
     return "" if as_json else summary
 
 
-def _summary(outcomes: Mapping[str, Any], deploy: Deploy) -> str:
+def _summary(outcomes: Mapping[str, Any], deploy: Deploy, given: Parsed) -> str:
     """Return the last lines of a run that has succeeded. Raises Failure."""
     good = sum(outcome.get("exit") == 0 for outcome in outcomes.values())
     bad = sum("exit" in each or "error" in each for each in outcomes.values()) - good
     expected = deploy.members(otherwise=set())
     finished = sum(outcomes[name].get("exit") == 0 for name in expected)
+    hints = secret_hint(outcomes.values()) + deploy.stop_hint(given)
     if finished < len(expected):
         share = f"{finished} of {len(expected)} members"
-        raise Failure(f"The deploy has finished on {share}{deploy.warning()}{deploy.stop_hint()}")
+        raise Failure(f"The deploy has finished on {share}{deploy.warning()}{hints}")
     if bad and not (deploy.is_known and good):
-        raise Failure(f"{bad} of {good + bad} members failed{deploy.stop_hint()}")
+        raise Failure(f"{bad} of {good + bad} members failed{hints}")
     if not good:
         raise Failure("No member has finished the job")
     return f"Members that have finished the job: {good}{deploy.warning()}\n"

@@ -6,7 +6,7 @@ import json
 
 from serfd.client.commands import query
 from serfd.ctl.invocation import Failure, Misuse, connect, render, say, wants_json
-from serfd.ctl.job_secret import author, given_secret, sealed
+from serfd.ctl.job_secret import author, given_secret, sealed, secret_hint
 from serfd.ctl.output import json_text, payload_text
 from serfd.text import escape_line
 
@@ -52,7 +52,8 @@ def stop_deploy(given: Parsed) -> str:
     as_json = wants_json(given)
     say(json_text(answers) if as_json else "".join(map(_line, answers, answers.values())))
     if not any(each.get("state") in ("stopped", "finishing") for each in answers.values()):
-        raise Failure(f"No member has stopped the deploy of {escape_line(service)}")
+        hint = secret_hint(answers.values())
+        raise Failure(f"No member has stopped the deploy of {escape_line(service)}{hint}")
     return "" if as_json else f"The deploy of {escape_line(service)} is stopped\n"
 
 

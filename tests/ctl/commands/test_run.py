@@ -5,6 +5,10 @@ import json
 
 import pytest
 
+from serfd.ctl.command_table import COMMANDS
+from serfd.ctl.commands.run import request
+from serfd.ctl.deploy_progress import Deploy
+from serfd.options import parse
 from tests.ctl.runs import done, member_map, record
 from tests.fake_agent import HELLO, RecordedAgent, reply
 
@@ -203,7 +207,17 @@ def test_instances_that_have_not_stayed_healthy_are_named(deploy):
 def test_the_command_that_stops_a_deploy_is_named_while_one_runs(deploy, outcome, hint):
     named = {**ROSTER[0], "text": "web"}
     code, _, err = deploy(named, answer("n1", **outcome), answer("n2", **outcome))
-    assert (code, err.splitlines()[-1]) == (1, hint)
+    assert (code, err.splitlines()[-1].partition(" -rpc-addr 127.")[0]) == (1, hint)
+
+
+def test_that_command_repeats_the_options_that_it_needs_but_no_token():
+    deploy = Deploy(request("ship", {}, ""), "")
+    deploy.answered("n1", {"error": "busy", "busy": "web"})
+    words = ["-secret-file=my key", "-rpc-addr=a:1", "-rpc-auth=token", "-timeout=1s", "ship"]
+    assert deploy.stop_hint(parse(words, COMMANDS["run"].options)).splitlines()[1:] == [
+        "To stop the other deploy: serfctl deploys -stop web -secret-file 'my key' -rpc-addr a:1",
+        "Add your -rpc-auth to that command.",
+    ]
 
 
 # deploys -stop
@@ -235,5 +249,6 @@ def test_a_stop_that_has_no_effect_fails(run):
     assert stopped(run, {"n1": "waiting"}, n1={"error": "refused: it is not signed"}) == (
         1,
         "n1: refused: it is not signed\n",
-        "No member has stopped the deploy of Web\n",
+        "No member has stopped the deploy of Web\n"
+        "Pass the secret of the plugin runner with -secret-file or SERFD_RUNNER_SECRET\n",
     )
