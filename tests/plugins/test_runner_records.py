@@ -151,6 +151,7 @@ def test_copies_of_a_record_merge_to_the_same_in_any_order():
     ("keys", "error"),
     [
         ({"converge": True}, "converge needs drain"),
+        ({"drain": "web", "converge_retry": True}, "converge_retry needs converge"),
         ({"version": "1"}, "version needs drain"),
         ({"drain": "web", "version": "{tag}"}, "no pattern for 'tag'"),
         ({"drain": "web", "converge": True, "unsigned": True}, "excludes unsigned"),

@@ -2,8 +2,9 @@
 
 import pytest
 
-from plugins.runner.timing import RETRY_PAUSE_MAX
-from tests.plugins.test_runner_brakes import run_until, site
+from plugins.runner.timing import HOLD_TIME, RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX
+from serfd.hooks import Agent
+from tests.plugins.test_runner_brakes import last_deploy, run_until, site, stop
 
 __all__ = ["site"]
 
@@ -41,7 +42,8 @@ def regain_the_database(site):
 
 @pytest.mark.parametrize("retries", [False, True])
 def test_a_blip_during_stable_for_costs_one_member_and_with_retries_none(site, retries):
-    site = site(converge=True, converge_retry=retries, stable_for="5s", at_once=1 if retries else 2)
+    at_once = 1 if retries else 2  # then two members watch, and both turn critical
+    site = site(converge=True, converge_retry=retries, stable_for="5s", at_once=at_once)
     watch_version_2(site)
     lose_the_database(site)
     run(site, 20)
@@ -66,3 +68,120 @@ def test_after_a_long_outage_all_return_one_at_a_time(site):
     limit = int(RETRY_PAUSE_MAX) + 15
     run_until(site, lambda: site.served() == dict.fromkeys(site.webs, 1), limit)
     assert site.most_at_once == 1
+
+
+def cure_by_going_back(site):
+    """Let version 1 make a member healthy where its job succeeds; return when each job began."""
+    program, began = site.program, {}
+
+    def cures(agent, argv):
+        began.setdefault(agent.name, site.cluster.now)
+        if argv[1] == "1" and (agent.name, 1) not in site.broken:
+            set_health(site, "passing", [agent.name])
+        return program(agent, argv)
+
+    site.program = cures
+    return began
+
+
+@pytest.mark.parametrize("retries", [False, True])
+def test_a_full_disk_does_not_keep_a_bad_version_and_the_rest_follow_together(site, retries):
+    site = site(4, converge=True, converge_retry=retries, stable_for="5s", healthy_timeout="25s")
+    watch_version_2(site)
+    site.broken, began = {("n2", 1)}, cure_by_going_back(site)
+    set_health(site, "critical")
+    run_until(site, lambda: site.served() == dict.fromkeys(site.webs[1:], 1))
+    assert 25 < began["n3"] - began["n2"] < 35
+    assert began["n4"] - began["n3"] > 3, "n3 has served before the others began"
+    assert began["n5"] == pytest.approx(began["n4"], abs=1)
+
+
+def test_a_second_blip_does_not_take_out_a_second_member(site):
+    site = site(converge=True, stable_for="5s", healthy_timeout="15s")
+    watch_version_2(site)
+    for _ in range(2):
+        lose_the_database(site)
+        run(site, 10)
+        regain_the_database(site)
+        run(site, 12)
+    assert (site.runs, site.served()) == ([("n2", 1)], {"n3": 2, "n4": 2})
+
+
+@pytest.mark.parametrize("dies", [False, True])
+def test_members_that_serve_obey_the_one_at_fault_unless_it_is_dead(site, dies):
+    site = site(converge=True)
+    site.broken = {("n4", 2), ("n4", 1)}
+    site.deploy(2, seconds=0)
+    run_until(site, lambda: ("n4", 2) in site.runs)
+    if dies:
+        site.cluster.fail("n4")
+    run(site, 25)
+    assert site.served() == dict.fromkeys(["n2", "n3"], 1 if dies else 2)
+
+
+@pytest.mark.parametrize("is_returned", [False, True])
+def test_retries_outlast_a_restart_but_not_an_operator_who_returns_the_member(site, is_returned):
+    site = site(2, converge=True, converge_retry=True)
+    site.broken = {("n2", 2), ("n2", 1)}
+    site.deploy(2, seconds=9)
+    assert site.runs == [("n2", 2), ("n2", 1)]
+    if is_returned:
+        _ = site.agent("n2").registry.set_maintenance("web", enable=False)
+        run(site, RETRY_PAUSE_FIRST + 3)
+    site.broken = set()
+    with site.cluster.errors_allowed():
+        site.cluster.fail("n2")
+        site.cluster.restart("n2")
+    run(site, HOLD_TIME + RETRY_PAUSE_FIRST)
+    assert ("n2" in site.served(), len(site.runs)) == (True, 2 if is_returned else 3)
+
+
+@pytest.mark.parametrize("name", ["n2", "n4"])
+@pytest.mark.parametrize("how", ["leave", "restart"])
+def test_a_member_that_is_drained_and_goes_away_does_not_fail_a_good_deploy(site, how, name):
+    site = site(converge=True, stable_for="10s")
+    watch_version_2(site)
+    _ = site.agent(name).change_maintenance(name, enable=True, until_restart=True)
+    site.cluster.run(1)
+    _ = site.agent(name).registry.deregister("web")  # the shutdown stops its container
+    site.cluster.run(1)
+    getattr(site.cluster, how)(name)
+    site.cluster.run(12)
+    assert (last_deploy(site).result, site.runs) == ("succeeded", [])
+
+
+@pytest.mark.parametrize("delay", [0, 2.25], ids=["during the program", "during the checks"])
+def test_a_corrected_deploy_waits_for_the_program_of_a_rollback(site, delay):
+    site = site(converge=True, healthy_for="2s")
+    site.broken = {("n4", 2)}
+    site.deploy(2, seconds=0)
+    run_until(site, lambda: ("n2", 1) in site.runs)
+    site.cluster.run(delay)
+    site.deploy(3, seconds=0)
+    run_until(site, lambda: site.served() == dict.fromkeys(site.webs, 3))
+    assert (site.runs, site.most_at_once) == ([(name, 3) for name in site.webs], 1)
+    assert (last_deploy(site).result, site.problems("n2")) == ("succeeded", [])
+
+
+def test_a_rollback_that_has_given_way_to_a_deploy_in_vain_begins_again(site):
+    site = site(2, converge=True)
+    site.broken = {("n3", 2)}
+    site.deploy(2, seconds=0)
+    run_until(site, lambda: ("n2", 1) in site.runs)
+    stop(site, site.deploy(3, seconds=0.25))
+    run(site, 12)
+    assert (site.runs, site.served()) == ([("n2", 1)], {"n2": 1, "n3": 1})
+
+
+def test_a_deploy_waits_for_a_program_from_before_a_restart_which_serfd_adopts(site, monkeypatch):
+    site, hanging = site(2, converge=True), {"n3"}
+
+    def running_for(agent, _, *, adopt):
+        assert adopt, "otherwise nothing ends it at its timeout"
+        return 1.0 if agent.name in hanging else None
+
+    monkeypatch.setattr(Agent, "running_for", running_for)
+    site.deploy(2, seconds=12)
+    assert site.served() == {"n2": 2, "n3": 1}
+    hanging.clear()
+    run_until(site, lambda: site.served() == {"n2": 2, "n3": 2}, 10)

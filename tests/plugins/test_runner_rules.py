@@ -6,7 +6,13 @@ import pytest
 from twisted.internet.task import Clock
 
 from plugins.runner.deploys.catch_up_rules import Course, Facts, course, keeps_hold
-from plugins.runner.deploys.peers import Standing, in_the_way
+from plugins.runner.deploys.peers import (
+    Position,
+    Standing,
+    awaited_to_repair,
+    awaited_to_stop_serving,
+    in_the_way,
+)
 from plugins.runner.deploys.roll_call import Verdict, judge
 from plugins.runner.deploys.steps import DeployState, Step, event_state, step_of_event
 from plugins.runner.messages import Done, Gate, Refused
@@ -32,6 +38,8 @@ BEHIND = Facts(
         ({"can_converge": False}, Course.TELL, False),
         ({"has_tried": True}, Course.GIVE_UP, True),
         ({"has_tried": True, "is_attempting": True}, Course.WAIT, True),
+        ({"has_tried": True, "retries": True}, Course.BEGIN, True),
+        ({"has_tried": True, "retries": True, "is_returned": True}, Course.GIVE_UP, False),
         ({"is_informed": False}, Course.WAIT, True),
         ({"is_informed": False, "has_waited": True}, Course.WAIT, True),
         ({"is_braked": True}, Course.STOP, False),
@@ -56,6 +64,27 @@ def test_who_is_in_the_way_of_a_member_that_would_stop_serving(standing):
         None: both,
     }
     assert in_the_way("b", {"a": standing, "c": standing}) == expected.get(standing, [])
+
+
+@pytest.mark.parametrize(
+    ("position", "holds_up_serving", "holds_up_repair"),
+    [
+        (None, False, False),
+        (Position(standing=Standing.CURRENT), False, False),
+        (Position(standing=Standing.FAILED), False, False),
+        (Position(standing=Standing.WAITING), False, False),
+        (Position(standing=Standing.WORKING), False, True),
+        (Position(standing=Standing.REPAIRING, is_repairing=True), True, True),
+        (Position(standing=Standing.DIFFERS, ticket=0.0), True, True),
+        (Position(standing=Standing.DIFFERS, ticket=1.0), True, False),
+        (Position(standing=Standing.FAILED, ticket=1e9), True, False),
+    ],
+)
+def test_for_whom_a_member_waits_that_serves_or_is_critical(
+    position, holds_up_serving, holds_up_repair
+):
+    assert bool(awaited_to_stop_serving("b", {"c": position}, places=2)) == holds_up_serving
+    assert bool(awaited_to_repair("b", 1.0, {"c": position})) == holds_up_repair
 
 
 @pytest.mark.parametrize(
