@@ -196,7 +196,7 @@ class Site(Cluster):
     def __init__(self, plan, folder):
         super().__init__(0, plan.seed, snapshots=plan.snapshots, replay=f"seed {plan.seed}")
         self.plan, self.log = plan, []
-        self.hosts = {name: Host(self, name, folder / name) for name in plan.names}
+        self.hosts = {name: self.new_host(name, folder / name) for name in plan.names}
         self.alertmanager, self.chat = Alertmanager(self), Chat(self)
         self.link = "whole"
         """Between two parts of the site: `whole`, `flapping` or `broken`."""
@@ -206,6 +206,12 @@ class Site(Cluster):
         self.daemons = []
         """Those that ended too: collecting one would run the `finally` of its coroutines."""
         self._edits = 0
+
+    def new_host(self, name, folder):
+        return Host(self, name, folder)
+
+    def new_machine(self, process):
+        return SiteMachine(self, process)
 
     def wall_clock(self):
         return EPOCH + self.now
@@ -217,7 +223,7 @@ class Site(Cluster):
         process.node.clock_read(self.now, self.wall_clock())
         rng = Random(f"{self.seed} {process.number} joining")
         host.daemon = daemon = VirtualDaemon(
-            _Machine(self, process),
+            self.new_machine(process),
             config,
             lambda agent: ClusterJoin(agent, config, agent.reactor, rng=rng),
         )
@@ -473,7 +479,7 @@ class Site(Cluster):
             host.engine.connections.clear()
 
 
-class _Machine(VirtualMachine):
+class SiteMachine(VirtualMachine):
     """Its programs, its container engine and its receivers are those of a site."""
 
     def __init__(self, site, process):
