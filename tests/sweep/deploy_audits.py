@@ -153,7 +153,7 @@ def _minimum(log, audit, healthy_min, forced):
             # An instance whose whole machine is withdrawn, or leaves, serves nobody anyway.
             away = {it.who for it in forced if it.since <= since and after.at < it.until}
             idle = {it.who for it in forced if it.since <= after.at and before.at <= it.until}
-            idle |= audit.truth.ailing(before.at, after.at, {Kind.LEAVE})
+            idle |= audit.truth.ailing(before.at, after.at, {Kind.LEAVE}) | before.failing
             # No drain either: an operator has returned it during its job, which has now failed.
             idle |= {it.who for it in log.jobs if before.at <= it.until <= after.at} & after.refused
             is_due = audit.shares.judges("healthy_min holds", key not in idle)

@@ -71,6 +71,8 @@ class Sample(NamedTuple):
     """The machines whose container is refused."""
     catching_up: frozenset = frozenset()
     """The machines that serfd keeps withdrawn because they run, or have run, a job unasked."""
+    failing: frozenset = frozenset()
+    """The machines whose own check has not passed, so that none of their instances serves."""
 
 
 @dataclass
@@ -265,7 +267,10 @@ class Deploys:
             if (file := fleet.machines[key].folder / SERVICE).exists():
                 lists[key] = frozenset(file.read_text().split())
         refused = frozenset(key for key, one in self._containers.items() if one and one.is_refused)
-        self.log.samples.append(Sample(fleet.now, healths, lists, refused, frozenset(catching_up)))
+        tags = {key: fleet.machines[key].daemon.agent.member(key).tags for key in healths}
+        failing = frozenset(key for key in healths if tags[key].get("health") == "critical")
+        sample = Sample(fleet.now, healths, lists, refused, frozenset(catching_up), failing)
+        self.log.samples.append(sample)
 
 
 def known_deploys(agent):
