@@ -283,7 +283,8 @@ def plugins(session: Session) -> Body:
     """List the plugins and their state; Serf does not have this command."""
     names = {it.title().replace("_", ""): it for it in PluginStats.__struct_fields__}
     # The command `problems` reports these.
-    del names["IsStalling"], names["IsBundled"], names["Outage"], names["HeldUpBy"]
+    del names["IsStalling"], names["IsBundled"], names["Outage"]
+    del names["HeldUpBy"], names["HookError"]
     found = [
         {name: getattr(each, it) for name, it in names.items()} for each in session.agent.plugins()
     ]
