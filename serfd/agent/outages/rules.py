@@ -1,5 +1,6 @@
 """`OutageRules`: decides what is down. A pure class; all times are monotonic seconds."""
 
+import shlex
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from math import inf
 from operator import attrgetter
@@ -179,7 +180,7 @@ class OutageRules:
         cause = f"{member.name} {state}; it held {held}" if held else f"{member.name} {state}"
         whole = Outage(
             kind="member", member=member.name, cause=printable(cause),
-            remedy=printable(_START_IT.format(member.name)), address=member.address,
+            remedy=printable(_START_IT.format(shlex.quote(member.name))), address=member.address,
             since=member.since, is_pending=is_pending, is_overdue=is_overdue,
         )  # fmt: skip
         yield whole
