@@ -583,9 +583,18 @@ def general_usage(*, by_task: bool = False) -> str:
     )
 
 
+_MEANT = {
+    **dict.fromkeys(("leader", "lock", "failover"), "owner"),
+    **dict.fromkeys(("deploy", "rollback"), "run or deploys"),
+    "health": "status or services",
+    "drain": "maint",
+}
+"""The commands for words of the field. By its spelling, `leader` would lead to `leave`."""
+
+
 def unknown_command(name: str) -> str:
-    """Return the error for an unknown command, with the nearest name or the daemon's option."""
-    near = nearest(name, [AGENT_ITSELF, *COMMANDS])
+    """Return the error for an unknown command, with what is probably meant."""
+    near = _MEANT.get(name.lower()) or nearest(name, [AGENT_ITSELF, *COMMANDS])
     if not near and (option := as_config_option(name)):  # as in `serfd my.toml`
         near = f"serfd {option}"
     return f"Unknown command: {name}" + (f"\nDid you mean {near}?" if near else "")
