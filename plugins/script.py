@@ -11,8 +11,9 @@ import math
 import os
 import re
 import stat
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
+from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Annotated, NamedTuple
 
 from twisted.internet.defer import Deferred, TimeoutError
@@ -38,6 +39,7 @@ from serfd.hooks import (
     is_litter,
     last_lines,
 )
+from serfd.hooks._bundled import resync_of
 
 SERVICE_CHANGED, SERVICE_UPDATED = _ONLY_BY_NAME = "service-changed", "service-updated"
 """The events about services. Serf lacks them, so a script runs for them only if its filter or its
@@ -91,6 +93,23 @@ class Run(QueuedRun):
     what: Sequence[Member] | ServiceEvent | UserEvent | Query
     ended: Deferred[None] | None = None
     """For the last script of a query: fires when the script has ended and sent its answer."""
+    after: list["Run"] = field(default_factory=list)
+    """The runs for earlier changes of the same members that must end before this one starts."""
+    has_succeeded: bool = False
+    when_over: list[Callable[..., None]] = field(default_factory=list)
+    """Called with `has_succeeded` when the run has ended or was dropped."""
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether all runs that this one waits for are over."""
+        while self.after and self.after[-1].is_over:
+            self.after.pop()
+        return not self.after and (self.before is None or self.before.is_over)
+
+    def _end(self) -> None:
+        self.is_over, self.after = True, []
+        while self.when_over:
+            self.when_over.pop()(has_succeeded=self.has_succeeded)
 
     @property
     def input(self) -> bytes:
@@ -113,6 +132,38 @@ class Run(QueuedRun):
                 return {"SERF_QUERY_NAME": name, "SERF_QUERY_LTIME": str(ltime)}
             case _:
                 return {}
+
+
+class MemberOrder:
+    """Keeps each member's changes in order across handlers, so that no join overtakes a leave.
+
+    A handler that gets both of two changes, as one for `*` does, sees them in order by itself. So
+    it neither waits for another handler nor holds one up.
+    """
+
+    def __init__(self) -> None:
+        self._latest: dict[str, dict[tuple[str, str], tuple[Run, Set[str]]]] = {}
+        """By member, queue and event: the latest run that is not over, and its event's queues."""
+
+    def add(self, run: Run, names: Sequence[str], queues: Set[str]) -> None:
+        """Let a run about these members wait for earlier ones; `queues` are all of its event."""
+        key, earlier = (run.queue, run.event), dict[Run, None]()
+        for name in names:
+            latest = self._latest.setdefault(name, {})
+            for other, its_queues in latest.values():
+                if other.queue not in queues and run.queue not in its_queues:
+                    earlier[other] = None
+            latest[key] = run, queues
+        run.after += earlier
+
+        def remove(**_: object) -> None:
+            for name in names:
+                if (latest := self._latest.get(name, {})).get(key, (None,))[0] is run:
+                    del latest[key]
+                    if not latest:
+                        del self._latest[name]
+
+        run.when_over.append(remove)
 
 
 class ScriptDirectories:
@@ -159,8 +210,8 @@ class Plugin:
     """Runs scripts; those of one event one after the other, in the order of the configuration.
 
     The scripts of one handler run in the order of their events, those of different events side by
-    side. The scripts for queries have their own queues, because the node that asks does not wait
-    long.
+    side, unless they are about the same member. The scripts for queries have their own queues,
+    because the node that asks does not wait long.
     """
 
     class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -206,6 +257,7 @@ class Plugin:
         self._agent = agent
         self._events = RunQueues(self._invoke_for_event, settings.for_events, log)
         self._queries = RunQueues(self._invoke_for_query, settings.for_queries, log)
+        self._order = MemberOrder()
         self._updates: dict[object, ServiceChange] = {}
         """The last update of each service instance, held back while events wait in the mailbox."""
         self._take(settings)
@@ -229,27 +281,27 @@ class Plugin:
     @hookimpl
     def member_join(self, members: Sequence[Member]) -> None:
         """Run the scripts for `member-join`."""
-        self._put(self._events, "member-join", "", members)
+        self._put_members("member-join", members)
 
     @hookimpl
     def member_leave(self, members: Sequence[Member]) -> None:
         """Run the scripts for `member-leave`."""
-        self._put(self._events, "member-leave", "", members)
+        self._put_members("member-leave", members)
 
     @hookimpl
     def member_failed(self, members: Sequence[Member]) -> None:
         """Run the scripts for `member-failed`."""
-        self._put(self._events, "member-failed", "", members)
+        self._put_members("member-failed", members)
 
     @hookimpl
     def member_update(self, members: Sequence[Member]) -> None:
         """Run the scripts for `member-update`."""
-        self._put(self._events, "member-update", "", members)
+        self._put_members("member-update", members)
 
     @hookimpl
     def member_reap(self, members: Sequence[Member]) -> None:
         """Run the scripts for `member-reap`."""
-        self._put(self._events, "member-reap", "", members)
+        self._put_members("member-reap", members)
 
     @hookimpl
     def service_changed(self, changes: Sequence[ServiceChange]) -> None:
@@ -285,6 +337,8 @@ class Plugin:
     def reload(self, settings: Settings) -> None:
         """Use the new settings from the next event on. Running and waiting scripts continue."""
         self._take(settings)
+        if (resync := resync_of(self._agent)) is not None:
+            resync.repeat_joins()  # for new scripts; the others have succeeded, and do not run
 
     @hookimpl
     async def stop(self) -> None:
@@ -337,10 +391,36 @@ class Plugin:
         queues: RunQueues[Run],
         event: str,
         name: str,
-        what: Sequence[Member] | ServiceEvent | UserEvent | Query,
+        what: ServiceEvent | UserEvent | Query,
         ended: Deferred[None] | None = None,
     ) -> bool:
         """Queue the scripts for an event, if it has any; `ended` fires after the last one."""
+        runs = self._runs(event, name, what)
+        if runs:
+            runs[-1].ended = ended
+        queues.put(_in_turn(runs))
+        return bool(runs)
+
+    def _put_members(self, event: str, members: Sequence[Member]) -> None:
+        """Queue the scripts for a change of members; for a repeated one, those that have failed."""
+        runs = self._runs(event, "", members)
+        queues = {each.queue for each in runs}
+        resync = resync_of(self._agent) if runs else None
+        needed = []
+        for run in runs:
+            done = set(() if resync is None else resync.done_by(run.script))
+            run.what = left = [each for each in members if each.name not in done]
+            if names := [each.name for each in left]:
+                needed.append(run)
+                self._order.add(run, names, queues)
+                if resync is not None and (report := resync.begin_script(run.script, names)):
+                    run.when_over.append(report)
+        self._events.put(_in_turn(needed))
+
+    def _runs(
+        self, event: str, name: str, what: Sequence[Member] | ServiceEvent | UserEvent | Query
+    ) -> list[Run]:
+        """Return a run of each script for an event, in the order of the configuration."""
         self._review_updates()
         found: list[tuple[str, Sequence[str], str]] = []
         for number, handler in enumerate(self._handlers):
@@ -352,18 +432,10 @@ class Plugin:
         if self._directories is not None:
             for folder, script in self._directories.scripts(event, name):
                 found.append((folder, (script,), script))
-        runs: list[Run] = []
-        for queue, argv, script in found:
-            runs.append(
-                Run(
-                    queue=queue, label=f"Script '{script}'", before=runs[-1] if runs else None,
-                    argv=argv, script=script, event=event, what=what,
-                )
-            )  # fmt: skip
-        if runs:
-            runs[-1].ended = ended
-        queues.put(runs)
-        return bool(runs)
+        return [
+            Run(queue=queue, label=f"Script '{it}'", argv=argv, script=it, event=event, what=what)
+            for queue, argv, it in found
+        ]
 
     async def _invoke_for_event(self, run: Run) -> None:
         await self._invoke(run)
@@ -405,7 +477,7 @@ class Plugin:
                 slow.cancel()
         self._agent.metrics.sample(f"invoke.{script}", result.seconds)
         log.debug("Event '%s' script output: %s", run.event, _text(result.stdout))
-        ended_well = result.status == 0 and not result.timed_out
+        run.has_succeeded = ended_well = result.status == 0 and not result.timed_out
         lost_answer = result.stdout if run.event == "query" and not ended_well else b""
         for line in last_lines(lost_answer + result.stderr):
             log.log(logging.INFO if ended_well else logging.WARNING, "'%s': %s", script, line)
@@ -418,6 +490,13 @@ class Plugin:
     def _failed(self, script: str, why: str) -> None:
         log.error("Error invoking script '%s': %s", script, why)
         self._agent.failed(f"script '{script}': {why}")
+
+
+def _in_turn(runs: Sequence[Run]) -> Sequence[Run]:
+    """Let each of an event's runs wait for the one before it, and return them."""
+    for before, run in pairwise(runs):
+        run.before = before
+    return runs
 
 
 def parse_handler(spec: str) -> Handler:

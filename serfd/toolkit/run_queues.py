@@ -33,6 +33,10 @@ class QueuedRun:
         """Whether the run before this one is over."""
         return self.before is None or self.before.is_over
 
+    def _end(self) -> None:
+        """Note that the run has ended or was dropped; the runs that waited for it start next."""
+        self.is_over = True
+
 
 class RunLimits(NamedTuple):
     """How many runs there may be."""
@@ -125,7 +129,8 @@ class RunQueues(Generic[R]):
         ).addCallback(lambda _: self._ended(run))
 
     def _ended(self, run: R) -> None:
-        run.is_over, run.before = True, None
+        run._end()
+        run.before = None
         del self._running[run]
         queue = self._queues[run.queue]
         queue.running -= 1
@@ -151,7 +156,7 @@ class _Queue(Generic[R]):
         """Append the run; if `length_max` runs wait already, drop the oldest."""
         if len(self._waiting) >= length_max:
             _, oldest = self._waiting.popleft()
-            oldest.is_over = True
+            oldest._end()
             if not self._dropped:
                 self._logger.warning(
                     "%s: limit of %d waiting runs reached, dropping the oldest",
