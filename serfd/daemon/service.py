@@ -18,9 +18,11 @@ from twisted.internet.defer import Deferred, DeferredLock, TimeoutError, maybeDe
 
 from serfd.agent.joining import ClusterJoin
 from serfd.agent.local_node import LocalNode
+from serfd.config.redaction import remember_secrets
 from serfd.config.settings import Config
 from serfd.daemon import failed_check, systemd
 from serfd.daemon.assembly import Daemon
+from serfd.daemon.effective_config import hidden_values
 from serfd.daemon.exposure import exposed, is_only_serfs
 from serfd.daemon.freed_memory import FreedMemory
 from serfd.daemon.open_access import open_access, unknown_rpc_users
@@ -164,6 +166,7 @@ class Service:
 
         logs.set_up("WARN", sys.stderr)
         config = self._config
+        remember_secrets(config.node_name, hidden_values(config))
         server_tls(config)
         if config.rpc_socket is not None:
             find_group(config.rpc_socket_group)
