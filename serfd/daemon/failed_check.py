@@ -22,8 +22,8 @@ _FILE = "refused-reload"
 _NO_VERDICT = "serfd --check has crashed or timed out; the unit's journal has the details"
 
 
-def run(check: Callable[[], str]) -> str:
-    """Call `check` and return its result. If it fails in any way, the unit's daemon is told.
+def run(check: Callable[[], int]) -> int:
+    """Return the exit status from `check`. If it raises or never ends, the unit's daemon is told.
 
     Call this before the process has a second thread.
     """
@@ -31,7 +31,7 @@ def run(check: Callable[[], str]) -> str:
     # A thread that a plugin has started can still delay the exit until systemd's timeout. Python
     # waits for such threads before it calls the functions of `atexit`.
     try:
-        verdict = check()
+        status = check()
     except DropInsRefused:  # the reload goes on without these files
         atexit.register(dismiss)
         raise
@@ -40,12 +40,12 @@ def run(check: Callable[[], str]) -> str:
         dismiss()
         raise
     atexit.register(dismiss)
-    return verdict
+    return status
 
 
 def tell_daemon(why: str) -> None:
     """Make the daemon refuse a reload, if this process is a command of that daemon's unit."""
-    if (pid := _daemon_pid()) is not None and (path := _path()) is not None:
+    if (pid := daemon_pid()) is not None and (path := runtime_file(_FILE)) is not None:
         # The daemon may have ended meanwhile. The check fails with its own error in any case.
         with suppress(OSError):
             path.write_text(why, encoding="utf-8", errors="backslashreplace")
@@ -54,16 +54,33 @@ def tell_daemon(why: str) -> None:
 
 def raise_if_told() -> None:
     """Raise ConfigError with the reason that `tell_daemon` has left, once."""
-    if (path := _path()) is not None:
+    if (path := runtime_file(_FILE)) is not None:
         with suppress(OSError):  # usually there is no such file
             why = path.read_text(encoding="utf-8", errors="replace")
             path.unlink()
             raise ConfigError(why)
 
 
+def daemon_pid() -> int | None:
+    """Return the id of the main process of this process's unit, if that is a serfd."""
+    pid = os.environ.get("MAINPID", "")
+    with suppress(OSError):
+        # Another service's unit may run the check too, and its process must not get the signal.
+        if pid.isdecimal() and Path("/proc", pid, "comm").read_bytes() in (b"serfd\n", b"serf\n"):
+            return int(pid)
+    return None
+
+
+def runtime_file(name: str) -> Path | None:
+    """Return the path of a file in the runtime directory of this process's unit, if it has one."""
+    # systemd may name several directories. They are in memory, so no access waits for a disk.
+    folder = os.environ.get("RUNTIME_DIRECTORY", "").partition(":")[0]
+    return Path(folder, name) if folder else None
+
+
 def _watch_this_process() -> Callable[[], object]:
     """Start a child that tells the daemon if this process ends before it has called the result."""
-    if _daemon_pid() is not None:
+    if daemon_pid() is not None:
         with suppress(OSError):  # if the system allows no more processes, the check runs unwatched
             reading, writing = os.pipe()
             if os.fork() == 0:
@@ -76,19 +93,3 @@ def _watch_this_process() -> Callable[[], object]:
             # This process keeps `reading` open, so that the write cannot fail.
             return lambda: os.write(writing, b".")
     return lambda: None
-
-
-def _daemon_pid() -> int | None:
-    """Return the id of the main process of this process's unit, if that is a serfd."""
-    pid = os.environ.get("MAINPID", "")
-    with suppress(OSError):
-        # Another service's unit may run the check too, and its process must not get the signal.
-        if pid.isdecimal() and Path("/proc", pid, "comm").read_bytes() in (b"serfd\n", b"serf\n"):
-            return int(pid)
-    return None
-
-
-def _path() -> Path | None:
-    # systemd may name several directories. They are in memory, so no access waits for a disk.
-    folder = os.environ.get("RUNTIME_DIRECTORY", "").partition(":")[0]
-    return Path(folder, _FILE) if folder else None

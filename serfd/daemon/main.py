@@ -230,7 +230,7 @@ def _run(argv: Sequence[str], title: str) -> int:
         return _print(_effective_config(given, as_serf=as_serf))
     files = given.texts("config")
     if given.flag("check"):
-        return _print(f"{_check(read, files)}\n")
+        return _check(read, files)
     if title:
         process_title.show_as(title)
     standard_files.pass_on_no_others()
@@ -256,13 +256,15 @@ def _unexpected(argument: str) -> str:
     return f"unexpected argument {argument!r}" + (f"\nDid you mean {meant}?" if meant else "")
 
 
-def _check(read: Callable[[], Config], files: Sequence[str]) -> str:
-    """Check the configuration, and return a line for the user. Raises SerfdError."""
-    from serfd.daemon import failed_check
+def _check(read: Callable[[], Config], files: Sequence[str]) -> int:
+    """Check the configuration, print the verdict, and return the exit status. Raises SerfdError."""
+    from serfd.daemon import delegated_check, failed_check
 
-    def check() -> str:
+    def check() -> int:
+        if (status := delegated_check.ask_daemon()) is not None:
+            return status
         config = read()
-        return _import_service()(config, read, files=files).check()
+        return _print(f"{_import_service()(config, read, files=files).check()}\n")
 
     return failed_check.run(check)
 

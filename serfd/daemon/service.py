@@ -22,6 +22,7 @@ from serfd.config.redaction import remember_secrets
 from serfd.config.settings import Config
 from serfd.daemon import failed_check, systemd
 from serfd.daemon.assembly import Daemon
+from serfd.daemon.check_server import serve_checks
 from serfd.daemon.effective_config import hidden_values
 from serfd.daemon.exposure import exposed, is_only_serfs
 from serfd.daemon.freed_memory import FreedMemory
@@ -247,6 +248,7 @@ class Service:
         self._rpc_port = serve_rpc(rpc, self._rpc, self._tls, reactor)
         if rpc.family != socket.AF_UNIX:
             self._rpc_host = rpc.getsockname()[0]
+        serve_checks(reactor)
         show_banner(
             config,
             name=agent.name,

@@ -139,7 +139,7 @@ def test_the_unit_file_agrees_with_the_program() -> None:
     assert "SuccessExitStatus" not in service
     reloads = re.findall("^ExecReload=(.*)$", UNIT.read_text(), re.MULTILINE)
     assert reloads[0] == f"{service['ExecStart']} --check"
-    assert reloads[1].startswith("/bin/kill -HUP ")
+    assert shlex.split(reloads[1]) == ["/bin/sh", "-c", "kill -HUP $MAINPID"]
     assert service["LimitCORE"] == "0"
 
 

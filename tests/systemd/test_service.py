@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from tests.system.pages import SAVED, blocks
 from tests.systemd.machines import PROGRAMS, Machine
 
 pytestmark = pytest.mark.interop(*PROGRAMS)
@@ -122,6 +123,47 @@ def test_a_reload_whose_check_times_out_is_a_problem(one: Machine) -> None:
     one.write("/etc/serfd/serfd.toml", 'keyring_file = "/run/serfd/hangs"')
     one.fails("systemctl reload serfd")
     one.until("serfctl status -all | grep 'the last reload has failed: .*crashed or timed out'")
+
+
+def test_a_reload_is_checked_although_secrets_come_from_credentials(one: Machine) -> None:
+    unit, keys, restart = blocks("start/systemd.md")[1:]
+    assert "LoadCredential" in unit.text
+    rpc = "LoadCredential=rpc.toml:/etc/credstore/rpc.toml"
+    one.configure("", unit=f"[Service]\n{rpc}\n")
+    one.write("/etc/credstore/rpc.toml", 'rpc_addr = "127.0.0.1:7400"\nrpc_auth = "secret"')
+    one.run("""echo "[\\"$(serfctl keygen)\\"]" > /etc/credstore/serfd-keys""")
+    one.run("chmod 600 /etc/credstore/*")
+    one.run("ln -s /run/credentials/serfd.service/rpc.toml /etc/serfd")
+    files = {SAVED.search(block.before)[1]: block.text for block in (unit, keys)}
+    serfctl = "SERF_RPC_ADDR=127.0.0.1:7400 SERF_RPC_AUTH=secret serfctl"
+    try:
+        for path, text in files.items():
+            one.write(path, text)
+        one.run(restart.text)
+        one.run(f"{serfctl} info | grep 'encrypted = true'")
+        one.write("/etc/serfd/serfd.toml", f'bind = "{one.address}"\ntags.role = "db"')
+        one.run("systemctl reload serfd")
+        one.until(f"{serfctl} members | grep role=db")
+        one.write("/etc/serfd/serfd.toml", 'tags.role = "web"\ninterface = "eth99"')
+        one.fails("systemctl reload serfd")
+        one.until(f"{serfctl} status | grep 'the last reload has failed: .*eth99'")
+        one.run(f"{serfctl} members | grep role=db")
+    finally:
+        one.run(f"rm -r /etc/credstore /etc/serfd/rpc.toml {' '.join(files)}")
+
+
+def test_serfs_unit_can_call_the_agent_after_its_start_with_type_notify(one: Machine) -> None:
+    one.write(
+        "/etc/systemd/system/serf.service.d/moved.conf",
+        "[Service]\nType=notify\nExecStart=\nExecStart=/usr/bin/serfd agent -config-dir=/etc/serf\n"
+        "ExecStartPost=/usr/bin/serf tags -set role=web\n",
+    )
+    try:
+        one.run("systemctl daemon-reload")
+        serf(one)
+        one.run("serfctl members | grep role=web")
+    finally:
+        one.run("rm -r /etc/systemd/system/serf.service.d; systemctl daemon-reload")
 
 
 def test_an_invalid_configuration_is_not_tried_again(one: Machine) -> None:
