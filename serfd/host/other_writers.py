@@ -8,7 +8,10 @@ import shlex
 import stat
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import cached_property
 from pathlib import Path
+
+from serfd.host.mounts import Mounts
 
 _LINKS_MAX = 40
 """The most symbolic links in one path, as in Linux."""
@@ -19,7 +22,8 @@ def other_writers(path: Path) -> str:
     """Return which other user can change a file or a folder, and the command that ends this.
 
     The result is empty if only root and this process's user can. All files in a folder count, and
-    so do the directories above the path, where it could be replaced. Raises OSError.
+    so do the directories above the path, where it could be replaced. A container's read-only volume
+    is safe, whatever its owners and modes. Raises OSError.
     """
     search = _Search(Path(os.path.realpath(path.parent)))
     return next(filter(None, search.verdicts(path.absolute())), "")
@@ -69,6 +73,40 @@ class _Search:
         return self._writers(str(path), path.lstat(), may_be_sticky=path != self._folder)
 
     def _writers(self, path: str, status: os.stat_result, *, may_be_sticky: bool) -> str:
+        """Judge a file by its owner and mode, and if those admit others, also by its mount."""
+        why = self._by_mode(path, status, may_be_sticky=may_be_sticky)
+        # In a service of systemd, ProtectSystem= makes every mount read-only for the service alone.
+        if not why or "INVOCATION_ID" in os.environ:
+            return why
+        if (mount := self._mounts.of(Path(path))) is None:
+            return why
+        is_volume = mount.point != Path("/")
+        if not mount.is_read_only:
+            can_seal = is_volume and mount.point == Path(path)
+            return f"{why}, or in a container, mount that volume read-only" if can_seal else why
+        if not is_volume:  # perhaps a sandbox's view of a system that others can write
+            return f"{why} where that file system is writable, such as in the image's build"
+        for other in self._mounts.writable_paths(Path(path), mount):
+            if not any(map(self._keeps_others_out, reversed(other.parents))):
+                return self._by_mode(str(other), status, may_be_sticky=may_be_sticky)
+        return ""
+
+    @cached_property
+    def _mounts(self) -> Mounts:
+        return Mounts()
+
+    def _keeps_others_out(self, directory: Path) -> bool:
+        """Whether only trusted users can reach what lies below a directory."""
+        try:
+            status = directory.stat()
+        except OSError:  # it may be closed to this process, yet open to others
+            return False
+        mode = status.st_mode
+        if status.st_uid not in self._trusted or mode & stat.S_IXOTH:
+            return False
+        return not (mode & stat.S_IXGRP and self._is_shared(str(directory), status.st_gid))
+
+    def _by_mode(self, path: str, status: os.stat_result, *, may_be_sticky: bool) -> str:
         mode = status.st_mode
         if status.st_uid not in self._trusted:
             owner = _user_name(status.st_uid)
