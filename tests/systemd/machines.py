@@ -178,6 +178,17 @@ class Machine:
             return self._process_1()  # A unit has ended during the search.
 
 
+def fresh_debian() -> Path:
+    """Return the root of a minimal Debian 12, which scripts/test-deb uses too."""
+    root = SOURCE / "build/roots/bookworm"
+    if not root.exists():
+        part, packages = root.with_suffix(".part"), "--include=systemd,systemd-sysv,dbus,python3"
+        part.parent.mkdir(parents=True, exist_ok=True)
+        subprocess.run(["debootstrap", "--variant=minbase", packages, root.name, part], check=True)
+        part.rename(root)
+    return root
+
+
 @contextmanager
 def booted(
     directory: Path,

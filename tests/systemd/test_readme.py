@@ -1,5 +1,14 @@
-"""The README from its first command to its last, in one shell on a machine with systemd."""
+"""The README from its first command to its last, and how to remove or replace what it installs.
 
+The machine is a minimal Debian with systemd, and has only the packages that the README names.
+"""
+
+import os
+import re
+import subprocess
+import sys
+import tomllib
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
@@ -7,34 +16,74 @@ import pytest
 
 from tests.system.pages import blocks
 from tests.system.shell import Shell
-from tests.systemd.machines import BOOT_LIMIT, PROGRAMS, booted
+from tests.systemd.machines import BOOT_LIMIT, SOURCE, Machine, booted, fresh_debian
 
-pytestmark = pytest.mark.interop(*PROGRAMS, "make")
+pytestmark = pytest.mark.interop("ip", "systemd-nspawn", "debootstrap")
 
+WHEELS = SOURCE / "build/readme-wheels"
+[PACKAGES] = re.findall(r"`apt-get install (.*?)`", (SOURCE / "README.md").read_text())
 # The clone is in a home directory, which the service cannot read.
-PREPARE = """
+PREPARE = f"""
+DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends {PACKAGES}
 mkdir ~/serfd
 cp -r Makefile pyproject.toml README.md LICENSE conf packaging plugins serfd ~/serfd
-
-# What the commands take from PyPI, which the machine cannot reach.
-python3 -m venv /srv/pip
-/srv/pip/bin/pip download --quiet --dest /srv/wheels "$HOME/serfd[patterns]" hatchling editables
+cp -r {WHEELS} /srv/wheels
 """
 
 
-def test_a_newcomer_gets_from_the_clone_to_a_service(can_boot: None, tmp_path: Path) -> None:
+def download_wheels() -> None:
+    """Fetch what the commands take from PyPI, which the machine cannot reach."""
+    project = tomllib.loads((SOURCE / "pyproject.toml").read_text())["project"]
+    needed = [*project["dependencies"], *project["optional-dependencies"]["patterns"]]
+    pip = [sys.executable, "-m", "pip", "download", "--quiet", "--dest", WHEELS]
+    for_debian = ["--python-version=3.11", "--only-binary=:all:"]
+    subprocess.run([*pip, *for_debian, *needed, "hatchling", "editables"], check=True)
+
+
+def installing(words: str) -> str:
+    """Return the block of docs/start/install.md that contains these words."""
+    [text] = (block.text for block in blocks("start/install.md") if words in block.text)
+    return text
+
+
+@pytest.fixture
+def machine(can_boot: None, tmp_path: Path) -> Iterator[Machine]:
+    """A machine on which a newcomer has followed the README, in one shell."""
     make, *steps = blocks("../README.md")
     make_run, members = make.text.partition("#")[0], ".venv/bin/serfctl members"
-    with (
-        booted(tmp_path, PREPARE, count=1) as [machine],
-        closing(Shell(machine.prefix(), tmp_path / "screen")) as shell,
-    ):
-        shell.type("cd ~/serfd; export PIP_NO_INDEX=1 PIP_FIND_LINKS=/srv/wheels")
-        shell.type(f"{make_run} &")
-        shell.type(f"while kill -0 $! && ! {members}; do sleep 1; done", limit=BOOT_LIMIT)
-        shell.type(f"{members} && kill -INT %1 && wait")  # Ctrl-C
-        for step in steps:
-            shell.follow(step, limit=BOOT_LIMIT)
-        assert machine.run("systemctl is-enabled serfd") == "enabled\n"
-        assert machine.run("ps -o user= -p $(systemctl show -P MainPID serfd)") == "serfd\n"
-        machine.run("serfctl status -all -strict")
+    download_wheels()
+    package = f"cp {os.environ['SERFD_DEB']} /srv" if "SERFD_DEB" in os.environ else ""
+    with booted(tmp_path, PREPARE + package, root=fresh_debian(), count=1) as [machine]:
+        with closing(Shell(machine.prefix(), tmp_path / "screen")) as shell:
+            shell.type("cd ~/serfd; export PIP_NO_INDEX=1 PIP_FIND_LINKS=/srv/wheels")
+            shell.type(f"{make_run} &")
+            shell.type(f"while kill -0 $! && ! {members}; do sleep 1; done", limit=BOOT_LIMIT)
+            shell.type(f"{members} && kill -INT %1 && wait")  # Ctrl-C
+            for step in steps:
+                shell.follow(step, limit=BOOT_LIMIT)
+        yield machine
+
+
+def test_a_newcomer_gets_from_the_clone_to_a_service_and_can_remove_it(machine: Machine) -> None:
+    machine.fails("test -e /bin/kill")
+    assert machine.run("systemctl is-enabled serfd") == "enabled\n"
+    assert machine.run("stat -c %U /proc/$(systemctl show -P MainPID serfd)") == "serfd\n"
+    machine.run("serfctl status -all -strict")
+
+    machine.run(installing("systemctl disable") + installing("userdel"))
+    assert machine.run("find /etc /opt /run /usr/bin /var/lib -name 'serf*'") == ""
+    machine.fails("getent passwd serfd || getent group serfd")
+
+
+@pytest.mark.skipif("SERFD_DEB" not in os.environ, reason="needs the package: make test-deb")
+def test_the_package_takes_over_the_configuration_and_the_data(machine: Machine) -> None:
+    machine.run("serfd --print-drain-unit > /etc/systemd/system/serfd-drain.service")
+    machine.run("systemctl enable --now serfd-drain; serfctl maint -enable -reason moving")
+    machine.run(installing("systemctl disable"))
+    machine.run(f"cd /srv; {installing('apt install')}", limit=BOOT_LIMIT)
+    assert machine.run("systemctl is-enabled serfd") == "enabled\n"
+    assert not machine.run("systemctl show -P FragmentPath serfd").startswith("/etc")
+    machine.run("serfctl members | grep web1; serfctl maint | grep moving")
+    machine.run("rm /var/lib/serfd/roster.txt; systemctl restart serfd; systemctl reload serfd")
+    machine.until("grep web1 /var/lib/serfd/roster.txt")
+    machine.run("systemctl enable --now serfd-drain")
