@@ -452,4 +452,5 @@ class Service:
         _log.info("Reload complete")
         self._freed_memory.free_replaced_plugins()
         refused = {each.name: each.why for each in self._daemon.refused_drop_ins.current}
-        return Reloaded(needs_restart=waiting, refused=refused)
+        plugins = self._daemon.host.last_reload if self._daemon.has_host else []
+        return Reloaded(needs_restart=waiting, refused=refused, plugins=plugins)
