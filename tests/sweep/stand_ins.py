@@ -12,6 +12,7 @@ from serfd.http.client import HttpPost, HttpReply
 from serfd.testing.virtual_driver import VirtualDriver
 from serfd.testing.virtual_machine import EPOCH, VirtualMachine, VirtualThreads
 from serfd.testing.virtual_reactor import VirtualReactor
+from tests.sweep import mirrors
 from tests.sweep.clock_rates import Rate
 from tests.sweep.mishaps import CLOCK, DISK
 
@@ -41,7 +42,9 @@ class SweptMachine(VirtualMachine):
         """The load of the real machine must not change a run."""
         return 0.0
 
-    def run_program(self, argv, pid_file="", timeout=None, **_):
+    def run_program(self, argv, pid_file="", timeout=None, stdin=b"", **_):
+        if argv[0] == mirrors.PROGRAM:
+            return self.cluster.mirrors.run(self.process.key, argv[1], stdin)
         if argv[0] == "deploy":
             return self.cluster.deploys.run_job(self.process.key, argv[1], pid_file, timeout)
         return self.cluster.machines[self.process.key].run(argv[0], pid_file, timeout)
