@@ -12,6 +12,8 @@ from serfd.logs.setup import send_to
 from serfd.testing.cluster import SerfCluster
 from serfd.testing.log import HookFailed
 
+_SHOWN = ("serfd.plugins", "serfd.hooks", "serfd.twisted")
+
 
 def try_plugin(
     file: Path,
@@ -52,15 +54,13 @@ def try_plugin(
 
 
 class _Printer(logging.Handler):
-    """Prints the log of the plugin, its host and its libraries, without that of the members."""
+    """Prints the log of the plugin, its host and its libraries, and only errors of the members."""
 
     def __init__(self, say: Callable[[str], None]) -> None:
         super().__init__()
         self._say = say
 
     def emit(self, record: logging.LogRecord) -> None:
-        is_serfds = record.name.startswith("serfd.")
-        if not is_serfds or record.name.startswith(
-            ("serfd.plugins", "serfd.hooks", "serfd.twisted")
-        ):
+        is_members = record.name.startswith("serfd.") and not record.name.startswith(_SHOWN)
+        if not is_members or record.levelno >= logging.ERROR:
             self._say(f"{line_of(record)[STAMP_SIZE:]}\n")

@@ -7,6 +7,7 @@ from typing import Any
 from serfd.config import files, toml
 from serfd.config.load import check
 from serfd.ctl.invocation import Failure, Misuse, say
+from serfd.daemon.stop_deadline import EXIT_TIME, end_within
 from serfd.errors import ConfigError
 from serfd.options import Parsed
 from serfd.testing.trial import try_plugin
@@ -26,16 +27,22 @@ def plugin_try(given: Parsed) -> str:
         name, table = _table_of(file.stem, check(tables).plugins)
         table |= dict(map(_setting, given.texts("set")))
         settings = {key: tables.merged[key] for key in _TAKEN_OVER if key in tables.merged}
-        say(
-            "The members are simulated, but the plugin's side effects are real: it writes its\n"
-            "files, runs its programs and sends its requests.\n"
-        )
-        failures = try_plugin(file, name, table, settings, say)
     except ConfigError as error:
         raise Failure(str(error)) from None
-    if failures:
-        raise Failure(f"\nFailed calls: {len(failures)}. The first: {failures[0]}")
-    return "\nNo hook has failed.\n"
+    say(
+        "The members are simulated, but the plugin's side effects are real: it writes its\n"
+        "files, runs its programs and sends its requests.\n"
+    )
+    status = 1
+    try:
+        if failures := try_plugin(file, name, table, settings, say):
+            raise Failure(f"\nFailed calls: {len(failures)}. The first: {failures[0]}")
+        status = 0
+        return "\nNo hook has failed.\n"
+    except ConfigError as error:
+        raise Failure(str(error)) from None
+    finally:
+        end_within(EXIT_TIME, lambda: status)  # the plugin may have left a thread running
 
 
 def _plugin_path(argument: str) -> Path:

@@ -71,6 +71,14 @@ def test_a_wrong_setting_is_named(tried):
 
 
 @pytest.mark.slow
+def test_a_thread_that_the_plugin_leaves_running_is_named_and_abandoned(tried):
+    done = tried(
+        "import threading\nthreading.Timer(60, print).start()\n@hookimpl\ndef start(): ..."
+    )
+    assert (done.returncode, "abandoning the thread" in done.stdout) == (0, True)
+
+
+@pytest.mark.slow
 def test_quitting_the_debugger_ends_the_run(tried):
     done = tried(
         "@hookimpl\ndef member_leave(members):\n breakpoint()\n pass\n", typed="p 6*7\nq\n"
