@@ -294,6 +294,18 @@ def test_retry_later_sets_the_pause_of_a_made_up_event(serf_cluster, mirror, out
     assert outside.names == ["n1"]
 
 
+def test_retry_later_is_no_failing_hook(serf_cluster, mirror, outside):
+    def postpones(hook, name):
+        raise RetryLater(1)
+
+    cluster, outside.refuses = serf_cluster(1, resync_members=True), lambda hook, name: True
+    with cluster.errors_allowed():
+        cluster.load(mirror)
+    outside.refuses = postpones
+    cluster.run(10)
+    assert (len(outside.calls) > 5, cluster.problems()) == (True, [])
+
+
 def test_a_join_that_a_full_mailbox_has_merged_away_is_made_up(serf_cluster, outside, monkeypatch):
     class Follower:
         @hookimpl

@@ -17,6 +17,8 @@ class _Failures(NamedTuple):
     in_a_row: int = 0
     together_max: int = TOGETHER_MAX
     """The most members that the next call for this member may be about."""
+    is_error: bool = False
+    """Whether the last call has failed with more than a `RetryLater`."""
 
 
 _NONE = _Failures()
@@ -41,14 +43,14 @@ class Repeats:
     @property
     def keeps_failing(self) -> bool:
         """Whether the hook has failed `FAILURES_MAX` times in a row for any member."""
-        return any(each.in_a_row >= FAILURES_MAX for each in self._failures.values())
+        return any(it.is_error and it.in_a_row >= FAILURES_MAX for it in self._failures.values())
 
     def failed(self, names: Sequence[str], now: float, retry_in: float | None = None) -> None:
         """Note a call that has failed, or has asked with `RetryLater` for a pause of `retry_in`."""
+        half = min((len(names) + 1) // 2, TOGETHER_MAX)
         for name in names:
-            before = self._failures.get(name, _NONE).in_a_row
-            half = min((len(names) + 1) // 2, TOGETHER_MAX)
-            self._failures[name] = _Failures(before + 1, half)
+            in_a_row = self._failures.get(name, _NONE).in_a_row + 1
+            self._failures[name] = _Failures(in_a_row, half, is_error=retry_in is None)
         in_a_row = min(self._failures[name].in_a_row for name in names)
         due_at = now + (retry_in if retry_in and 0 < retry_in < inf else RETRY.pause(in_a_row))
         self.due_at = min(due_at, self.due_at) if self.due_at > now else due_at
