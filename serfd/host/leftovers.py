@@ -70,7 +70,8 @@ class Leftovers:
         origins.run_instances({pool_of(it.name): it.built for it in running if it.built})
         for thread in threading.enumerate():
             if (plugin := self._stopped_owner(thread)) and (work := _work_of(thread)):
-                what = f"the thread {thread.name!r} in {module_of(work)}.{work.f_code.co_name}"
+                code = work.f_code
+                what = f"the thread {thread.name!r}, in {code.co_name}() of {code.co_filename}"
                 self._found[work] = _Leftover(plugin, what, partial(_is_working, thread, work))
         for loop in origins.looping_calls:
             if (origin := origin_of(loop)) and origin not in self._live:

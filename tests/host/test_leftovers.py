@@ -49,13 +49,13 @@ class Plugin:
     def tick(self): act(); clock.callLater(1, self.tick)
 """
 CANCELLED = "serfd has cancelled the timers that a stopped version had left"
-THREAD = "what a stopped version has started still runs: the thread 'client' in library.wait"
+THREAD = "what a stopped version has started still runs: the thread 'client', in wait() of lib.py"
 
 
 @pytest.fixture
 def library(clock, monkeypatch):
     module = ModuleType("library")
-    exec(LIBRARY, vars(module))
+    exec(compile(LIBRARY, "lib.py", "exec"), vars(module))
     vars(module).update(clock=clock, acts=[], began=threading.Semaphore(0), over=threading.Event())
     monkeypatch.setitem(sys.modules, "library", module)
     monkeypatch.setattr(origins, "looping_calls", WeakSet())
@@ -169,7 +169,7 @@ def test_a_thread_of_the_plugins_pool_counts_only_while_it_works(daemon, library
     daemon.write(on_start="agent.in_thread(library.wait, began, over); began.acquire()")
     daemon.reload(a={})
     [warning] = daemon.reload()
-    assert "the thread 'plugin a_0' in library.wait" in warning
+    assert "the thread 'plugin a_0', in wait()" in warning
     library.over.set()
     finished.wait()
     clock.advance(1)

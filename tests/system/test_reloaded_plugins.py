@@ -1,0 +1,78 @@
+"""What `serfctl reload` says of the plugins of a real daemon."""
+
+import subprocess
+
+import pytest
+
+from tests.system.processes import SERFCTL
+
+pytestmark = [pytest.mark.daemon, pytest.mark.long]
+
+MAIL = """
+import threading, time
+from pathlib import Path
+from serfd.hooks import hookimpl
+BODY = Path(__file__).with_name("body.txt").read_text()
+def poll():
+    while True: time.sleep(1)
+@hookimpl
+async def start(agent):
+    await agent.in_thread(Path(__file__).with_name("sent.log").write_text, BODY)
+    threading.Thread(target=poll, name="poller", daemon=True).start()
+def member_failed(members): ...
+"""
+DEAD_HOOK = "  Warning for mail: function member_failed has the name of a hook but no @hookimpl"
+
+
+def serfctl(agent, command):
+    argv = [SERFCTL, command, "-rpc-addr", agent.rpc_addr]
+    done = subprocess.run(argv, capture_output=True, text=True, check=False)
+    return done.returncode, done.stdout, done.stderr
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+def test_a_folder_is_loaded_left_alone_replaced_and_removed(agents, tmp_path, own_process):
+    (folder := tmp_path / "plugins.d").mkdir()
+    config = {"own_process": own_process}
+    agent = agents.start("serfd", "n1", f"--drop-in-dir={folder}", config=config)
+
+    def reload():
+        status, out, said = serfctl(agent, "reload")
+        assert (status, out) == (0, "Reload complete\n")
+        return said
+
+    (mail := folder / "mail").mkdir()
+    (mail / "__init__.py").write_text(MAIL)
+    (mail / "body.txt").write_text("old")
+    assert f"Plugin mail: loaded (hooks: start)\n{DEAD_HOOK}" in reload()
+    assert f"Plugin mail: unchanged (hooks: start)\n{DEAD_HOOK}" in reload()
+    assert serfctl(agent, "plugins")[2] == "Hooks of mail: start\n"
+
+    (mail / "body.txt").write_text("new")
+    said = reload()
+    assert "Plugin mail: replaced (hooks: start)\n" in said
+    assert (mail / "sent.log").read_text() == "new"
+    for text in (said, serfctl(agent, "status")[1]):
+        assert ("still runs: the thread 'poller'" in text) is not own_process
+
+    mail.rename(folder / "mail.off")
+    assert "Plugin mail: removed\n" in reload()
+
+
+def test_only_a_plugin_that_loads_in_a_new_process_is_advised_to_have_its_own(agents, tmp_path):
+    (folder := tmp_path / "plugins.d").mkdir()
+    head = "from prometheus_client import Counter\nclass Plugin:\n    "
+    sources = {
+        "imported": f"{head}joins = Counter('joins', '')\n",
+        "built": f"{head}def __init__(self): Counter('leaves', '')\n",
+        "wrong": f"{head}def __init__(self): Counter('', '')\n",
+    }
+    for name, source in sources.items():
+        (folder / f"{name}.py").write_text(source)
+    agent = agents.start("serfd", "n1", f"--drop-in-dir={folder}")
+    for name, source in sources.items():
+        (folder / f"{name}.py").write_text(f"{source}# edited")
+    status, out, _ = serfctl(agent, "reload")
+    assert (status, out.count("is failing")) == (1, 3)
+    advised = [name for name in sources if f"own_process = true in [plugins.{name}]" in out]
+    assert advised == ["imported", "built"]
