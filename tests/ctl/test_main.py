@@ -220,6 +220,8 @@ def test_misuse_prints_the_commands_help(run, argv, message):
         ([], ""),
         (["bogus"], "Unknown command: bogus\n\n"),
         (["membres"], "Unknown command: membres\nDid you mean members?\n\n"),
+        (["leader"], "Unknown command: leader\nDid you mean owner?\n\n"),
+        (["rollback"], "Unknown command: rollback\nDid you mean run or deploys?\n\n"),
         (["bogus", "--help"], "Unknown command: bogus\n\n"),
         (["\x1b[2J"], "Unknown command: \\x1b[2J\n\n"),
         (["-rpc-addr", "x", "membres"], "Unknown command: membres\nDid you mean members?\n\n"),
