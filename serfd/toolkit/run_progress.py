@@ -53,6 +53,7 @@ class RunProgress:
         self._begun = self._succeeded = 0
         """The numbers of the latest run, and of the latest one without a failure."""
         self._failure = ""
+        self._hold = ""
         self._refusal = ""
         self._kept: Collection[str] | None = None
         self.changes = Wakeup(agent.reactor)
@@ -106,6 +107,11 @@ class RunProgress:
         self._refusal, self._kept = refusal, kept
         self.changes.wake()
 
+    def hold(self, why: str) -> None:
+        """Let no change count as applied, whatever the runs have done; an empty `why` ends this."""
+        self._hold = why
+        self.changes.wake()
+
     def has_tags(self, name: str) -> bool:
         """Return whether the member with this name may have the tags that the runs select."""
         member = self._agent.member(name)
@@ -131,7 +137,7 @@ class RunProgress:
         has_run = self._succeeded >= needed
         may_have = self._kept is None or member in self._kept
         if has_run and not (is_withdrawn and self._refusal and may_have):
-            return Verdict(needed)
+            return Verdict(needed, self._hold)
         if self._failure:
             return Verdict(needed, self._failure, is_stuck=self.is_optional(instance))
         subject, before_run, during_run = self._phrases
