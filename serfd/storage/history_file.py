@@ -121,7 +121,10 @@ def last_start_before(path: Path, release: tuple[int, int]) -> Start | None:
     """
     query = "SELECT id, time, text FROM history WHERE kind = 'start' ORDER BY id DESC"
     uri = path.absolute().as_uri()
-    with suppress(sqlite3.Error), closing(sqlite3.connect(f"{uri}?mode=ro", 1, uri=True)) as file:
+    with (
+        suppress(sqlite3.Error),
+        closing(sqlite3.connect(f"{uri}?mode=ro", timeout=1, uri=True)) as file,
+    ):
         for row, date, text in file.execute(query).fetchall():
             found = re.match(r"serfd (\d+)\.(\d+)", str(text))
             if found and (started := (int(found[1]), int(found[2]))) < release:
@@ -137,7 +140,9 @@ def releases_since(path: Path, date: float) -> set[tuple[int, int]]:
     """
     query = "SELECT DISTINCT text FROM history WHERE kind = 'start' AND time > ?"
     try:
-        with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", 1, uri=True)) as file:
+        with closing(
+            sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", timeout=1, uri=True)
+        ) as file:
             rows = file.execute(query, (date,)).fetchall()
     except sqlite3.Error:
         return set()
