@@ -18,6 +18,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from serfd.agent.view.selection import Selection
 from serfd.arguments import checked, checks_arguments
 from serfd.config.durations import Seconds
+from serfd.config.redaction import redacted
 from serfd.errors import ConfigError
 from serfd.host.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
@@ -346,7 +347,7 @@ class Holder:
     def _failed(self, error: Exception) -> float:
         """Report a failed `take` or `release`; return the seconds until the next attempt."""
         state, before = self._state, self.error
-        pause = state.step_failed(str(error) or type(error).__name__)
+        pause = state.step_failed(redacted(str(error)) or type(error).__name__)
         what = f"{self._name}: cannot be {'taken' if state.is_taking else 'released'}: {self.error}"
         details = {} if isinstance(error, HolderError) else {"details": error}
         next_one = f"; next attempt in {pause:g} s" if state.is_step_wanted else ""

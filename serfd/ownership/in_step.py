@@ -12,6 +12,7 @@ from twisted.internet import defer
 from serfd.agent.drain.readers import MEMBER_LIST
 from serfd.agent.view.may_act import is_usual_distrust
 from serfd.agent.view.selection import NOT_WELL, Selection
+from serfd.config.redaction import redacted
 from serfd.events import Instance, Member, Status
 from serfd.host.hook_calls import RetryLater
 from serfd.host.plugin_agent import PluginAgent
@@ -348,7 +349,7 @@ class InStep:
         if isinstance(error, RetryLater):
             why = f"{self._label} has asked to be called again later"
         else:
-            text = " ".join(str(error).split())
+            text = " ".join(redacted(str(error)).split())
             why = f"{self._label} failed: {type(error).__name__}: {text}".removesuffix(": ")
             self._agent.failed(why)
             self._agent.metrics.count("failures")
