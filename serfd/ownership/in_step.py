@@ -20,6 +20,7 @@ from serfd.host.retries import pause_after
 from serfd.ownership.one_caller import OneCaller
 from serfd.problems import NodeProblem, ProblemSet
 from serfd.text import is_printable
+from serfd.toolkit.remembered import Remembered
 from serfd.toolkit.run_progress import Phrases
 from serfd.toolkit.runs import Runs, watch_served
 from serfd.toolkit.serial_calls import Ended, SerialCalls
@@ -95,7 +96,8 @@ def keep_in_step(
         tags: only members with these tags count; each value is a regular expression.
         all_members: instead of `service`: the list has all `Member`s with the `tags`, whatever
             their health or status, as a firewall or an inventory needs. A member that has failed or
-            left stays in it until serfd forgets it; its `status` tells.
+            left stays in it until serfd forgets it; its `status` tells. A restart of serfd forgets
+            those that have left, but not those that have failed.
         allow_empty: call the function with an empty list too. Otherwise the outside keeps the last
             list, which `serfctl status` reports.
         interval: seconds after which the function is called though nothing has changed, so that it
@@ -224,6 +226,8 @@ class InStep:
                 give_up_after=give_up_after,
             )  # fmt: skip
         self._watch = watch_served(agent, selection, runs.follow, service=service, trusted=True)
+        self._selection = selection
+        self._remembered = Remembered(agent, runs.follow) if all_members else None
         if not all_members:
             phrases = Phrases(name, "is about to be updated", "is being updated")
             wait = None if self._lease is None else self._lease.wait_for_holder
@@ -254,6 +258,8 @@ class InStep:
         self._end()
         self._runs.close()
         self._watch.close()
+        if self._remembered is not None:
+            self._remembered.close()
         if self._lease is not None:
             self._lease.close()
         _OPEN[self._agent].discard(self._name)
@@ -263,7 +269,8 @@ class InStep:
         return not self._is_closed and (self._lease is None or self._lease.is_held)
 
     def _inputs(self) -> object:
-        return self._watch.version, self._agent.trust, self._agent.catalog
+        remembered = None if self._remembered is None else self._remembered.by_name
+        return self._watch.version, self._agent.trust, self._agent.catalog, remembered
 
     def _is_unlisted(self, member: str) -> bool:
         listed = self._listed
@@ -321,6 +328,8 @@ class InStep:
             return None
         self._runs.begin()
         members, trust = self._watch.members, self._agent.trust
+        if self._remembered is not None:
+            members = self._remembered.added_to(members, self._selection)
         refusal = trust.reason
         if not (refusal or members or self._allow_empty):
             refusal = "no instance is healthy" if self._service else "no member is selected"
