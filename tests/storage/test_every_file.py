@@ -201,6 +201,7 @@ FILES = {
     "rotated-keys.json": rotated_keys,
     "history.sqlite": history,
     "PLUGIN/mailbox.sqlite": mailbox,
+    "resync.d/*.json": Json(("state", "members"), WRAPPED),
     "PLUGIN/set-aside.jsonl": never_read_and_rewritten,
     "PLUGIN/*.pid": pid_file,
     "containers/crashes.json": Json(("state", "records"), WRAPPED),
@@ -239,6 +240,7 @@ WRITERS = {
     "serfd/daemon/failed_check.py": ["refused-reload"],
     "serfd/daemon/voter_file.py": ["votes.json"],
     "serfd/host/journal_file.py": ["PLUGIN/mailbox.sqlite"],
+    "serfd/host/resync/record.py": ["resync.d/*.json"],
     "serfd/host/set_aside.py": ["PLUGIN/set-aside.jsonl"],
     "serfd/storage/history_file.py": ["history.sqlite"],
     "serfd/storage/keyring_file.py": ["keyring_file", "rotated-keys.json"],
@@ -260,6 +262,10 @@ class Provider:
         box = ProvidedInstance({"port": 9004}, outlasts_restart=True)
         self.agent.registry.provide("provider", {"box": box})
 
+    @hookimpl
+    def member_join(self):
+        pass
+
 
 class Site:
     """A daemon that uses all JSON files, and restarts after a later release has added to each."""
@@ -274,7 +280,7 @@ class Site:
         url = f"http://127.0.0.1:{free_port()}"
         cluster = SerfCluster(3, state_dir=str(folder), services=services)
         with cluster, cluster.errors_allowed():  # nothing listens at the webhook's URL
-            cluster.load(Provider).agent.registry.register("api", {"port": 81})
+            cluster.load(Provider, resync_members=True).agent.registry.register("api", {"port": 81})
             cluster.load(self._engine.plugin(), socket=SOCKET)
             cluster.load("health", checks={"app": ttl})
             cluster.load("owner", on=cluster.names, things={"leader": thing})
