@@ -1,6 +1,7 @@
 """What `serfctl status` says about a resource: no holder, too few or many voters, settings."""
 
 import math
+import shlex
 from collections.abc import Collection, Mapping
 from hashlib import sha256
 
@@ -224,7 +225,8 @@ class LeaseProblems:
             why = f"{state.rivals[0]} may be restarting, or still be starting or stopping it"
             remedy = (
                 "start serfd there; the wait ends after `wait_for_restart` or `timeout`, or if "
-                f"the host is gone for good, with serfctl force-leave {state.rivals[0]}"
+                "the host is gone for good, with serfctl force-leave "
+                f"{shlex.quote(state.rivals[0])}"
             )
         elif state.rivals:
             why = f"{state.rivals[0]} may still be starting or stopping it"
