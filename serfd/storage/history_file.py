@@ -130,21 +130,3 @@ def last_start_before(path: Path, release: tuple[int, int]) -> Start | None:
             if found and (started := (int(found[1]), int(found[2]))) < release:
                 return Start(started, f"{row} {date}")
     return None
-
-
-def releases_since(path: Path, date: float) -> set[tuple[int, int]]:
-    """Return the releases, such as `(0, 5)`, whose start the history has recorded after a date.
-
-    A stored file that one of them does not know has not been kept up. The result is empty if the
-    history cannot be read. This may be called while a `HistoryFile` is open.
-    """
-    query = "SELECT DISTINCT text FROM history WHERE kind = 'start' AND time > ?"
-    try:
-        with closing(
-            sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", timeout=1, uri=True)
-        ) as file:
-            rows = file.execute(query, (date,)).fetchall()
-    except sqlite3.Error:
-        return set()
-    found = (re.match(r"serfd (\d+)\.(\d+)", str(text)) for (text,) in rows)
-    return {(int(each[1]), int(each[2])) for each in found if each}

@@ -2,6 +2,7 @@
 
 import pytest
 
+from serfd.hooks._bundled import is_outdated
 from serfd.problems import HistoryEntry
 from serfd.storage.history_file import HistoryFile
 from tests.plugins.agents import Idle
@@ -12,12 +13,83 @@ from tests.system.processes import free_port
 pytestmark = pytest.mark.slow
 
 
-def has_started(state_dir, release):
-    """Add a release's start to a history, after the last write of each file."""
-    latest = max(path.stat().st_mtime for path in state_dir.rglob("*"))
+def has_started(state_dir, release, date=0.0):
+    """Add a release's start to a history."""
     history = HistoryFile(state_dir / "history.sqlite")
-    history.append([HistoryEntry(latest + 1e-6, "start", "", f"serfd {release} started")])
+    history.append([HistoryEntry(date, "start", "", f"serfd {release} started")])
     history.close()
+
+
+def stored_file(state_dir, content="v1"):
+    (path := state_dir / "runner" / "deploys").parent.mkdir(exist_ok=True)
+    path.write_text(content)
+    return path
+
+
+def contents(folder):
+    return {it.name: it.read_text() for it in folder.iterdir() if it.suffix != ".checked"}
+
+
+@pytest.mark.parametrize("date", [0.0, 1e10], ids=["clock-behind", "clock-ahead"])
+@pytest.mark.parametrize(
+    ("starts", "is_stale"),
+    [
+        ("0.8.0", False),
+        ("0.5.0 0.6.0 0.8.0", False),
+        ("0.5.0 0.7.0 0.8.0", False),
+        ("0.7.0 0.5.0", True),
+        ("0.7.0 0.5.0 0.8.0", True),
+        ("0.7.0 0.5.0 0.8.0 0.8.0", True),  # the first start has ended before the plugin's
+    ],
+)
+def test_the_order_of_the_starts_decides(tmp_path, caplog, starts, is_stale, date):
+    path = stored_file(tmp_path)
+    for release in starts.split():
+        has_started(tmp_path, release, date if release == "0.5.0" else 1e9)
+    assert is_outdated(path, first_release=(0, 6)) is is_stale
+    assert contents(path.parent) == {"deploys.outdated" if is_stale else "deploys": "v1"}
+    assert ("keeping it as deploys.outdated: serfd 0.5," in caplog.text) is is_stale
+
+
+def test_each_rollback_outdates_a_file_once_and_one_copy_stays(tmp_path):
+    has_started(tmp_path, "0.5.0")
+    assert not is_outdated(tmp_path / "runner" / "deploys", first_release=(0, 6))
+    for version in "v1", "v2":
+        path = stored_file(tmp_path, version)
+        has_started(tmp_path, "0.8.0")
+        assert not is_outdated(path, first_release=(0, 6))
+        has_started(tmp_path, "0.5.0")
+        assert is_outdated(path, first_release=(0, 6))
+        assert contents(path.parent) == {"deploys.outdated": version}
+
+
+@pytest.mark.parametrize("obstacle", ["deploys.outdated", "deploys.checked"])
+def test_a_file_stays_if_it_cannot_be_judged_or_copied(tmp_path, caplog, obstacle):
+    path = stored_file(tmp_path)
+    path.with_name(obstacle).mkdir()
+    has_started(tmp_path, "0.5.0")
+    assert not is_outdated(path, first_release=(0, 6))
+    assert (path.read_text(), "Is a directory" in caplog.text) == ("v1", True)
+
+
+@pytest.mark.parametrize(
+    ("name", "why"),
+    [("votes.json", "an older release has run"), ("last-health.json", "down for more than 60 s")],
+)
+def test_the_daemons_short_lived_files_are_kept_too(serf_cluster, caplog, name, why):
+    cluster = serf_cluster(3)
+    caplog.set_level("INFO", logger="serfd.agent")
+    state_dir = cluster.load(Idle).agent.state_dir.parent
+    cluster.load("owner", on=cluster.names, things={"db": {"gained": "true", "quorum": 2}})
+    cluster.load("health", checks={"disk": {"command": ["true"]}})
+    cluster.run(20)
+    cluster.stop("n1")
+    stored = (state_dir / name).read_bytes()
+    has_started(state_dir, "0.3.0")
+    cluster.run(61)
+    cluster.restart("n1")
+    assert (state_dir / f"{name}.outdated").read_bytes() == stored
+    assert why in caplog.text
 
 
 def go_back_and_upgrade(site, release, *names):
