@@ -226,6 +226,7 @@ class Exchanges:
             nonce=self._context.nonce,
             key=key,
             compress=compress,
+            label=self._streams[stream].reader.label,
         )
         self._context.effects.append(Write(stream, data))
         self._context.metrics.count("memberlist.tcp.sent", len(data))

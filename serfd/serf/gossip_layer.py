@@ -30,6 +30,7 @@ def build_memberlist(
     """Return the gossip layer; log a warning if `cidrs_allowed` excludes this node itself."""
     envelope = Envelope(
         label=config.cluster_label.encode("utf-8", "surrogateescape"),
+        verify_label=config.cluster_label_verify,
         keyring=keyring,
         compress=config.enable_compression,
         verify_incoming=config.encrypt_verify_incoming,

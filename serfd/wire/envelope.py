@@ -23,6 +23,8 @@ class Envelope(Struct, frozen=True, kw_only=True):
     label: bytes = b""
     """At most `LABEL_SIZE_MAX` bytes. Input with another label is dropped. Serf itself sets no
     label."""
+    verify_label: bool = True
+    """False accepts input with any label, or none. A key still authenticates the sender's label."""
     keyring: Keyring = field(default_factory=Keyring)
     """Keys may be added and removed at any time. Encryption is on while there are any."""
     compress: bool = True

@@ -57,11 +57,12 @@ class PacketCodec:
         wrong.
         """
         envelope = self._envelope
-        if envelope.label or (data and data[0] == HAS_LABEL):
-            data = self._without_label(data)
+        label = b""
+        if (envelope.label and envelope.verify_label) or (data and data[0] == HAS_LABEL):
+            label, data = self._split_label(data)
         if envelope.keyring.has_keys:
             try:
-                data = envelope.keyring.open(data, associated=envelope.label)
+                data = envelope.keyring.open(data, associated=label)
             except WireError:
                 if envelope.verify_incoming:
                     raise
@@ -92,16 +93,16 @@ class PacketCodec:
             data = envelope.keyring.seal(data, associated=envelope.label, nonce=nonce())
         return envelope.label_header + data if envelope.label else data
 
-    def _without_label(self, data: bytes) -> bytes:
+    def _split_label(self, data: bytes) -> tuple[bytes, bytes]:
         label = self._envelope.label
         start = LABEL_OVERHEAD
         is_labelled = data[:1] == _LABEL_START and len(data) >= start
         found = data[start : start + data[1]] if is_labelled else b""
         if not found or len(found) < data[1]:
             raise WireError(f"a packet without a complete label, expected {label!r}")
-        if found != label:
+        if found != label and self._envelope.verify_label:
             raise WireError(f"a packet with the label {found!r}, expected {label!r}")
-        return data[start + len(found) :]
+        return found, data[start + len(found) :]
 
 
 class _Contents:

@@ -92,7 +92,7 @@ _Slice: TypeAlias = tuple[list[StreamItem], int]
 class StreamReader:
     """Reads what one side of a stream sends, in pieces of any size."""
 
-    __slots__ = ("_arrived", "_fed", "_slices", "_taken", "pending")
+    __slots__ = ("_arrived", "_fed", "_label", "_slices", "_taken", "pending")
 
     def __init__(self, envelope: Envelope, *, accepting: bool) -> None:
         """`accepting`: whether the peer opened the stream, so that it starts with the label."""
@@ -102,9 +102,10 @@ class StreamReader:
         # Bytes read so far, after decompression.
         self._taken = 0
         self._arrived = bytearray()
+        self._label = bytearray(envelope.label)
         # The generators have no reference to this reader: a cycle would keep the bytes of a closed
         # stream in memory until the next garbage collection.
-        pieces = _decompressed(_opened(self._arrived, envelope, accepting=accepting))
+        pieces = _decompressed(_opened(self._arrived, self._label, envelope, accepting=accepting))
         self._slices = _contents(pieces)
 
     def feed(self, data: bytes) -> None:
@@ -117,6 +118,11 @@ class StreamReader:
     def size(self) -> int:
         """Bytes that the reader may hold: those that arrived, or those after decompression."""
         return max(self._fed, self._taken)
+
+    @property
+    def label(self) -> bytes:
+        """The label of the side that has opened the stream, with which both sides encrypt."""
+        return bytes(self._label)
 
     def read(self) -> list[StreamItem]:
         """Work on about `READ_MAX` bytes and return the items in them, in order.
@@ -138,9 +144,10 @@ class StreamReader:
         return items
 
 
-def _opened(arrived: bytearray, envelope: Envelope, *, accepting: bool) -> Iterator[bytes]:
-    """Remove label and encryption (spec/gossip 3.4, 3.5)."""
-    label = envelope.label
+def _opened(
+    arrived: bytearray, label: bytearray, envelope: Envelope, *, accepting: bool
+) -> Iterator[bytes]:
+    """Remove label and encryption (spec/gossip 3.4, 3.5). An accepted label is put into `label`."""
     yield from _until(arrived, 1)
     if accepting:
         found = b""
@@ -152,8 +159,9 @@ def _opened(arrived: bytearray, envelope: Envelope, *, accepting: bool) -> Itera
             if not found:
                 raise WireError("a stream with an empty label")
             del arrived[: start + len(found)]
-        if found != label:
-            raise WireError(f"a stream with the label {found!r}, expected {label!r}")
+        if found != envelope.label and envelope.verify_label:
+            raise WireError(f"a stream with the label {found!r}, expected {envelope.label!r}")
+        label[:] = found
         yield from _until(arrived, 1)
 
     keyring = envelope.keyring
@@ -186,7 +194,7 @@ def _opened(arrived: bytearray, envelope: Envelope, *, accepting: bool) -> Itera
                 raise
             # Agents from before labels answer without one, which looks like a wrong key.
             keyring.open(bytes(arrived[_SEALED_HEADER_SIZE:end]), associated=header)
-            raise WireError(f"an answer without a label, expected {label!r}") from None
+            raise WireError(f"an answer without a label, expected {envelope.label!r}") from None
     arrived.clear()
     for start in range(0, len(opened), READ_MAX):
         yield opened[start : start + READ_MAX]
@@ -314,12 +322,13 @@ def seal_stream(
     nonce: NonceSource,
     key: bytes | None = None,
     compress: bool = True,
+    label: bytes | None = None,
 ) -> bytes:
     """Wrap a message for a stream: compressed, encrypted and labelled, as `envelope` requires.
 
     Only the `calling` side writes the label, but both encrypt with it (spec/gossip 3.5). `key`: the
     key of the keyring that encrypts, instead of the primary. `compress=False`: `body` is compressed
-    already, or is to be sent as it is.
+    already, or is to be sent as it is. `label`: the caller's, if it may differ from this node's.
     """
     data = body
     if compress and envelope.compress and len(body) <= STREAM_COMPRESS_MAX:
@@ -327,6 +336,6 @@ def seal_stream(
     if envelope.seals:
         length = (len(data) + SEALING_OVERHEAD).to_bytes(_SEALED_LENGTH_SIZE, "big")
         header = bytes((ENCRYPT,)) + length
-        associated = header + envelope.label
+        associated = header + (envelope.label if label is None else label)
         data = header + envelope.keyring.seal(data, associated=associated, nonce=nonce(), key=key)
     return envelope.label_header + data if calling else data

@@ -60,6 +60,20 @@ def test_nodes_with_different_labels_do_not_meet(
     assert agreed(cluster, limit=1.0) == 0.0
 
 
+@pytest.mark.parametrize("keys", [(), (OLD,)], ids=["plain", "encrypted"])
+@pytest.mark.parametrize(("own", "theirs"), [("blue", "red"), ("blue", ""), ("", "red")])
+def test_nodes_that_do_not_verify_labels_meet_and_stay_together(own, theirs, keys):
+    config = replace(plain(), cluster_label=own, cluster_label_verify=False)
+    cluster = Cluster(3, 1, config=config, keys=keys, names=NAMES)
+    cluster.config = replace(config, cluster_label=theirs)
+    cluster.start("stranger")
+    joins = [cluster.join("stranger", "member-0"), cluster.join("member-1", "stranger")]
+    cluster.run(seconds=40)
+    assert [join.result.contacted for join in joins] == [1, 1]
+    assert (agreed(cluster, limit=1.0), suspected(cluster)) == (0.0, set())
+    assert [dropped(cluster, key) for key in cluster.processes] == [0] * 4
+
+
 # Allow lists
 
 

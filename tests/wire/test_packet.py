@@ -72,6 +72,17 @@ def test_the_layers_are_label_encryption_checksum_compound() -> None:
     assert inner[5:] == compound(*parts)
 
 
+def test_a_key_authenticates_a_label_that_is_not_verified() -> None:
+    keyring = Keyring([KEY])
+    sender = PacketCodec(Envelope(label=b"blue", keyring=keyring))
+    data = sender.seal([encode(alive(1))], crc=False, nonce=nonce)
+    receiver = PacketCodec(Envelope(verify_label=False, keyring=keyring))
+    assert receiver.open(data) == ([alive(1)], [])
+    for altered in data.replace(b"blue", b"pink"), data[6:]:
+        with pytest.raises(WireError):
+            receiver.open(altered)
+
+
 def test_messages_that_crash_old_peers_are_never_sent() -> None:
     codec = PacketCodec(PLAIN)
     for messages in ([], [b""], [b"\x08", b""], [b"\x08"] * 128):
