@@ -16,14 +16,12 @@ REST = 60.0
 
 
 class GivingUp:
-    """Carries out `give_up_after`: a holder that has failed for that long is unfit for `rest`."""
+    """Carries out `give_up_after`: a holder that has failed for that long is unfit for `REST`."""
 
     def __init__(self, agent: PluginAgent, after: float, due: Callable[[], None]) -> None:
         """`after` is in seconds; 0: never. `due` is called when `note` should be called again."""
         self._agent = agent
         self.after = after
-        self.rest = REST
-        """Seconds for which this node stays unfit after its last failure as the holder."""
         self._trying_since = math.inf
         self._rests_until = -math.inf
         self._timer = Timer.in_plugin(agent, due)
@@ -45,7 +43,7 @@ class GivingUp:
         if has_succeeded:
             self.has_given_up, self._rests_until = False, -math.inf
         elif now >= give_up_at:
-            self.has_given_up, self._rests_until = True, now + self.rest
+            self.has_given_up, self._rests_until = True, now + REST
         coming = (at for at in (give_up_at, self._rests_until) if at > now)
         self._timer.set_at(min(coming, default=math.inf))
         return self.is_resting and not was_resting

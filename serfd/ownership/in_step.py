@@ -110,8 +110,8 @@ def keep_in_step(
         give_up_after: with `quorum`, seconds for which the holder's calls must have failed before
             it hands the lease to another member; 0: never. `RetryLater` is no such failure. While
             the calls fail everywhere, the members take turns, and each lists the failure until a
-            call succeeds on one of them. One that has given up waits until the others have had
-            their turn: with three members, for a minute, `give_up_after` and twice the `timeout`.
+            call succeeds on one of them. Members that have not given up go first, then the one that
+            gave up longest ago.
         holder_tags: with `quorum`, only members with these tags can hold the lease; by default all
             can. Each of these members needs the plugin.
         name: what `serfctl owner` and problems call it; by default the service, or `members`. A

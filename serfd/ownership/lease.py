@@ -294,6 +294,13 @@ class Lease:
             start_max=own.start_max, digest=own.digest, restart_wait=0.0, linger=own.linger,
         )  # fmt: skip
 
+    # For `Scores`.
+
+    @property
+    def is_passed_on(self) -> bool:
+        """Whether this node has given up, and so has a later holder, which is still unfit."""
+        return self._state.is_passed_on
+
     # For `OneCaller`.
 
     def set_tableless(self) -> None:

@@ -29,7 +29,8 @@ class Position(NamedTuple):
 def lease_view(view: View, own: Position, *, is_held_back: bool, lacks_unfit_tag: bool) -> View:
     """Return the candidates' view of one key, completed by what only this node knows.
 
-    `is_held_back`: this node leaves the key to a working holder, even if that ranks lower.
+    `is_held_back`: this node has given up. It leaves the key to a working holder, even if that
+    ranks lower, and waits for its turn when the key is free.
     """
     order, settled = view.order, view.settled
     if own.is_booting:  # it comes last among the unfit too
@@ -43,4 +44,5 @@ def lease_view(view: View, own: Position, *, is_held_back: bool, lacks_unfit_tag
         may_begin=may_take_lease(own.trust, quorum=own.quorum, acts_alone=own.acts_alone),
         population=own.population,
         lacks_unfit_tag=lacks_unfit_tag,
+        has_given_up=is_held_back,
     )

@@ -19,7 +19,7 @@ from serfd.agent.drain.values import MaintenanceChange
 from serfd.agent.services.node_health import TAG
 from serfd.events import Status
 from serfd.host.plugin_agent import PluginAgent
-from serfd.ownership.fitness import REST, GivingUp
+from serfd.ownership.fitness import GivingUp
 from serfd.ownership.lease_problems import GRACE, PLUGINS_START
 from serfd.ownership.owners import Owners
 from serfd.problems import NodeProblem, ProblemSlot, printable
@@ -192,10 +192,6 @@ class OneCaller:
 
     def _judge_fitness(self, *, has_succeeded: bool = False) -> None:
         giving_up, is_failing = self._giving_up, self._is_failing
-        # n1 gives up, and then n2. If n1 were fit again by then, n3 would never be tried. A turn
-        # includes the first call, which may time out, and the wait for the last one.
-        turns = max(0, len(self._lease.view.order) - 2)
-        giving_up.rest = REST + turns * (giving_up.after + 2 * self._timeout)
         giving_up.note(is_trying=is_failing, has_succeeded=has_succeeded, has_failed=is_failing)
         if is_failing and giving_up.is_resting and not self.awaits_recovery:
             self.awaits_recovery = True

@@ -210,6 +210,9 @@ class Scores:
         view, run = self._lease.view, self._runs.get(winner)
         if self._agent.name not in view.order or winner not in view.voters:
             return NoAnswer.ABSENT
+        # n1 and n2 have given up, and it is n3's turn. A higher score would bring n1 back.
+        if self._lease.is_passed_on and winner != self._agent.name:
+            return NoAnswer.ABSENT
         if run is None or run.comparison != ask.comparison:
             if ask.offered_for:
                 return NoAnswer.SILENT

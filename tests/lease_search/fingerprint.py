@@ -20,7 +20,7 @@ FIELDS = {
     "Watermark": "mark since limit announced",
     "OlderReleases": "_known _questions _older_questions unleased _is_unleased",
     "Succession": "_known last_holder given_back_at _able_since _free_since _collisions "
-    "_collided_with",
+    "_collided_with _turns",
     "NoQuorum": "_known _succession woke_at",
     "Schedule": "_known requested patience _surveyed_at _surveyed",
     "Overrides": "_state drained_at _is_unheard has_leader _wanted_until _holds_by_choice "

@@ -1,6 +1,7 @@
 """The holder is a member that works: `requires`, `give_up_after`, and `settle` at a failover."""
 
 from contextlib import contextmanager
+from itertools import groupby
 
 import pytest
 
@@ -263,6 +264,33 @@ def test_a_group_whose_start_keeps_failing_moves_and_does_not_come_back(serf_clu
     agent(cluster, "n2").resources.move("db", "n1")
     cluster.run(3)
     assert programs.running == {"db@n1", "ip@n1"}
+
+
+def tried(programs):
+    """Return the members that have tried to start `db`, once for each turn."""
+    starts = (step.removeprefix("+db@") for step in programs.calls if step.startswith("+db@"))
+    return " ".join(name for name, _ in groupby(starts))
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [MAJORITY, {"prefer": NODES}, {**MAJORITY, "rank": ["?", "db"]}],
+    ids=["quorum", "none", "rank"],
+)
+def test_those_that_have_not_given_up_go_first_then_the_one_that_did_longest_ago(
+    serf_cluster, settings
+):
+    cluster = serf_cluster(3)
+    programs = Programs(cluster)
+    programs.outputs = {"?db@n1": "3", "?db@n2": "2", "?db@n3": "1"}
+    programs.failing = {f"+db@{node}" for node in NODES}
+    with cluster.errors_allowed():
+        programs.load("owner", {"db": table("db", give_up_after="70s", **settings)})
+        cluster.run(4.5 * 70)
+        assert tried(programs) == "n1 n2 n3 n1 n2"
+        programs.failing.remove("+db@n3")
+        cluster.run(3 * 70)
+    assert (tried(programs), programs.running) == ("n1 n2 n3 n1 n2 n3", {"db@n3"})
 
 
 @either_way

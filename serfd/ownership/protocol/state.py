@@ -101,6 +101,7 @@ class LeaseState:
     def advance(self, now: float) -> None:
         """Make the transitions that are due."""
         self.known.now = now
+        self._succession.note_unfit()
         if self.phase in REQUESTING:
             self._count_grants()
         if self.is_involved() and self.known.view.may_begin:
@@ -168,8 +169,13 @@ class LeaseState:
 
     @property
     def defers_to_fit_rival(self) -> bool:
-        """Whether this member is unfit, and bids only after a fit candidate has had its chance."""
+        """Whether this member is unfit or has given up, and lets a fit candidate bid first."""
         return self._succession.fit_rivals_first() > 0
+
+    @property
+    def is_passed_on(self) -> bool:
+        """Whether this member has given up, and so has a later holder, which is still unfit."""
+        return self._succession.is_passed_on()
 
     @property
     def may_be_in_the_way(self) -> bool:

@@ -30,6 +30,9 @@ class Succession:
         self._collisions = 0
         """The bids that a rival's request has defeated since somebody last held."""
         self._collided_with = ""
+        self._turns: dict[str, bool] = {}
+        """The candidates that have held since this member gave up, each with whether it has been
+        unfit since, and so has given up too. Every release shows that much."""
 
     # What has happened.
 
@@ -52,8 +55,16 @@ class Succession:
     def note_holder_in(self, vote: Vote) -> None:
         """Remember the holder that a vote names, unless it is known to have stopped since."""
         if vote.holder and (vote.voter == self._known.name or not self._is_outdated(vote)):
+            if vote.holder != self.last_holder and self._known.view.has_given_up:
+                self._turns[vote.holder] = False
             self.last_holder, self.given_back_at = vote.holder, -math.inf
             self._collisions = 0
+
+    def note_unfit(self) -> None:
+        """Remember which of the holders after this member have given up too."""
+        if self._turns:
+            view, turns = self._known.view, self._turns
+            self._turns = {it: turns[it] or it in view.unfit for it in view.order if it in turns}
 
     def note_collision(self, rival: str) -> None:
         """A rival's request has defeated this member's bid."""
@@ -62,6 +73,7 @@ class Succession:
     def note_won(self) -> None:
         """This member has begun to hold."""
         self.last_holder, self.given_back_at, self._collisions = "", -math.inf, 0
+        self._turns = {}
 
     # Handovers.
 
@@ -95,15 +107,11 @@ class Succession:
 
     def fit_rivals(self) -> list[str]:
         """If this member is unfit, return the fit candidates that may want the resource."""
-        view, heard = self._known.view, self._known.heard
-        if self._known.name not in view.unfit:
-            return []
-        return [
-            name
-            for name in view.order
-            if name not in view.unfit
-            and (name not in heard or heard[name].vote.role not in (Role.VOTER, Role.STRANGER))
-        ]
+        return self._fit_candidates() if self._known.name in self._known.view.unfit else []
+
+    def is_passed_on(self) -> bool:
+        """Whether this member has given up, and so has a later holder, which is still unfit."""
+        return any(name in self._known.view.unfit for name in self._turns)
 
     # Bids.
 
@@ -138,12 +146,13 @@ class Succession:
         return at
 
     def fit_rivals_first(self) -> float:
-        """Return for how many seconds an unfit member leaves a free lease to the fit ones.
+        """Return for how many seconds this member leaves a free lease to fit candidates.
 
-        The wait ends, because a fit candidate may be alive and still reach no quorum. One that
-        answers this member nearly always does, so it gets the time to repeat a bid that has failed.
+        An unfit member leaves it to all of them, and one that has given up to those whose turn
+        comes first. The wait ends, because a fit candidate may be alive and still reach no quorum.
+        One that answers this member nearly always does, so it gets the time to repeat a failed bid.
         """
-        known, rivals = self._known, self.fit_rivals()
+        known, rivals = self._known, self.fit_rivals() or self._due_for_turn()
         if not rivals or known.view.is_reserved:
             return 0.0
         is_heard = any(name in known.heard and known.is_fresh(name) for name in rivals)
@@ -167,6 +176,28 @@ class Succession:
         if known.since >= self.given_back_at + known.terms.step:
             return False
         return any(self.last_holder in vote.rivals for vote in known.votes.values())
+
+    def _fit_candidates(self) -> list[str]:
+        """Return the other fit candidates that may want the resource."""
+        view, heard = self._known.view, self._known.heard
+        return [
+            name
+            for name in view.order
+            if name != self._known.name
+            and name not in view.unfit
+            and (name not in heard or heard[name].vote.role not in (Role.VOTER, Role.STRANGER))
+        ]
+
+    def _due_for_turn(self) -> list[str]:
+        """If this member has given up, return the fit candidates that have not given up since.
+
+        They have never given up, or did so earlier. n1 gives up, and then n2. By then n1 is fit
+        again, and if it went first as the order says, n3 would never be tried.
+        """
+        view = self._known.view
+        if not view.has_given_up or view.chosen == self._known.name:
+            return []
+        return [name for name in self._fit_candidates() if not self._turns.get(name)]
 
     def _better(self) -> list[str]:
         """Return the candidates before this one, without those that seem to be out."""

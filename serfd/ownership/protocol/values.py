@@ -97,6 +97,8 @@ class View(NamedTuple):
     """The candidates that should hold only if nobody else can."""
     lacks_unfit_tag: bool = False
     """Whether this node has no room for the tag that tells the others when it is unfit."""
+    has_given_up: bool = False
+    """Whether this node has given up the resource, and has not succeeded with it since."""
     unwell: Container[str] = ()
     """The voters that only their health excludes. They may have nothing to do with the resource, so
     their votes count only if they say that they are configured for it."""
