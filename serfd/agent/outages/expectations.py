@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from msgspec.structs import replace
+from twisted.internet.defer import Deferred, succeed
 
 from serfd.agent.outages.outages import Outages
 from serfd.agent.outages.rules import vanished_services
@@ -36,7 +37,7 @@ class _Expectation(Retraction):
 class Expectations:
     """Joins the setting `expected_instances` with what plugins have installed."""
 
-    def __init__(self, outages: Outages, reactor: Any, report: Report) -> None:
+    def __init__(self, outages: Outages, reactor: Any, report: Report, file: Any = None) -> None:
         self._outages = outages
         self._configured: Mapping[str, int] = {}
         self._installed: BoundedMap[Retraction, str] = BoundedMap(INSTALLED_MAX)
@@ -60,10 +61,11 @@ class Expectations:
         self._apply()
         return expectation
 
-    def stop(self) -> None:
+    def stop(self) -> Deferred[str]:
         """Set no further timer."""
         self._is_stopped = True
         self._forgetting.cancel()
+        return succeed("")
 
     def _forget_soon(self) -> None:
         if not self._is_stopped:

@@ -1,22 +1,30 @@
 """`Presence`: counts the instances that are present of the services that are expected.
 
-An instance is *present* if it is healthy, or in maintenance that is not overdue. A pure class; all
-times are monotonic seconds.
+An instance is *present* if it is healthy, or in maintenance that is not overdue. It is *planned* if
+it is present only because of maintenance, and that is not the maintenance of a failed deploy. A
+pure class; all times are monotonic seconds.
 """
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from math import inf
 from typing import NamedTuple
 
+from msgspec import Struct
+from msgspec.structs import replace
+
+from serfd.agent.outages.values import DOWN_TAG
 from serfd.events import Instance, Member, health_in
 
 RESTART_TIME = 15.0
 """Seconds for which a healthy instance that has vanished still counts as present, so that a restart
 of its container or of serfd raises nothing."""
+REMEMBERED_MAX = 64
+"""The most members that are remembered for one service as having lost an instance, or served."""
 
 
-class _Gap(NamedTuple):
+class Gap(Struct, frozen=True):
     """Instances of one service have vanished from one member."""
 
     present: int
@@ -26,22 +34,82 @@ class _Gap(NamedTuple):
     """Whether they were in maintenance, as during a deploy that replaces them, or a shutdown."""
 
 
+class _Share(NamedTuple):
+    """The instances of one service on one living member."""
+
+    healthy: int = 0
+    withdrawn: int = 0
+    """Those in maintenance that is not overdue."""
+    is_drained: bool = False
+    """Whether one has maintenance of its own, unlike that of its whole member."""
+
+
+@dataclass
+class _Counted:
+    """What is known of one service, each by member."""
+
+    shares: dict[str, _Share] = field(default_factory=dict)
+    gaps: dict[str, Gap] = field(default_factory=dict)
+    lost: dict[str, int] = field(default_factory=dict)
+    """How many instances a member had before it lost one that no longer counts as present."""
+    rebooted_at: dict[str, float] = field(default_factory=dict)
+    """When a reboot last withdrew instances that have not returned yet. Each of them inherits that
+    maintenance, which then looks like an operator's."""
+
+
+@dataclass
+class Census:
+    """The instances of one service at one moment. The counters are by member."""
+
+    healthy: Counter[str] = field(default_factory=Counter)
+    withdrawn: Counter[str] = field(default_factory=Counter)
+    """Those in maintenance that is not overdue, on living or missing members."""
+    awaited: Counter[str] = field(default_factory=Counter)
+    """Those that have vanished, and still count as present."""
+    planned: Counter[str] = field(default_factory=Counter)
+    taken_out: set[str] = field(default_factory=set)
+    """The members on which a person has put the service into maintenance."""
+    restarts_until: float = -inf
+    """Until when an instance that was healthy when it vanished may only be restarting."""
+    valid_until: float = inf
+    """When time alone will change the census."""
+
+    @property
+    def present(self) -> int:
+        """How many instances are present."""
+        return self.healthy.total() + self.withdrawn.total() + self.awaited.total()
+
+
 class Presence:
-    """Follows the living members one change at a time, and remembers what has just vanished."""
+    """Follows the living members one change at a time, and remembers what has vanished."""
 
     def __init__(self) -> None:
-        self._listed: dict[str, dict[str, int]] = {}
-        """By service that is counted, the present instances of each living member that has any."""
-        self._gaps: dict[tuple[str, str], _Gap] = {}
-        """By service and member."""
+        self._services: dict[str, _Counted] = {}
         self._attended: set[str] = set()
         """The living members that a person has put into maintenance as a whole."""
+        self._left_down: dict[str, set[str]] = {}
+        """By living member, the services that it marks with `DOWN_TAG`."""
 
     def begin(self, services: Collection[str]) -> None:
         """Count these services from now on. All living members must be passed to `replace` anew."""
-        self._listed = {name: {} for name in services}
-        self._gaps = {key: gap for key, gap in self._gaps.items() if key[0] in services}
+        self._services = {name: self._services.get(name) or _Counted() for name in services}
+        for counted in self._services.values():
+            counted.shares.clear()
         self._attended.clear()
+        self._left_down.clear()
+
+    def memory(self, service: str) -> tuple[dict[str, Gap], dict[str, int]]:
+        """Return what has vanished of a service, and what is lost, as `restore` takes it."""
+        counted = self._services[service]
+        return dict(sorted(counted.gaps.items())[:REMEMBERED_MAX]), dict(counted.lost)
+
+    def restore(self, service: str, gaps: Mapping[str, Gap], lost: Mapping[str, int]) -> None:
+        """Continue with an earlier `memory`. Call this between `begin` and `replace`."""
+        self._services[service] = _Counted(gaps=dict(gaps), lost=dict(lost))
+
+    def forget_losses(self, service: str) -> None:
+        """Forget which members have lost an instance, because others have made up for them."""
+        self._services[service].lost.clear()
 
     def replace(
         self, name: str, new: Member | None, now: float,
@@ -51,70 +119,117 @@ class Presence:
 
         `new` is None if the member is no longer alive.
         """
-        if not self._listed:
+        if not self._services:
             return False
-        was_attended = name in self._attended
+        was_attended, was_down = name in self._attended, self._left_down.pop(name, set())
         self._attended.discard(name)
         if is_attended := new is not None and is_taken_out(new):
             self._attended.add(name)
-        services = {each.key[1] for each in (*before, *after)} & self._listed.keys()
+        if down := set() if new is None else _left_down(new):
+            self._left_down[name] = down
+        services = {each.key[1] for each in (*before, *after)} & self._services.keys()
         for service in services:
             had, has = ([it for it in each if it.key[1] == service] for each in (before, after))
-            self._replace(service, name, now, had=had, has=has)
+            _replace(self._services[service], name, now, had=had, has=has)
         if was_attended and not is_attended:  # its instances get time to come back
-            for key in [(service, name) for service in self._listed]:
-                if key in self._gaps:
-                    self._gaps[key] = self._gaps[key]._replace(since=now)
-        return bool(services) or is_attended is not was_attended
+            for gaps in (each.gaps for each in self._services.values() if name in each.gaps):
+                gaps[name] = replace(gaps[name], since=now)
+        return bool(services) or is_attended is not was_attended or down != was_down
 
     def count(
-        self, away: Iterable[Instance], attended: Collection[str], now: float, return_timeout: float
-    ) -> tuple[Mapping[str, int], float]:
-        """Return how many instances each service has, and when time alone will change that.
+        self,
+        service: str,
+        away: Iterable[Instance],
+        missing: Mapping[str, Member],
+        now: float,
+        return_timeout: float,
+    ) -> Census:
+        """Return the census of a service; `away` are its instances in maintenance on `missing`."""
 
-        `away` are the instances in maintenance on missing members, and `attended` the missing
-        members that a person has put into maintenance as a whole.
-        """
-        further = Counter((each.key[1], each.member.name) for each in away)
-        valid_until = inf
-        for key, gap in list(self._gaps.items()):
-            service, member = key
+        def is_attended(name: str) -> bool:
+            return name in self._attended or (name in missing and is_taken_out(missing[name]))
+
+        def is_left_down(name: str) -> bool:
+            marked = _left_down(missing[name]) if name in missing else self._left_down.get(name, ())
+            return service in marked and not is_attended(name)
+
+        counted, census = self._services[service], Census()
+        drained = {name for name, share in counted.shares.items() if share.is_drained}
+        census.healthy.update({name: it.healthy for name, it in counted.shares.items()})
+        census.withdrawn.update({name: it.withdrawn for name, it in counted.shares.items()})
+        for each in away:
+            census.withdrawn[each.member.name] += 1
+            if each.service.health == "maint":
+                drained.add(each.member.name)
+        census.healthy, census.withdrawn = +census.healthy, +census.withdrawn
+        planned = census.withdrawn.copy()
+        for name, gap in list(counted.gaps.items()):
             until = gap.since + (return_timeout if gap.was_withdrawn else RESTART_TIME)
-            if gap.was_withdrawn and (member in self._attended or member in attended):
+            if gap.was_withdrawn and is_attended(name):
                 until = inf
             if now >= until:
-                del self._gaps[key]
+                _note_loss(counted, name, counted.gaps.pop(name).present)
                 continue
-            further[key] = max(further[key], gap.present - self._listed[service].get(member, 0))
-            valid_until = min(valid_until, until)
-        counts = {service: sum(members.values()) for service, members in self._listed.items()}
-        for (service, _), count in further.items():
-            if service in counts:
-                counts[service] += count
-        return counts, valid_until
-
-    def _replace(
-        self, service: str, member: str, now: float,
-        *, had: Sequence[Instance], has: Sequence[Instance],
-    ) -> None:  # fmt: skip
-        key, present = (service, member), sum(map(_is_present, has))
-        self._listed[service].pop(member, None)
-        if present:
-            self._listed[service][member] = present
-        # A deploy may start the new container first, and remove the old one while it is withdrawn.
-        is_serving = any(each.is_healthy for each in has)
-        gap = self._gaps.get(key)
-        if gap is not None and (len(has) >= gap.present or (gap.was_withdrawn and is_serving)):
-            del self._gaps[key]
-        was_present = list(filter(_is_present, had))
-        if len(has) < len(was_present) and key not in self._gaps:
-            was_withdrawn = not (is_serving or any(each.is_healthy for each in was_present))
-            self._gaps[key] = _Gap(len(was_present), now, was_withdrawn)
+            awaited = max(0, gap.present - census.healthy[name] - census.withdrawn[name])
+            census.awaited[name] = awaited
+            census.valid_until = min(census.valid_until, until)
+            if gap.was_withdrawn:
+                planned[name] += awaited
+            else:
+                census.restarts_until = max(census.restarts_until, until)
+        for name, at in list(counted.rebooted_at.items()):
+            if now >= at + return_timeout:
+                del counted.rebooted_at[name]
+            else:
+                census.valid_until = min(census.valid_until, at + return_timeout)
+        # A person may also take out a member that has lost its instance.
+        planned |= Counter({name: had for name, had in counted.lost.items() if is_attended(name)})
+        census.planned.update({name: n for name, n in planned.items() if not is_left_down(name)})
+        drained -= counted.rebooted_at.keys()
+        census.taken_out = {name for name in census.planned if name in drained or is_attended(name)}
+        return census
 
 
 def is_taken_out(member: Member) -> bool:
     """Whether a person has put the whole member into maintenance, which then has no time limit."""
     return health_in(member.tags) == "maint" and not member.unattended
+
+
+def _replace(
+    counted: _Counted, member: str, now: float, *, had: Sequence[Instance], has: Sequence[Instance]
+) -> None:
+    healthy = sum(each.is_healthy for each in has)
+    withdrawn = [each for each in has if _is_present(each) and not each.is_healthy]
+    counted.shares.pop(member, None)
+    if healthy or withdrawn:
+        is_drained = any(each.service.health == "maint" for each in withdrawn)
+        counted.shares[member] = _Share(healthy, len(withdrawn), is_drained)
+    if any(each.member.unattended and each.service.health != "maint" for each in has):
+        counted.rebooted_at[member] = now
+    elif has and not withdrawn:
+        counted.rebooted_at.pop(member, None)
+    if len(has) >= counted.lost.get(member, inf):
+        del counted.lost[member]
+    # A deploy may start the new container first, and remove the old one while it is withdrawn.
+    gap = counted.gaps.get(member)
+    if gap is not None and (len(has) >= gap.present or (gap.was_withdrawn and healthy)):
+        del counted.gaps[member]
+    was_present = list(filter(_is_present, had))
+    if len(has) < len(was_present) and member not in counted.gaps:
+        was_withdrawn = not (healthy or any(each.is_healthy for each in was_present))
+        counted.gaps[member] = Gap(len(was_present), now, was_withdrawn)
+    elif len(was_present) <= len(has) < len(had):
+        _note_loss(counted, member, len(had))
+
+
+def _note_loss(counted: _Counted, member: str, had: int) -> None:
+    counted.lost[member] = max(had, counted.lost.pop(member, 0))
+    if len(counted.lost) > REMEMBERED_MAX:
+        del counted.lost[next(iter(counted.lost))]
+
+
+def _left_down(member: Member) -> set[str]:
+    return {tag.removeprefix(DOWN_TAG) for tag in member.tags if tag.startswith(DOWN_TAG)}
 
 
 def _is_present(instance: Instance) -> bool:

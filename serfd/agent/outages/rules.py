@@ -8,8 +8,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from serfd.agent.outages.presence import Presence, is_taken_out
-from serfd.agent.outages.values import UNMET, Outage
+from serfd.agent.outages.expected_service import Record, judged, shortage
+from serfd.agent.outages.presence import Census, Presence
+from serfd.agent.outages.values import Outage
 from serfd.agent.view.catalog import Catalog
 from serfd.events import STICKY, Instance, Member, health_in
 from serfd.problems import NodeProblem, printable
@@ -39,6 +40,8 @@ class Expected(NamedTuple):
     """The number of instances, at least 1, by the name of the service in lower case."""
     due_at: float = -inf
     """Before this time, the cluster may still be starting."""
+    records: Mapping[str, Record] = {}
+    """What was known of the services before, as from before a restart."""
 
 
 class Verdict(NamedTuple):
@@ -64,12 +67,33 @@ class OutageRules:
         self._critical: dict[str, dict[tuple[str, str, str], _Critical]] = {}
         """By member, its critical instances under their keys."""
         self._presence = Presence()
+        self._records: dict[str, Record] = {}
+        self._resumed: set[str] = set()
+        """The expected services that had a record already, and have not been seen to serve yet."""
+        self._started: set[str] = set()
+        """Those that have served since, or whose gaps have a time limit: they get no more time."""
 
     def recount(
-        self, catalog: Catalog, alive: Iterable[Member], now: float, expected: Collection[str] = ()
+        self,
+        catalog: Catalog,
+        alive: Iterable[Member],
+        now: float,
+        expected: Collection[str] = (),
+        records: Mapping[str, Record] = {},
     ) -> None:
-        """Count all living members anew, with other rules for tags or other `expected` services."""
+        """Count all living members anew, with other rules for tags or other `expected` services.
+
+        A service that was not expected before continues with its entry in `records`, if any.
+        """
         self._presence.begin(expected)
+        for name in (records.keys() & set(expected)) - self._records.keys():
+            self._records[name] = record = records[name]
+            self._presence.restore(name, record.gaps, record.lost)
+            is_awaited = record.last and record.gaps.keys() >= set(record.last)
+            (self._started if is_awaited else self._resumed).add(name)
+        self._records = {name: self._records.get(name, Record()) for name in expected}
+        self._resumed.intersection_update(expected)
+        self._started.intersection_update(expected)
         self._catalog = catalog
         self._healthy.clear()
         for member in alive:
@@ -131,35 +155,57 @@ class OutageRules:
                 is_pending[outage.service] = (
                     is_pending.get(outage.service, True) and outage.is_pending
                 )
-        found += [_of_service(name, is_pending=it) for name, it in is_pending.items()]
-        shortages = []
-        if expected.counts:
-            present, changes_at = self._present(missing, now, return_timeout)
-            deadlines += (changes_at, expected.due_at)
-            is_starting = now < expected.due_at
-            for name, count in expected.counts.items():
-                if name in is_pending or present[name] >= count:
-                    continue
-                if not present[name]:
-                    found.append(vanished(name, is_pending=is_starting))
-                elif not is_starting:
-                    shortages.append(_shortage(name, present[name], count, found))
+        services = {name: _of_service(name, is_pending=it) for name, it in is_pending.items()}
+        shortages, is_starting = [], now < expected.due_at
+        for name, census in self._censuses(expected.counts, missing, now, return_timeout):
+            broken = [each for each in found if each.service == name]
+            was_short, count = self._records[name].is_short, expected.counts[name]
+            record = self._judged(name, census, broken, expected, now)
+            deadlines += (census.valid_until, expected.due_at, record.down_at or -inf)
+            if record.is_down:
+                services[name] = _of_service(name, is_pending=False) if broken else vanished(name)
+            elif record.down_at is not None and not broken and now >= census.restarts_until:
+                services[name] = vanished(name, is_pending=True)
+            is_short = census.present < count and (was_short or not is_starting)
+            if is_short and name not in services:
+                shortages.append(shortage(name, count, census, broken, record.lost))
+            self._records[name] = replace(record, is_short=is_short)
+        outages = tuple(sorted([*found, *services.values()], key=attrgetter("key")))
         valid_until = min((each for each in deadlines if each > now), default=inf)
-        return Verdict(tuple(sorted(found, key=attrgetter("key"))), valid_until, tuple(shortages))
+        return Verdict(outages, valid_until, tuple(shortages))
 
-    def _present(
-        self, missing: Collection[Missing], now: float, return_timeout: float
-    ) -> tuple[Mapping[str, int], float]:
-        """Return the present instances of each expected service, and when time will change that."""
-        away = [
-            instance
-            for each in missing
-            for instance in self._catalog.instances([each.member])
-            if instance.service.health == "maint"
-            or now < each.at + _time_to_return(each.member, return_timeout)
-        ]
-        attended = {each.member.name for each in missing if is_taken_out(each.member)}
-        return self._presence.count(away, attended, now, return_timeout)
+    def _censuses(
+        self, services: Collection[str], missing: Collection[Missing], now: float, timeout: float
+    ) -> Iterator[tuple[str, Census]]:
+        """Yield each of these services with its census; `timeout` is `return_timeout`."""
+        if not services:
+            return
+        away: dict[str, list[Instance]] = {}
+        for each in missing:
+            is_expected_back = now < each.at + _time_to_return(each.member, timeout)
+            for instance in self._catalog.instances([each.member]):
+                if is_expected_back or instance.service.health == "maint":
+                    away.setdefault(instance.key[1], []).append(instance)
+        members = {each.member.name: each.member for each in missing}
+        for name in services:
+            yield name, self._presence.count(name, away.get(name, ()), members, now, timeout)
+
+    def _judged(
+        self, name: str, census: Census, broken: Collection[Outage], expected: Expected, now: float
+    ) -> Record:
+        """Return the record of an expected service as it is now."""
+        count = expected.counts[name]
+        if census.healthy and name in self._resumed:
+            self._resumed.remove(name)
+            self._started.add(name)
+        if census.healthy.total() >= count:
+            self._presence.forget_losses(name)
+        starts_until = -inf if name in self._started else expected.due_at
+        record = judged(
+            self._records[name], census, broken, expected=count, now=now, starts_until=starts_until
+        )
+        gaps, lost = self._presence.memory(name)
+        return replace(record, gaps=gaps, lost=lost)
 
     def _count(self, healthy: Instance, step: int) -> bool:
         """Count a healthy instance; return whether it is the first or the last of its service."""
@@ -194,10 +240,11 @@ class OutageRules:
 
 
 def vanished(service: str, *, is_pending: bool = False) -> Outage:
-    """Return the outage of a service that is expected, and has no instance at all."""
+    """Return the outage of a service that is expected, and has no instance that is down."""
     return replace(
         _of_service(service, is_pending=is_pending),
-        remedy="start an instance; if it is retired, set it to 0 in expected_instances",
+        remedy="start an instance, or end the maintenance of one; "
+        "if it is retired, set it to 0 in expected_instances",
     )
 
 
@@ -249,16 +296,3 @@ def _of_service(name: str, *, is_pending: bool) -> Outage:
         remedy="repair one of its instances, or start another",
         is_pending=is_pending,
     )  # fmt: skip
-
-
-def _shortage(service: str, present: int, expected: int, down: Iterable[Outage]) -> NodeProblem:
-    """Return the problem, which is no news if the instances that are down explain all of it."""
-    cause = printable(f"{service} has {present} of {expected} expected instances")
-    remedy = "repair or start an instance on any member, or lower expected_instances here"
-    lost = [each for each in down if each.kind == "instance" and each.service == service]
-    due_to = ""
-    if present + len(lost) >= expected:
-        first = min(lost, key=attrgetter("key"))
-        is_living = first.since is None
-        due_to = f"instance {first.problem.subject}" if is_living else f"member {first.member}"
-    return NodeProblem(UNMET, cause, remedy, subject=service, due_to=due_to)

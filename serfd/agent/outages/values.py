@@ -9,6 +9,9 @@ from serfd.problems import NodeProblem
 OutageKind: TypeAlias = Literal["member", "service", "instance"]
 UNMET = "expected"
 """The kind of the problem that a service has fewer instances than expected, or none."""
+DOWN_TAG = "deploy~down~"
+"""A member has the tag with this prefix and a service's name while the maintenance of that service
+there is no planned work: its deploy has failed, or has begun while the service was down."""
 
 
 class Outage(Struct, frozen=True, kw_only=True):

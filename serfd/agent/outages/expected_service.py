@@ -1,0 +1,104 @@
+"""Decides whether an expected service is down, or short of instances. Times are monotonic seconds.
+
+An expected service without a healthy instance is down, unless planned work took its last healthy
+instance and covers the expected number. What is down stays down until it serves again, or a person
+takes it out. Both depend on what happened before, which a `Record` keeps, also across a restart.
+"""
+
+from collections import Counter
+from collections.abc import Collection
+from operator import attrgetter
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from serfd.agent.outages.presence import REMEMBERED_MAX, Census, Gap
+from serfd.agent.outages.values import UNMET, Outage
+from serfd.problems import NodeProblem, printable
+
+NAMED_MAX = 5
+"""The most members that a shortage names; it counts the others."""
+
+
+class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What a node has to remember of one expected service."""
+
+    expected: int = 0
+    """How many instances were expected."""
+    last: tuple[str, ...] = ()
+    """The members that had the last healthy instances, and those whose instances are to blame."""
+    down_at: float | None = None
+    """When the grace of a service that does not serve ends; None if it serves, or is excused."""
+    is_down: bool = False
+    is_short: bool = False
+    """Whether too few instances are present, and the cluster has had its time to start."""
+    gaps: dict[str, Gap] = {}
+    lost: dict[str, int] = {}
+    """This and `gaps` are the `memory` of `Presence`."""
+
+    def shifted(self, seconds: float) -> "Record":
+        """Return the record for a clock that is so many seconds ahead."""
+        gaps = {name: replace(gap, since=gap.since + seconds) for name, gap in self.gaps.items()}
+        down_at = None if self.down_at is None else self.down_at + seconds
+        return replace(self, down_at=down_at, gaps=gaps)
+
+
+def judged(
+    record: Record,
+    census: Census,
+    broken: Collection[Outage],
+    *,
+    expected: int,
+    now: float,
+    starts_until: float,
+) -> Record:
+    """Return the record after a look at the service, with `is_down` as the verdict.
+
+    `broken` are the outages of its instances. Until `starts_until`, it may not have started yet.
+    """
+    if census.healthy:
+        return Record(expected=expected, last=_some(census.healthy))
+    last = record.last
+    is_covered = census.planned.total() >= expected
+    is_planned = is_covered and all(census.planned[member] for member in last) and not broken
+    # Neither a reboot nor a deploy ends an outage, but a person who expects another number may.
+    stays_down = record.is_down and record.expected == expected
+    if is_planned and (not stays_down or (last and census.taken_out.issuperset(last))):
+        return Record(expected=expected, last=last)
+    down_at = record.down_at
+    if down_at is None:
+        down_at = max(now, census.restarts_until, starts_until)
+    # Instances that are down have a grace of their own.
+    is_due = not all(each.is_pending for each in broken) if broken else now >= down_at
+    if is_down := record.is_down or is_due:
+        last = _some({*last, *(each.member for each in broken)})
+    return Record(expected=expected, last=last, down_at=down_at, is_down=is_down)
+
+
+def shortage(
+    service: str, expected: int, census: Census, broken: Collection[Outage], losers: Collection[str]
+) -> NodeProblem:
+    """Return the problem of too few instances. It is no news if the `broken` ones explain it all.
+
+    `losers` are the members that have lost an instance.
+    """
+    cause = f"{service} has {census.present} of {expected} expected instances"
+    if withdrawn := census.withdrawn.total():
+        cause += f", {withdrawn} of them in maintenance"
+    down = Counter(each.member for each in broken)
+    if names := sorted(name for name in losers if name not in down):
+        more = f" and {len(names) - NAMED_MAX} more" if names[NAMED_MAX:] else ""
+        verb = "have lost instances" if names[1:] else "has lost an instance"
+        cause += f"; {', '.join(names[:NAMED_MAX])}{more} {verb}"
+    remedy = "repair or start an instance on any member, or lower expected_instances here"
+    due_to = ""
+    # The instance of a member that has just failed is down, and also still counts as present.
+    if census.present + (down - census.awaited).total() >= expected:
+        first = min(broken, key=attrgetter("key"))
+        is_living = first.since is None
+        due_to = f"instance {first.problem.subject}" if is_living else f"member {first.member}"
+    return NodeProblem(UNMET, printable(cause), remedy, subject=service, due_to=due_to)
+
+
+def _some(members: Collection[str]) -> tuple[str, ...]:
+    return tuple(sorted(members)[:REMEMBERED_MAX])

@@ -1,0 +1,64 @@
+"""`RecordsFile`: keeps the records of expected services, so that a restart grants no new grace."""
+
+from collections.abc import Collection, Mapping
+from pathlib import Path
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+
+from serfd.agent.outages.expected_service import Record
+from serfd.agent.outages.presence import RESTART_TIME
+from serfd.agent.outages.rules import STARTING_TIME
+from serfd.agent.running_node import RunningNode
+from serfd.storage.state_file import StateFile
+
+FILE = "expected.json"
+
+
+class RecordsFile:
+    """Has the latest record of each expected service. In the file, their times are dates."""
+
+    def __init__(self, agent: RunningNode, state_dir: str) -> None:
+        """Read the file. Without a `state_dir`, the records are only kept in memory."""
+        self._agent = agent
+        path = Path(state_dir) / FILE if state_dir else None
+        self._file = StateFile(path, self._stored, agent.in_thread, agent.reactor)
+        self._file.problem.connect(agent.report_problem)
+        stored = self._file.read(dict[str, Record]) or {}
+        self.records: Mapping[str, Record] = {
+            service: self._resumed(record) for service, record in stored.items()
+        }
+        self._unclaimed = set(stored)
+        """The stored services that are not expected yet: a plugin may still be starting."""
+        self._starts_until = agent.reactor.seconds() + STARTING_TIME
+
+    def update(self, expected: Collection[str], judged: Mapping[str, Record]) -> None:
+        """Take the records of a verdict, and forget the services that are no longer expected."""
+        is_starting = self._agent.reactor.seconds() < self._starts_until
+        self._unclaimed = self._unclaimed.difference(expected) if is_starting else set()
+        wanted = {*expected, *self._unclaimed}
+        records = {name: it for name, it in {**self.records, **judged}.items() if name in wanted}
+        if records != self.records:
+            self.records = records
+            self._file.save_soon()
+
+    def stop(self) -> Deferred[str]:
+        """Finish writing the file."""
+        return self._file.stop()
+
+    def _resumed(self, stored: Record) -> Record:
+        """Return a stored record on the reactor's clock, which a date set back cannot stretch."""
+        agent, now = self._agent, self._agent.reactor.seconds()
+        record = stored.shifted(now - agent.wall_clock())
+        gaps = {name: replace(it, since=min(it.since, now)) for name, it in record.gaps.items()}
+        # A service that has never been seen is still waiting for its cluster to start.
+        down_at = record.down_at if record.last else None
+        if down_at is not None:
+            down_at = min(down_at, now + STARTING_TIME)
+            if agent.name in record.last:  # what its plugins provide has only gone with the daemon
+                down_at = max(down_at, now + RESTART_TIME)
+        return replace(record, gaps=gaps, down_at=down_at)
+
+    def _stored(self) -> dict[str, Record]:
+        ahead = self._agent.wall_clock() - self._agent.reactor.seconds()
+        return {service: record.shifted(ahead) for service, record in self.records.items()}
