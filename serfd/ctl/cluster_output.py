@@ -42,7 +42,8 @@ def with_services(
     for each in _outages(status, "instance"):
         node, name, id_ = key = each["member"], each["service"], each["instance"]
         by_key[key] = {"Node": node, "Name": name, "ID": id_, "Health": "critical"}
-    return {**status, "services": services_of(list(by_key.values()))}
+    expected = status.get("expected_instances", {})
+    return {**status, "services": services_of(list(by_key.values()), expected)}
 
 
 def cluster_faults(status: Mapping[str, Any]) -> list[str]:

@@ -31,8 +31,13 @@ def instances_of(client: Connection, stats: Mapping[str, Mapping[str, str]]) -> 
         return []
 
 
-def services_of(instances: Sequence[Mapping[str, Any]]) -> dict[str, dict[str, Any]]:
-    """Return for each service how many instances pass, and the others by their health."""
+def services_of(
+    instances: Sequence[Mapping[str, Any]], expected: Mapping[str, int] = {}
+) -> dict[str, dict[str, Any]]:
+    """Return for each service how many instances pass, and the others by their health.
+
+    A service that has fewer instances than `expected` says also gets that number.
+    """
     found: dict[str, dict[str, Any]] = {}
     for each in instances:
         name = each["Name"].lower()
@@ -41,6 +46,9 @@ def services_of(instances: Sequence[Mapping[str, Any]]) -> dict[str, dict[str, A
             service["passing"] += 1
         else:
             service[each["Health"]].append({"node": each["Node"], "id": each["ID"]})
+    for name, service in found.items():
+        if expected.get(name, 0) > _counts(service)[1]:
+            service["expected"] = expected[name]
     return dict(sorted(found.items()))
 
 
@@ -107,7 +115,8 @@ def some_names(names: Sequence[str], shown: int = NAMES_SHOWN) -> str:
 
 def _counts(service: Mapping[str, Any]) -> tuple[int, int]:
     healthy = service["passing"] + len(service["warning"])
-    return healthy, healthy + len(service["critical"]) + len(service["maint"])
+    listed = healthy + len(service["critical"]) + len(service["maint"])
+    return healthy, service.get("expected", listed)
 
 
 def _withdrawal_text(withdrawal: Mapping[str, Any]) -> str:

@@ -67,6 +67,7 @@ function choose() {
     link.toggleAttribute("aria-current", link.getAttribute("href") === `#${chosen}`);
   }
   views[chosen].refresh?.();
+  if (chosen === "services") views.problems.refresh();
   store.dispatchEvent(new Event("change"));
 }
 addEventListener("hashchange", choose);
@@ -76,7 +77,7 @@ choose();
 async function readStatus() {
   const { name, problems, missing_instances: missing = [], expected_instances: expected = {} } = await get("v1/status");
   store.setMissingInstances(missing);
-  store.setExpectedInstances(expected);
+  store.setExpectedInstances("node", expected);
   const items = problems.map(({ severity, cause, remedy, nodes }) =>
     h("li", { class: severity === "error" ? "critical" : "warning" },
       h("strong", {}, `${severity}: ${cause}`), h("br"), `On ${nodes.join(" or ")}: ${remedy}`));

@@ -34,13 +34,15 @@ export class ClusterProblems extends HTMLElement {
     if (this.#isReading) return;
     clearTimeout(this.#timer);
     this.#isReading = true;
-    while (this.#isOutdated && !this.hidden && !document.hidden) {
+    // The view of the services needs the numbers that other members expect.
+    while (this.#isOutdated && (!this.hidden || here().view === "services") && !document.hidden) {
       this.#isOutdated = false;
       try {
         [this.#status, this.#error] = [await get("v1/cluster"), ""];
       } catch (error) {
         [this.#status, this.#error] = [undefined, error.message];
       }
+      this.#store.setExpectedInstances("cluster", this.#status?.expected_instances ?? {});
       this.#draw();
     }
     this.#isReading = false;

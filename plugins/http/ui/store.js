@@ -17,7 +17,8 @@ export class Store extends EventTarget {
   instances = []; // trouble first, then by name
   byService = new Map();
   byNode = new Map();
-  expected = new Map(); // how many instances this node expects of a service
+  expected = new Map(); // how many instances a service should have
+  #expectedBy = {}; // the same, as "node" and "cluster" have last said it
   catalogProblem; // why the instances may be outdated; undefined until they can be read
   session; // the user and the right; undefined until they are read
   #listed = []; // the instances in the catalog
@@ -74,9 +75,13 @@ export class Store extends EventTarget {
     this.#group();
   }
 
-  setExpectedInstances(counts) {
-    if (JSON.stringify(Object.entries(counts)) === JSON.stringify([...this.expected])) return;
-    this.expected = new Map(Object.entries(counts));
+  /** Take the numbers of this node or of the whole cluster. The higher one counts. */
+  setExpectedInstances(source, counts) {
+    this.#expectedBy[source] = counts;
+    const all = Object.values(this.#expectedBy).flatMap(Object.entries);
+    const expected = new Map(all.sort(([a, m], [b, n]) => compare(a, b) || m - n));
+    if (JSON.stringify([...expected]) === JSON.stringify([...this.expected])) return;
+    this.expected = expected;
     this.#group();
   }
 

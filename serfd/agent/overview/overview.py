@@ -63,13 +63,14 @@ class Overview:
         return retraction
 
     def _reply(self, member: str, ask: _Ask) -> MemberReport:
-        return own_report(self._agent.problems(), self._agent.registry, [*self._deploys.values()])
+        agent, deploys = self._agent, [*self._deploys.values()]
+        return own_report(agent.problems(), agent.registry, deploys, agent.outages.expected)
 
     async def _survey(self) -> ClusterStatus:
         agent, present = self._agent, (Status.ALIVE, Status.LEAVING)
         members = list(agent.members())
         asked = [it.name for it in members if it.status in present or it.name == agent.name]
-        status = conclude(members, await self._topic.survey(asked, _Ask()))
+        status = conclude(members, await self._topic.survey(asked, _Ask()), agent.outages.expected)
         # A service that another member expects is down here too, if this node lacks the setting.
         unmet = [it for it in status.problems if it.kind == UNMET and it.is_outage]
         if outages := agent.outages.with_reported({it.subject for it in unmet}) or []:

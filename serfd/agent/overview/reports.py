@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from msgspec import Struct
 
 from serfd.agent.asking import NoAnswer
+from serfd.agent.outages.values import UNMET
 from serfd.agent.overview.values import (
     ClusterDeploy,
     ClusterMaintenance,
@@ -47,10 +48,15 @@ class MemberReport(Struct, frozen=True, omit_defaults=True):
     withdrawn: list[Withdrawn] = []
     deploys: list[DeployStep] = []
     omitted: int = 0
+    unmet: dict[str, int] = {}
+    """How many instances the member expects of each service of which it reports too few."""
 
 
 def own_report(
-    problems: list[NodeProblem], registry: Registry, deploys: list[DeployStep]
+    problems: list[NodeProblem],
+    registry: Registry,
+    deploys: list[DeployStep],
+    expected: Mapping[str, int] = {},
 ) -> MemberReport:
     """Return this node's problems, withdrawals and deploys, each cut to `LISTED_MAX` entries."""
     withdrawals, runs = registry.withdrawals(), {each.run for each in deploys}
@@ -62,21 +68,29 @@ def own_report(
     if NODE in registry.maintenance() and all(it.scope != WHOLE_NODE for it in withdrawals):
         withdrawn.insert(0, Withdrawn(author="operator"))  # somebody has set the tag by hand
     omitted = sum(len(each[LISTED_MAX:]) for each in (problems, withdrawn, deploys))
+    short = {each.subject for each in problems[:LISTED_MAX] if each.kind == UNMET}
+    unmet = {service: count for service, count in expected.items() if service in short}
     return MemberReport(
-        problems[:LISTED_MAX], withdrawn[:LISTED_MAX], deploys[:LISTED_MAX], omitted
+        problems[:LISTED_MAX], withdrawn[:LISTED_MAX], deploys[:LISTED_MAX], omitted, unmet
     )
 
 
 def conclude(
-    members: Sequence[Member], answers: Mapping[str, MemberReport | NoAnswer]
+    members: Sequence[Member],
+    answers: Mapping[str, MemberReport | NoAnswer],
+    expected: Mapping[str, int] = {},
 ) -> ClusterStatus:
-    """Combine the members' answers into one status, which still lacks `failed` and `outages`."""
+    """Combine the members' answers into one status, which still lacks `failed` and `outages`.
+
+    `expected` has the expectations of this node.
+    """
     reports = {name: it for name, it in sorted(answers.items()) if isinstance(it, MemberReport)}
     unanswered = sorted(answers.keys() - reports.keys())
     withdrawn = {name: report.withdrawn for name, report in reports.items()}
     withdrawn |= {
         it.name: list(_gossiped(it)) for it in members if isinstance(answers.get(it.name), NoAnswer)
     }
+    counts = [*expected.items(), *(it for each in reports.values() for it in each.unmet.items())]
     return ClusterStatus(
         _problems(reports),
         _maintenance(withdrawn),
@@ -86,6 +100,7 @@ def conclude(
         older=[name for name in unanswered if answers[name] is not NoAnswer.SILENT],
         failed=[],
         omitted={name: report.omitted for name, report in reports.items() if report.omitted},
+        expected_instances=dict(sorted(counts)),  # the highest of each service comes last
     )
 
 

@@ -75,3 +75,5 @@ class ClusterStatus(Struct, frozen=True):
     Whatever else is down is among `problems`, with `is_outage`."""
     doubt: str = ""
     """Why that node cannot tell what is down, so that `outages` is empty; empty if it can."""
+    expected_instances: dict[str, int] = {}
+    """By service, how many instances that node expects, or a member that reports too few."""
