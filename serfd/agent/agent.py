@@ -108,6 +108,7 @@ class Agent(RunningNode):
         self.registry = Registry(self, self.history.add)
         self.overview = Overview(self)
         self.problem_feed = ProblemFeed(self, node.layer.signs)
+        self._state_dir = ""
         self._members_file: MembersFile | None = None
         node.follow_missing(self._missing_changed)
         self.log = LogRing()
@@ -179,8 +180,10 @@ class Agent(RunningNode):
     def expectations(self) -> "Expectations":
         """The part that knows how many instances services should have."""
         from serfd.agent.outages.expectations import Expectations
+        from serfd.agent.outages.records_file import RecordsFile
 
-        return Expectations(self.outages, self.reactor, self.report_problem)
+        file = RecordsFile(self, self._state_dir)
+        return Expectations(self.outages, self.reactor, self.report_problem, file)
 
     def expect_instances(self, counts: Mapping[str, int]) -> None:
         """Apply the setting `expected_instances`."""
@@ -188,7 +191,11 @@ class Agent(RunningNode):
             self.expectations.configure(counts)
 
     def remember_members(self, state_dir: str) -> None:
-        """Store the members in `state_dir`, if set, to notice missing ones after a restart."""
+        """Store the members in `state_dir`, if set, to notice missing ones after a restart.
+
+        What is known of expected services is stored there too.
+        """
+        self._state_dir = state_dir
         if state_dir:
             from serfd.agent.outages.members_file import MembersFile
 
@@ -389,10 +396,12 @@ class Agent(RunningNode):
         The daemon calls this after the plugins have stopped.
         """
         self.problem_feed.stop()
-        for part in ("drains", "readers", "expectations", "outages"):
+        for part in ("drains", "readers", "outages"):
             if part in vars(self):
                 vars(self)[part].stop()
         stopped = [self.registry.stop(), self._stored_tags.file.stop()]
+        if "expectations" in vars(self):
+            stopped.append(self.expectations.stop())
         if self._members_file is not None:
             stopped.append(self._members_file.stop())
         return gatherResults(stopped)
