@@ -44,6 +44,8 @@ class Deploy:
         """What is wrong with the instances of members that had finished, by the members' names."""
         self._service = ""
         """Empty if the first member runs a serfd before 0.7.0."""
+        self._rollback = ""
+        """To what the members go back by themselves, such as `version 1.2`; or empty."""
         self._busy = ""
         """The service of another deploy, because of which a member has refused this one."""
 
@@ -72,6 +74,7 @@ class Deploy:
     def answered(self, member: str, outcome: Mapping[str, Any]) -> None:
         """Take a member's answer to the query."""
         self._unhealthy.update(outcome.get("unhealthy", {}))
+        self._rollback = str(outcome.get("rollback", self._rollback))
         self._busy = str(outcome.get("busy", self._busy))
         if not outcome.get("running"):
             self._ended.add(member)
@@ -90,7 +93,7 @@ class Deploy:
             return []  # anybody can send an event of this name
 
     def warning(self) -> str:
-        """Return further lines if instances are withdrawn, or have not stayed healthy."""
+        """Return further lines on withdrawn and unhealthy instances, and on a rollback."""
         lines = []
         if self._unhealthy:
             names = ", ".join(f"{name} ({it})" for name, it in sorted(self._unhealthy.items()))
@@ -98,6 +101,8 @@ class Deploy:
         if self._drained:
             names = ", ".join(sorted(self._drained))
             lines.append(f"In maintenance: instances on {names}; serfctl status there says why")
+        if self._rollback:
+            lines.append(f"Rolling back to {self._rollback}; serfctl deploys shows the progress")
         return "".join(f"\n{escape_line(line)}" for line in lines)
 
     def stop_hint(self, given: Parsed) -> str:
