@@ -71,7 +71,7 @@ def status_of(
             {"name": member_name(member), "addr": address_text(member)} for member in failed
         ],
         "maintenance": maintenance_of(members, report),
-        "services": services_of(instances),
+        "services": services_of(instances, report.get("Expected", {})),
     }
     status |= {key: value for key, value in serf.items() if key.startswith("fail_after")}
     if (findings := report.get("Problems")) is None:

@@ -304,6 +304,7 @@ def problems(session: Session) -> Body:
         "Maintenance": maintenance,
         "Withdrawals": msgspec.to_builtins(agent.registry.withdrawals()),
         **({"Kept": kept} if kept else {}),
+        **({"Expected": dict(expected)} if (expected := agent.outages.expected) else {}),
     }
 
 
