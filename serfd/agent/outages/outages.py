@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from twisted.internet.task import deferLater
 
 from serfd.agent.listeners import Listeners
+from serfd.agent.outages.expected_service import Record
 from serfd.agent.outages.rules import (
     GRACE,
     MEETING_TIME,
@@ -70,6 +71,7 @@ class Outages:
         self._missing_version = self._missing.version
         self.expected: Mapping[str, int] = {}
         """How many instances each service should have, by its name in lower case."""
+        self._records: Mapping[str, Record] = {}
         self._is_joining = node.trust is Trust.JOINING
         self._starting_until = started_at + STARTING_TIME
         self._timer = Timer(reactor, self._announce)
@@ -122,9 +124,9 @@ class Outages:
         found |= {each.key: each for each in outages if each not in early}
         return [found[key] for key in sorted(found)]
 
-    def expect(self, counts: Mapping[str, int]) -> None:
-        """Replace `expected`."""
-        self.expected = counts
+    def expect(self, counts: Mapping[str, int], records: Mapping[str, Record] = {}) -> None:
+        """Replace `expected`; a service that is new there continues with its entry in `records`."""
+        self.expected, self._records = counts, records
         self.review()
 
     def missing_members(self) -> list[Member]:
@@ -216,7 +218,7 @@ class Outages:
         due_at = self._starting_until
         if own is not None and own.unattended == "expected":
             due_at = max(due_at, self._started_at + self._return_timeout())
-        return Expected(self.expected, due_at)
+        return Expected(self.expected, due_at, self._records)
 
     def _situation(self) -> Situation:
         node, now = self._node, self._reactor.seconds()
@@ -242,7 +244,8 @@ class Outages:
             return
         now, outages, due = self._reactor.seconds(), None, inf
         if not self.doubt:
-            outages, due, _ = self._followed.verdict(now, self._return_timeout(), self._expected())
+            verdict = self._followed.verdict(now, self._return_timeout(), self._expected())
+            outages, due = verdict.outages, verdict.valid_until
         elif self._node.trust and not self._node.layer.trust_rule.is_catching_up:
             due = now + 1.0  # the core is about to wake up, and may find nothing to catch up on
         elif self._may_be_survivor:
@@ -284,7 +287,8 @@ class _Followed:
         if self._service_rules != self._watches.rules or expects_others:
             self._service_rules, is_outdated = self._watches.rules, True
             alive = self.watch.by_name.values()
-            self._rules.recount(Catalog(self._service_rules), alive, now, expected.counts)
+            catalog = Catalog(self._service_rules)
+            self._rules.recount(catalog, alive, now, expected.counts, expected.records)
         if is_outdated:
             missing = self._missing.by_name.values()
             self._verdict = self._rules.verdict(missing, now, return_timeout, expected)
