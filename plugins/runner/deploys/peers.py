@@ -12,6 +12,7 @@ in its way.
 
 from collections.abc import Callable, Collection, Mapping
 from enum import StrEnum
+from functools import partial
 from math import inf
 from typing import Final
 
@@ -113,8 +114,8 @@ class Peers:
         """The last answer of each member."""
         self.awaited: list[str] = []
         """The members that kept this one waiting when it last asked."""
-        self._repair_awaits: list[str] = []
-        """Likewise for a repair."""
+        self._ahead: Positions = {}
+        """The member that last kept this one's repair waiting, with its position then."""
         self.is_claiming = False
         self._failures: dict[str, float] = {}
         """The reactor time at which this member has learned of each failure in `failed_on`."""
@@ -162,16 +163,17 @@ class Peers:
 
         `installed` is the id of the deploy that this member has.
         """
-        before = {name: self._known.get(name) for name in self._repair_awaits}
-        if before and await self.ask(before) == before and not self.has_cured(installed):
+        awaited = partial(awaited_to_repair, self._agent.name, ticket)
+        is_unchanged = await self.ask(self._ahead) == self._ahead
+        if is_unchanged and awaited(self._ahead) and not self.has_cured(installed):
             return False
         # Only the first in the queue gets to its claim, which the others' would keep disturbing.
         for ask in self.ask, self._claim:
             positions = await ask(members())
             if self.has_cured(installed):
                 return True
-            self._repair_awaits = awaited_to_repair(self._agent.name, ticket, positions)
-            if self._repair_awaits:
+            self._ahead = {name: positions[name] for name in awaited(positions)}
+            if self._ahead:
                 return False
         return True
 
