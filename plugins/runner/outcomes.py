@@ -133,7 +133,7 @@ class Outcomes:
                 )
 
     def deploy_failed(
-        self, name: str, run: str, why: str, *, is_problem: bool = True, has_begun: bool = False
+        self, name: str, cause: str, *, is_problem: bool = True, has_begun: bool = False
     ) -> None:
         """Note that a deploy has failed on this member, or has stopped before its turn.
 
@@ -141,7 +141,6 @@ class Outcomes:
         `has_begun`: this member has had its turn, so its problem explains those of the others.
         """
         (self._failed_here.add if has_begun else self._failed_here.discard)(name)
-        cause = f"deploy {run} has failed (job {name}): {why}"
         self._agent.record("deploy", cause)
         self._update(name, failure=cause if is_problem else "")
 

@@ -41,6 +41,8 @@ class Slot:
         self.failure = ""
         """Why this member must not start the job, even if `verdict` has allowed it; empty if it
         may."""
+        self.failed_on = ""
+        """The member whose failure is the reason for `failure`, if one is."""
         self.is_overdue = False
         """Whether no member has reported anything for longer than the job may take."""
         self.verdict: Deferred[str] = Deferred()
@@ -59,7 +61,8 @@ class Slot:
             self.unfinished.remove(node)
             self.changes.wake()
             if not ok and self._job.stop_on_failure:
-                self.failure = self.failure or f"it failed on {node}"
+                if not self.failure:
+                    self.failure, self.failed_on = f"it failed on {node}", node
                 self._decide(self.failure)
             self.advanced()
 

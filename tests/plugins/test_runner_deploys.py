@@ -149,7 +149,7 @@ def test_a_failure_stops_the_deploy_and_the_next_one_repairs_that_member_first(s
     assert ([name for name, _ in site.runs], site.listed()) == (["n2", "n3"], "n2 n4")
     assert "instances on n3;" in site.shown.warning()
     (problem,) = site.problems("n3")
-    assert problem.endswith("has failed (job deploy)")
+    assert problem.endswith(f"has failed (job deploy): {found['n3'].partition('; web')[0]}")
     site.effects.clear()
     assert set(site.deploy().values()) == {"done"}
     assert site.runs == [("n3", "n2 n4"), ("n2", "n3 n4"), ("n4", "n2 n3")]

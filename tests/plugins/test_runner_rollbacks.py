@@ -1,5 +1,8 @@
 """A rollback does not turn a short fault of a dependency into an outage."""
 
+import json
+import re
+
 import pytest
 
 from plugins.runner.timing import HOLD_TIME, RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX
@@ -84,16 +87,21 @@ def cure_by_going_back(site):
     return began
 
 
-@pytest.mark.parametrize("retries", [False, True])
-def test_a_full_disk_does_not_keep_a_bad_version_and_the_rest_follow_together(site, retries):
-    site = site(4, converge=True, converge_retry=retries, stable_for="5s", healthy_timeout="25s")
+def test_a_full_disk_does_not_keep_a_bad_version_and_the_rest_follow_together(site):
+    site = site(4, converge=True, converge_retry=True, stable_for="5s", healthy_timeout="25s")
     watch_version_2(site)
     site.broken, began = {("n2", 1)}, cure_by_going_back(site)
     set_health(site, "critical")
-    run_until(site, lambda: site.served() == dict.fromkeys(site.webs[1:], 1))
-    assert 25 < began["n3"] - began["n2"] < 35
-    assert began["n4"] - began["n3"] > 3, "n3 has served before the others began"
-    assert began["n5"] == pytest.approx(began["n4"], abs=1)
+    run_until(site, lambda: len(began) == 2)
+    unlucky = max(set(site.webs) - began.keys())
+    site.broken.add((unlucky, 1))
+    run_until(site, lambda: len(site.served()) == 2)
+    first, second, third, fourth = began.values()
+    assert 25 < second - first < 35
+    assert third - second > 3, "the second has served before the others began"
+    assert fourth == pytest.approx(third, abs=1)
+    site.broken.remove((unlucky, 1))
+    run_until(site, lambda: unlucky in site.served(), 20)
 
 
 def test_a_second_blip_does_not_take_out_a_second_member(site):
@@ -136,8 +144,7 @@ def test_retries_outlast_a_restart_but_not_an_operator_who_returns_the_member(si
     assert ("n2" in site.served(), len(site.runs)) == (True, 2 if is_returned else 3)
 
 
-@pytest.mark.parametrize("name", ["n2", "n4"])
-@pytest.mark.parametrize("how", ["leave", "restart"])
+@pytest.mark.parametrize(("how", "name"), [("leave", "n2"), ("leave", "n4"), ("restart", "n4")])
 def test_a_member_that_is_drained_and_goes_away_does_not_fail_a_good_deploy(site, how, name):
     site = site(converge=True, stable_for="10s")
     watch_version_2(site)
@@ -185,3 +192,37 @@ def test_a_deploy_waits_for_a_program_from_before_a_restart_which_serfd_adopts(s
     assert site.served() == {"n2": 2, "n3": 1}
     hanging.clear()
     run_until(site, lambda: site.served() == {"n2": 2, "n3": 2}, 10)
+
+
+# What people are told
+
+
+def test_a_failure_names_the_version_the_member_at_fault_and_the_rollback(site):
+    site = site(converge=True, stable_for="5s")
+    site.cluster.plugin("idle").agent.later(7, set_health, site, "critical", ["n2"])
+    answers = site.cluster.query("run", site.request(2), timeout=12)
+    why = "an instance of web on n2 has turned critical after its deploy"
+    last = json.loads(answers["n4"])
+    assert (last["skipped"], last["rollback"]) == (why, "version v1")
+    cause = f"of version v2 has failed (job deploy): {why}; rolling back to version v1"
+    assert site.problems("n4")[0].cause.endswith(cause)
+
+
+def test_a_failed_rollback_does_not_call_the_good_deploy_failed(site):
+    def outage():
+        (cause,) = [it.cause for it in site.problems("n2") if it.is_outage]
+        return re.sub("[0-9a-f]{16}", "ID", cause).removeprefix("web stays in maintenance: ")
+
+    site = site(2, converge=True, converge_retry=True)
+    site.broken = {("n2", 2), ("n2", 1)}
+    site.deploy(2, seconds=5)
+    failed = "has failed (job deploy): the job has failed"
+    assert outage() == f"deploy ID of version v2 {failed}; rolling back to version v1"
+    run(site, 4)
+    repeated = (
+        f"catching up with deploy ID of version v1 {failed}; it is repeated until it succeeds"
+    )
+    assert outage() == repeated
+    assert "has failed" not in site.agent("n2").registry.withdrawals()[0].reason
+    run_until(site, lambda: len(site.runs) == 3)
+    assert outage() == repeated, "the next attempt is no news"

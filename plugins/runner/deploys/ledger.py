@@ -83,6 +83,12 @@ class Ledger:
         succeeded = (each for each in self.of(service) if each.result == "succeeded")
         return next(filter(self.installs, succeeded), None)
 
+    def rollback_of(self, record: Record) -> Record | None:
+        """Return the deploy to which members go back by themselves if this one fails, or None."""
+        wanted = self.wanted(record.service)
+        goes_back = wanted and wanted.request and wanted.order < record.order
+        return wanted if goes_back and self.installs(record) else None
+
     def should_run(self, service: str) -> bool:
         """Whether a job with `everywhere` and `converge` has installed the service."""
         wanted = self.wanted(service)

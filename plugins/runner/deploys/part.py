@@ -18,6 +18,7 @@ from ..outcomes import Outcomes
 from ..programs import Programs
 from ..run import Run
 from ..timing import ASK_INTERVAL, QUIET_TIME, RETURN_TIME
+from .failure_text import failure_text
 from .reporter import Reporter
 from .stability import Stability, any_works
 from .steps import TRANSITIONS, DeployState, Step, roll_call_state, time_limits
@@ -26,6 +27,8 @@ from .withdrawals import Withdrawals, at_step, named
 
 ERROR_MAX: Final = 400
 """The most bytes that an answer spends on the reason why a deploy has failed."""
+GOAL_MAX: Final = 64
+"""The most characters that an answer spends on the version to which the members go back."""
 UNHEALTHY_MAX: Final = 3
 """The most members that an answer names because their instances have not stayed healthy."""
 
@@ -118,7 +121,7 @@ class Part:
                 await self._unless_aborted(self._check_and_return())
                 self._end(Step.FAILED if self._objection else Step.DONE, self._objection)
         except Stopped as error:
-            self._end(Step.SKIPPED, str(error))
+            self._end(Step.SKIPPED, self._why_stopped(error))
         except (CommandError, LookupError, ValueError) as error:
             self._end(Step.FAILED, str(error))
         except CancelledError:
@@ -137,7 +140,7 @@ class Part:
         """End this catch-up because a deploy has come: now, or when its program has ended."""
         if self._step is Step.RUNNING:
             self._is_giving_way = True
-        else:
+        elif self._step is not Step.RETURNING:  # which has succeeded, and is about to end
             self._leave_to_a_deploy()
 
     def leave(self, why: str) -> None:
@@ -281,13 +284,26 @@ class Part:
     def _finished(self) -> list[str]:
         """Return the members that have run the job and returned their instances."""
         turn, me = self._turn, self._agent.name
-        ended = (name for name in turn.roster if name != me and name not in turn.unfinished)
+        ended = (
+            it for it in turn.roster if it not in (me, turn.failed_on) and it not in turn.unfinished
+        )
         others = [
             it for it in ended if self._reporter.step_of(it) not in (Step.FAILED, Step.SKIPPED)
         ]
         return [*others, me] if self._has_returned else others
 
     # The end.
+
+    def _why_stopped(self, error: Stopped) -> str:
+        """Return the reason to give; the member that has stopped the deploy may not be at fault."""
+        if not (stopper := self._turn.failed_on):
+            return str(error)
+        failed = (it for it in self._turn.roster if self._reporter.step_of(it) is Step.FAILED)
+        if self._reporter.step_of(stopper) is Step.SKIPPED:
+            stopper = next(failed, stopper)
+        if self._is_watching and (fault := self._stability.first_fault()):
+            return fault
+        return f"it failed on {stopper}"
 
     def _leave_to_a_deploy(self) -> None:
         """End this catch-up without counting it as a failed attempt.
@@ -339,15 +355,18 @@ class Part:
             is_problem = not (self._withdrawals.of(self._service) or blames_a_reader)
             if self.is_catch_up or (self._job.converge and self._reporter.newer):
                 is_problem = False  # `CatchUp` says so if this member differs
+            has_changed = last not in (Step.WAITING, Step.DRAINING) or self._finished()
+            if rollback := self._reporter.rollback if has_changed else None:
+                outcome["rollback"] = rollback.as_goal[:GOAL_MAX]
+            cause = failure_text(
+                self._reporter.record, text, is_catch_up=self.is_catch_up, rollback=rollback
+            )
             self._outcomes.deploy_failed(
-                self.run.name,
-                self.run.id,
-                text,
-                is_problem=is_problem,
-                has_begun=last is not Step.WAITING,
+                self.run.name, cause, is_problem=is_problem, has_begun=last is not Step.WAITING
             )
         self.run.answer(**outcome)
         self._say(text, is_drained=bool(withdrawn))
+        self._withdrawals.make_known()  # the record now has the reason
 
     def _leave_after_failure(self, last: Step) -> None:
         """Keep the service withdrawn if the job may have broken it; `last` is the failed step.
@@ -365,7 +384,7 @@ class Part:
         elif self._has_returned and self._reporter.rollback:
             pass  # if it is critical, it may recover like the members before it
         elif last is Step.RUNNING or current is not None or not self._passes_checks():
-            withdrawals.put(at_step(self._withdrawal, Step.FAILED))
+            withdrawals.put(at_step(self._withdrawal, Step.FAILED, is_catch_up=self.is_catch_up))
 
     def _current(self) -> Withdrawal | None:
         """Return this deploy's withdrawal of the service from the registry; None once ended."""

@@ -79,10 +79,19 @@ class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
         return sorted(name for name, entry in self.parts.items() if not entry.step.is_final)
 
     @property
+    def label(self) -> str:
+        """The deploy's name without its author, such as `deploy 3f… of version 1.2`."""
+        return f"deploy {self.id}" + (f" of version {self.version}" if self.version else "")
+
+    @property
+    def as_goal(self) -> str:
+        """The words that follow `rolling back to`: `version 1.2`, or else `deploy 3f…`."""
+        return f"version {self.version}" if self.version else self.label
+
+    @property
     def title(self) -> str:
         """The deploy's name in a sentence, such as `deploy 3f… of version 1.2 by ada on n1`."""
-        version = f" of version {self.version}" if self.version else ""
-        return f"deploy {self.id}{version}{self.by_author}"
+        return self.label + self.by_author
 
     @property
     def by_author(self) -> str:

@@ -83,9 +83,7 @@ class Reporter:
     @property
     def rollback(self) -> Record | None:
         """The deploy to which the members go back by themselves if this one fails; or None."""
-        wanted = self._ledger.wanted(self.record.service)
-        goes_back = wanted and wanted.request and wanted.id != self.record.id
-        return wanted if goes_back and self.record.request else None
+        return self._ledger.rollback_of(self.record)
 
     @property
     def newer(self) -> Record | None:

@@ -18,6 +18,7 @@ from .aftermath import Aftermath
 from .announcer import Announcer, entry_of
 from .catch_up import CatchUp
 from .exchange import Exchange
+from .failure_text import failure_text, why_withdrawn
 from .ledger import Ledger
 from .loose_ends import LooseEnds
 from .older_releases import PENDING
@@ -45,7 +46,9 @@ class Deploys:
         """Set up the deploys, and fail those that a crash has interrupted on this member."""
         self._agent, self._slots, self._gate, self._outcomes = agent, slots, gate, outcomes
         self._jobs, self._ledger, self._programs = jobs, ledger, programs
-        self._withdrawals = Withdrawals(agent, jobs)
+        self._withdrawals = Withdrawals(
+            agent, jobs, partial(why_withdrawn, me=agent.name, ledger=ledger, jobs=jobs)
+        )
         self._announcer = Announcer(agent, gate)
         self._roll_call = RollCall(agent, self._state)
         has_versions = any(job.version or job.converge for job in jobs.values())
@@ -159,8 +162,9 @@ class Deploys:
             run.answer(error=why)
         else:  # so that serfctl can say how to stop that deploy
             run.answer(error=why, busy=rival.run.job.drain)
-        self._outcomes.deploy_failed(run.name, run.id, why)
-        self._reporter(run).say(Step.FAILED, why, is_drained=False)
+        reporter = self._reporter(run)
+        self._outcomes.deploy_failed(run.name, failure_text(reporter.record, why))
+        reporter.say(Step.FAILED, why, is_drained=False)
         return True
 
     def stop_on_request(self, payload: bytes) -> dict[str, Any] | None:
@@ -354,7 +358,8 @@ class Deploys:
                 self._interrupted[run] = entry, run in texts
                 if record.job in self._jobs:
                     is_withdrawn = bool(self._withdrawals.of(record.service))
-                    self._outcomes.deploy_failed(record.job, run, why, is_problem=not is_withdrawn)
+                    cause = failure_text(record, why, rollback=ledger.rollback_of(record))
+                    self._outcomes.deploy_failed(record.job, cause, is_problem=not is_withdrawn)
 
     def _report_interrupted(self, trust: Trust) -> None:
         while trust and self._interrupted:

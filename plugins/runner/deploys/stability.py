@@ -41,6 +41,10 @@ class Stability:
         """Return what is wrong now with the instances of finished members, by their names."""
         return {name: fault for name in sorted(self._finished()) if (fault := self._fault(name))}
 
+    def first_fault(self) -> str:
+        """Return a sentence on the first of `faults`, or an empty string."""
+        return next((self._text(name, fault) for name, fault in self.faults().items()), "")
+
     def is_drained(self, name: str) -> bool:
         """Whether a member was in maintenance, and had not served again, at the last `faults`."""
         return name in self._drained
@@ -61,12 +65,13 @@ class Stability:
         for name, fault in faults.items():
             # The report of a member's end may overtake the news of its instances.
             if name in self._served or now - self._since[name] >= RETURN_TIME:
-                what = "turned critical" if fault == "critical" else "vanished"
-                self._failed(
-                    f"an instance of {self._service} on {name} has {what} after its deploy"
-                )
+                self._failed(self._text(name, fault))
                 return
         self._timer.set(ASK_INTERVAL)
+
+    def _text(self, name: str, fault: Fault) -> str:
+        what = "turned critical" if fault == "critical" else "vanished"
+        return f"an instance of {self._service} on {name} has {what} after its deploy"
 
     def _fault(self, name: str) -> Fault | None:
         member = self._agent.member(name)

@@ -31,6 +31,7 @@ class OwnTurn:
     roster: Sequence[str] = ()
     unfinished: Collection[str] = ()
     has_failed = False
+    failed_on = ""
     is_among_the_last = True
 
     async def wait(self, *, is_repair: bool) -> None:
@@ -79,6 +80,11 @@ class Turn:
     def has_failed(self) -> bool:
         """Whether the deploy has failed on another member."""
         return bool(self._slot.failure)
+
+    @property
+    def failed_on(self) -> str:
+        """The member whose report or death has stopped the deploy; empty if none has."""
+        return self._slot.failed_on
 
     async def wait(self, *, is_repair: bool) -> None:
         """Return when this member's turn has come, and all unfinished members know of the deploy.

@@ -4,7 +4,7 @@ serfd stores each withdrawal with its run and its step, so no crash can leave an
 without saying why.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -25,12 +25,14 @@ def is_left_without_instance(member: Member, service: str) -> bool:
     return _TAG_PREFIX + service.lower() in member.tags
 
 
-def at_step(withdrawal: Withdrawal, step: str) -> Withdrawal:
+def at_step(withdrawal: Withdrawal, step: str, *, is_catch_up: bool = False) -> Withdrawal:
     """Return a copy of a deploy's withdrawal with a new `step`, and a `reason` that matches it.
 
     docs/spec/draining.md defines the wording of the reason.
     """
     how = ENDINGS.get(step, "is under way")
+    if is_catch_up and step == Step.FAILED:  # the deploy itself has succeeded
+        how = "could not be repeated here"
     return replace(
         withdrawal, step=str(step), reason=f"deploy {withdrawal.run} {how} (job {withdrawal.job})"
     )
@@ -48,16 +50,19 @@ class Withdrawals:
     deploy tries to repair the service.
     """
 
-    def __init__(self, agent: Agent, jobs: Mapping[str, Job]) -> None:
-        self._agent = agent
+    def __init__(
+        self, agent: Agent, jobs: Mapping[str, Job], explain: Callable[[Withdrawal], str]
+    ) -> None:
+        """`explain(withdrawal)` returns why a failed deploy has left that withdrawal."""
+        self._agent, self._explain = agent, explain
         self._services = {name: job.drain.lower() for name, job in jobs.items() if job.drain}
         """The service that each job drains, in lower case, by the job's name."""
         self._problems = ProblemSet(agent.report_problem)
-        self._left: dict[tuple[str, str], Withdrawal] = {}
-        """By scope, the withdrawals of failed deploys that are listed as problems."""
-        self.close = agent.registry.follow_withdrawals(self._make_known)
-        agent.watch(lambda it: it.name == agent.name, self._make_known, trusted=False)
-        self._make_known()
+        self._left: dict[tuple[str, str], tuple[Withdrawal, str]] = {}
+        """By scope, the withdrawals of failed deploys that are listed as problems, and why."""
+        self.close = agent.registry.follow_withdrawals(self.make_known)
+        agent.watch(lambda it: it.name == agent.name, self.make_known, trusted=False)
+        self.make_known()
 
     def instances(self, service: str) -> list[str]:
         """Return the ids of this member's instances of a service.
@@ -141,28 +146,33 @@ class Withdrawals:
                 self.put(at_step(each, INTERRUPTED))
         return found
 
+    def make_known(self, _: object = None) -> None:
+        """Update the problems and tags that follow from the withdrawals."""
+        withdrawals = [each for each in self._all() if each.step != HELD]
+        services = set(map(self._service_of, withdrawals))
+        missing = {each for each in services if each and not self.instances(each)}
+        retried = {self._service_of(each) for each in withdrawals if each.step not in ENDINGS}
+        self._left = {
+            key: it for key, it in self._left.items() if self._service_of(it[0]) in retried
+        }
+        self._left |= {
+            it.scope: (it, self._explain(it)) for it in withdrawals if it.step in ENDINGS
+        }
+        self._list_problems(self._left.values(), missing)
+        self._set_tags({_TAG_PREFIX + each: "no-instance" for each in sorted(missing)})
+
     def _all(self) -> list[Withdrawal]:
         return [each for each in self._agent.registry.withdrawals() if each.author == "deploy"]
 
     def _service_of(self, withdrawal: Withdrawal) -> str:
         return withdrawal.service or self._services.get(withdrawal.job, "")
 
-    def _make_known(self, _: object = None) -> None:
-        withdrawals = [each for each in self._all() if each.step != HELD]
-        services = set(map(self._service_of, withdrawals))
-        missing = {each for each in services if each and not self.instances(each)}
-        retried = {self._service_of(each) for each in withdrawals if each.step not in ENDINGS}
-        self._left = {key: it for key, it in self._left.items() if self._service_of(it) in retried}
-        self._left |= {each.scope: each for each in withdrawals if each.step in ENDINGS}
-        self._list_problems(self._left.values(), missing)
-        self._set_tags({_TAG_PREFIX + each: "no-instance" for each in sorted(missing)})
-
-    def _list_problems(self, left: Iterable[Withdrawal], missing: set[str]) -> None:
+    def _list_problems(self, left: Iterable[tuple[Withdrawal, str]], missing: set[str]) -> None:
         problems = []
-        for each in left:
+        for each, why in left:
             name, is_missing = each.scope.name, each.service in missing
             command = "serfctl maint -disable" + (f" -service {name}" if name else "")
-            cause = f"{named([name])} stays in maintenance: {each.reason}"
+            cause = f"{named([name])} stays in maintenance: {why}"
             if is_missing:
                 remedy = f"it has no instance now: run the job again, or give it up with {command}"
             else:

@@ -1,0 +1,41 @@
+"""What people are told of a failed deploy: the version, the reason, and what happens next.
+
+None of it is a program's output or an argument other than the version, since both can be secret.
+"""
+
+from collections.abc import Mapping
+
+from serfd.hooks import Withdrawal
+
+from ..jobs import Job
+from .ledger import Ledger
+from .records import EXPECTED, Record
+from .steps import Step
+
+
+def failure_text(
+    record: Record, why: str, *, is_catch_up: bool = False, rollback: Record | None = None
+) -> str:
+    """Return a sentence on a deploy that has failed on this member, or on its attempt to catch up.
+
+    `rollback` is the deploy to which the members now go back by themselves, if any.
+    """
+    what = f"catching up with {record.label}" if is_catch_up else record.label
+    then = f"; rolling back to {rollback.as_goal}" if rollback else ""
+    return f"{what} has failed (job {record.job}): {why}{then}"
+
+
+def why_withdrawn(withdrawal: Withdrawal, me: str, ledger: Ledger, jobs: Mapping[str, Job]) -> str:
+    """Return why the member `me` still has a withdrawal that a deploy has left behind."""
+    if (record := ledger.get(withdrawal.run)) is None:
+        return withdrawal.reason
+    is_catch_up = me in record.catch_ups
+    entry = (record.catch_ups if is_catch_up else record.parts).get(me, EXPECTED)
+    if entry.step is not Step.FAILED or withdrawal.step != Step.FAILED:
+        return withdrawal.reason
+    why = entry.text
+    if why.endswith(" stays in maintenance"):  # the problem begins with these words
+        why = why.rpartition("; ")[0]
+    if is_catch_up and (job := jobs.get(record.job)) and job.converge_retry:
+        why += "; it is repeated until it succeeds"
+    return failure_text(record, why, is_catch_up=is_catch_up, rollback=ledger.rollback_of(record))
