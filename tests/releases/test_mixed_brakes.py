@@ -1,4 +1,4 @@
-"""Stopping a deploy and going back, on real daemons of 0.6.0 and of today."""
+"""Stopping a deploy and going back, on real daemons of releases and of today."""
 
 import os
 import subprocess
@@ -16,6 +16,35 @@ pytestmark = [pytest.mark.daemon, pytest.mark.long]
 SECRET = "correct horse battery"
 
 
+def start(agents, folder, job, code, running):
+    """Start a member that has the folder's name, join it to those in `running`, and add it."""
+    config = {
+        "state_dir": str(folder),
+        "services": {"web": {"port": 80}},
+        "plugins": {"runner": {"secret": SECRET, "jobs": {"deploy": job}}},
+    }
+    agent = agents.prepare("serfd", folder.name, config=config, env={"PYTHONPATH": str(code)})
+    agents.launch(agent)
+    for other in running:
+        agent.join(other)
+    running.append(agent)
+
+
+def wait_until_all_serve(running):
+    for agent in running:
+        with client.connect(agent.rpc_addr) as serf:
+            until_is(
+                f"the instances on {agent.name}",
+                lambda serf=serf: [it.health for it in serf.services("web")],
+                ["passing"] * 3,
+            )
+
+
+def serfctl(agent, command, *words):
+    words = [SERFCTL, command, f"-rpc-addr={agent.rpc_addr}", *words]
+    return subprocess.Popen(words, env=os.environ | {"SERFD_RUNNER_SECRET": SECRET})
+
+
 @pytest.mark.parametrize("new", ["n1", "n2", "n3"])
 def test_one_newer_member_stops_a_deploy_and_all_go_back(agents, tmp_path, new):
     old, log, go_on = code_of("0.6.0", tmp_path / "old"), tmp_path / "log", tmp_path / "go-on"
@@ -27,41 +56,46 @@ def test_one_newer_member_stops_a_deploy_and_all_go_back(agents, tmp_path, new):
             "command": ["sh", "-c", script, "{version}"], "arguments": {"version": "[12]"},
             "drain": "web", "drain_delay": "0s", "healthy_for": "0s", "converge": True,
         }  # fmt: skip
-        config = {
-            "state_dir": str(tmp_path / name),
-            "services": {"web": {"port": 80}},
-            "plugins": {"runner": {"secret": SECRET, "jobs": {"deploy": job}}},
-        }
-        code = ROOT if name == new else old
-        running.append(agents.prepare("serfd", name, config=config, env={"PYTHONPATH": str(code)}))
-        agents.launch(running[-1])
-        for other in running[:-1]:
-            running[-1].join(other)
+        start(agents, tmp_path / name, job, ROOT if name == new else old, running)
 
-    def wait_until_all_serve():
-        for agent in running:
-            with client.connect(agent.rpc_addr) as serf:
-                until_is(
-                    f"the instances on {agent.name}",
-                    lambda serf=serf: [it.health for it in serf.services("web")],
-                    ["passing"] * 3,
-                )
-
-    def serfctl(command, *words):
-        words = [SERFCTL, command, f"-rpc-addr={running[2].rpc_addr}", *words]
-        return subprocess.Popen(words, env=os.environ | {"SERFD_RUNNER_SECRET": SECRET})
-
-    wait_until_all_serve()
-    assert serfctl("run", "-timeout=60s", "deploy", "version=1").wait() == 0
+    wait_until_all_serve(running)
+    assert serfctl(running[2], "run", "-timeout=60s", "deploy", "version=1").wait() == 0
     log.write_text("")
-    with serfctl("run", "-timeout=60s", "deploy", "version=2") as deploy:
+    with serfctl(running[2], "run", "-timeout=60s", "deploy", "version=2") as deploy:
         try:
             until("the program runs on n2", lambda: "n2:2" in log.read_text())
-            is_stopped = serfctl("deploys", "-stop", "web").wait() == 0
+            is_stopped = serfctl(running[2], "deploys", "-stop", "web").wait() == 0
         finally:
             go_on.touch()
     # A member that has finished cannot stop the older ones, and serfctl says so.
     assert (is_stopped, deploy.returncode) == ((False, 0) if new == "n1" else (True, 1))
     runs = ["n1:2", "n2:2", *(["n1:1", "n2:1"] if is_stopped else ["n3:2"])]
     until_is("the runs", lambda: sorted(log.read_text().split()), sorted(runs))
-    wait_until_all_serve()
+    wait_until_all_serve(running)
+
+
+def test_members_of_both_releases_wait_for_the_rollback_of_the_one_at_fault(agents, tmp_path):
+    old, log, broken = code_of("0.7.0", tmp_path / "old"), tmp_path / "log", tmp_path / "broken"
+    running = []
+    for name, code in ("n1", ROOT), ("n2", old), ("n3", ROOT):
+        script = f"echo {name}:$0 >> {log}; [ {name} != n3 ] || [ ! -e {broken} ]"
+        job = {
+            "command": ["sh", "-c", script, "{version}"], "arguments": {"version": "[12]"},
+            "drain": "web", "drain_delay": "0s", "healthy_for": "0s", "converge": True,
+        }  # fmt: skip
+        retry = {"converge_retry": True} if code == ROOT else {}
+        start(agents, tmp_path / name, job | retry, code, running)
+    wait_until_all_serve(running)
+    assert serfctl(running[1], "run", "-timeout=60s", "deploy", "version=1").wait() == 0
+    log.write_text("")
+    broken.touch()
+    assert serfctl(running[1], "run", "-timeout=60s", "deploy", "version=2").wait() == 1
+    status = [SERFCTL, "status", f"-rpc-addr={running[2].rpc_addr}"]
+    until(
+        "the rollback has failed",
+        lambda: b"is repeated" in subprocess.run(status, capture_output=True, check=False).stdout,
+    )
+    broken.unlink()
+    until("all have gone back", lambda: {"n1:1", "n2:1"} <= set(log.read_text().split()), limit=60)
+    assert log.read_text().split()[:5] == ["n1:2", "n2:2", "n3:2", "n3:1", "n3:1"]
+    wait_until_all_serve(running)
