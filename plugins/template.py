@@ -6,6 +6,7 @@
     tags = { role = "web" }
     check = ["haproxy", "-c", "-f", "{}"]
     reload = ["systemctl", "kill", "--kill-who=main", "--signal=USR2", "haproxy"]
+    verify = "http://127.0.0.1/serfd-digest"
 
 After each change of the members, the plugin renders the file, checks it, replaces the old file
 atomically, and reloads the program. After a failure the old file stays, and the plugin tries again.
@@ -78,6 +79,9 @@ WORD_MAX = 100
 """Characters of a word, without the number that distinguishes it from others."""
 UNNAMED_SHOWN_MAX = 8
 """Services that the warning about those missing from the setting `service` lists."""
+
+BLANK_DIGEST = "serfd-digest-0000000000000000"
+"""What `digest` renders as. With the setting `verify`, serfd fills in the digits afterwards."""
 
 _PARTS_AT_A_TIME = 16
 _NO_WORD = re.compile(r"[^A-Za-z0-9_.:-]")
@@ -264,7 +268,7 @@ class Plugin(FilePlugin):
         self._path, self._seen = settings.template, version(settings.template)
         self._template = Template(
             settings.template, self.agent.logger, lambda: self.agent.catalog,
-            service=settings.service, backends=self._backends,
+            service=settings.service, backends=self._backends, has_digest=bool(settings.verify),
         )  # fmt: skip
         return self._template.render
 
@@ -442,7 +446,9 @@ class Template:
         *,
         service: str | Sequence[str] = "",
         backends: Backends | None = None,
+        has_digest: bool = False,
     ) -> None:
+        self._digest = BLANK_DIGEST if has_digest else NOT_SET
         names = [service] if isinstance(service, str) else service
         self._services = [printable(name) for name in names if name]
         self.unnamed: NodeProblem | None = None
@@ -509,6 +515,7 @@ class Template:
             "services": services,
             "service": self._services[0] if self._services else NOT_SET,
             "service_names": list(self._services),
+            "digest": self._digest,
             "me": own, "name": own.name, "tags": own.tags,
         }  # fmt: skip
         self._words, self._no_ports = Words(), set()

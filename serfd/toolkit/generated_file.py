@@ -12,6 +12,8 @@ import sys
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
+from math import inf
 from typing import Annotated, Any, Literal, NamedTuple, TypeAlias, TypeVar
 
 from msgspec import Meta, Struct
@@ -38,11 +40,14 @@ from serfd.storage.writer import eagerly
 from serfd.subprocesses.command import Command, argv_of
 from serfd.subprocesses.process import last_lines
 from serfd.toolkit.common_settings import common_settings
+from serfd.toolkit.file_digest import Digests, digests_in
 from serfd.toolkit.file_verdict import FileFacts, FileVerdict, judge
 from serfd.toolkit.kept_list import KeptList
 from serfd.toolkit.remembered import Remembered
 from serfd.toolkit.run_progress import Phrases
 from serfd.toolkit.runs import WAIT, WAIT_MAX, Runs, watch_served
+from serfd.toolkit.shared_reloads import SharedReloads, Sharer
+from serfd.toolkit.verifier import Question, Verifier, url_in
 
 T = TypeVar("T")
 
@@ -106,13 +111,16 @@ class FileSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     """A program to check a new file, `{}`; if it fails, the old file stays."""
 
     check_timeout: Seconds = Seconds(10.0)
-    """The `check` program fails if it takes longer than this."""
+    """The `check` program fails, and `verify` has no answer, if it takes longer than this."""
 
     reload: Command = ()
     """A program to run after the file has changed, and again until it succeeds."""
 
     reload_timeout: Seconds = Seconds(30.0)
     """The `reload` program fails if it takes longer than this."""
+
+    verify: Command = ()
+    """A URL or a program that shows the digest of the file that the running program uses."""
 
     allow_empty: bool = False
     """Write the file even if no member is selected, or no other member is alive."""
@@ -137,6 +145,7 @@ class FileSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
             raise ValueError("check_timeout and reload_timeout must be longer than 0")
         if self.check and not any("{}" in part for part in argv_of(self.check)):
             raise ValueError("check must contain {} in place of the new file's path")
+        url_in(self.verify)
         if not re.fullmatch("0?[0-7]{3}", self.mode):
             raise ValueError(f"mode is {self.mode!r}, expected three octal digits like '0644'")
 
@@ -211,6 +220,17 @@ class GeneratedFile:
         self._has_failed = False
         self._reload_due = False
         self._reload_failures = 0
+        self._written_by = -inf
+        """The time by which the run that is under way should have written and checked the file."""
+        self._reloads = agent.shared(SharedReloads)
+        self._sharer = Sharer(
+            lambda: argv_of(self._settings.reload),
+            lambda: max(self._written_by, self._runs.begins_by + self._settings.check_timeout),
+        )
+        self._digests = Digests()
+        self._digest: str | None = None
+        """The digest in the file when it was last written or read; empty if it had none."""
+        self._verifier = Verifier(agent, hold=self._progress.hold, reload=self._reload_again)
         self._watch = self._new_watch()
         self._remembered = self._new_remembered()
         self._me = agent.watch(lambda it: it.name == agent.name, self._runs.follow, trusted=False)
@@ -218,6 +238,8 @@ class GeneratedFile:
             self._me.close,
             agent.on_trust_change(self._verify),  # which a reload of the daemon calls too
             agent.every(VERIFY_INTERVAL, self._verify),
+            agent.at_stop(partial(self._reloads.remove, self._sharer)),
+            self._verifier.close,
         ]
         self._kept = self._new_kept_list()
         """The members that were last written to the file from a complete member list. If the file
@@ -231,6 +253,7 @@ class GeneratedFile:
 
     def start(self) -> None:
         """Bring the file up to date now, and whenever the selected members or this node change."""
+        self._reloads.add(self._sharer)
         self._runs.start()
 
     def changed(self) -> None:
@@ -243,13 +266,16 @@ class GeneratedFile:
         self._settings = new
         if (old.target, old.reload) != (new.target, new.reload):
             self._edit = None
+        if (old.target, old.verify) != (new.target, new.verify):
+            self._digest = None
+            self._verifier.close()
         if len({(_selection(it), it.service, it.allow_empty) for it in (old, new)}) > 1:
             self._close_lists()
             self._watch, self._kept = self._new_watch(), self._new_kept_list()
             self._remembered = self._new_remembered()
         self._render = render
         self._configure_runs()
-        self._runs.start()
+        self.start()
 
     async def stop(self) -> None:
         """Stop updating the file, and wait for a running update; cancelling aborts that update."""
@@ -334,11 +360,14 @@ class GeneratedFile:
         """
         self._has_failed = False
         # A reload that is due is tried even if the content cannot be written.
-        write = Deferred.fromCoroutine(self._write())
-        retries = [
-            await write.addErrback(self._not_written),
-            await self._reload(),
-        ]
+        self._written_by = self._agent.reactor.seconds() + self._settings.check_timeout
+        try:
+            write = Deferred.fromCoroutine(self._write())
+            retries = [await write.addErrback(self._not_written), await self._reload()]
+        finally:
+            self._written_by = -inf
+        if self._settings.verify:
+            await self._expect_in_use()
         if not self._has_failed:
             self._problem.set(None)
         retry = min((each for each in retries if each is not None), default=None)
@@ -379,6 +408,7 @@ class GeneratedFile:
         agent.logger.info("%s written: %d members", path, len(members))
         agent.metrics.count("written")
         self._edit = None
+        self._digest = _digest_of(new) if settings.verify else None
         self._reload_due = bool(settings.reload)
         if is_new_content:  # not if a reload that failed has only moved the file away
             self._reload_failures = 0
@@ -462,7 +492,7 @@ class GeneratedFile:
         """
         if self._is_rendering:
             raise RenderError("the last rendering was given up and is still running")
-        render, me = self._render, self._agent.me
+        render, me, has_digest = self._render, self._agent.me, bool(self._settings.verify)
 
         thread = 0
 
@@ -471,7 +501,8 @@ class GeneratedFile:
             thread = threading.get_ident()
             try:
                 old = _content(path)
-                return bool(marker) and os.path.exists(marker), old, render(members, me, old)
+                is_marked, new = bool(marker) and os.path.exists(marker), render(members, me, old)
+                return is_marked, old, self._digests.filled_in(new, old) if has_digest else new
             finally:
                 self._is_rendering = False
 
@@ -531,10 +562,14 @@ class GeneratedFile:
         settings, agent = self._settings, self._agent
         if not (self._reload_due and settings.reload):
             self._reload_due = False
+            self._reloads.needs_none(self._sharer)
             return None
+        self._verifier.pause()
         before = await self._on_disk(_content_hash, settings.target)
+        self._written_by = -inf
+        run = partial(self._run, "reload", settings.reload)
         try:
-            await self._run("reload", settings.reload, settings.reload_timeout)
+            await self._reloads.reload(self._sharer, agent.reactor, run, settings.reload_timeout)
         except (RenderError, OSError) as error:
             self._reload_failures += 1
             retry = RELOAD_RETRY.pause(self._reload_failures)
@@ -552,7 +587,31 @@ class GeneratedFile:
             self._edit = _Edit(before, after)
         return None
 
-    async def _run(self, what: str, command: Command, timeout: Seconds, path: str = "") -> None:
+    async def _expect_in_use(self) -> None:
+        """Have the verifier ask for the file as it is now, even if this run has not written it."""
+        with suppress(OSError):
+            content = await self._on_disk(_content, self._settings.target)
+            if content is not None:  # the reload command may have moved the file away
+                self._digest = _digest_of(content)
+        settings, digest = self._settings, self._digest
+        # A file from before the first rendering, such as a package's own, need not have a digest.
+        is_foreign = not digest and self._expected is None
+        if digest is None or is_foreign or not settings.verify or self._runs.is_stopping:
+            self._verifier.close()
+        else:
+            timeout = settings.check_timeout
+            self._verifier.expect(Question(settings.target, settings.verify, timeout, digest))
+
+    def _reload_again(self) -> None:
+        settings = self._settings
+        if settings.reload:
+            self._agent.logger.warning(
+                "%s: the program uses another version, reloading again", settings.target
+            )
+            self._reload_due = True
+            self._runs.repeat()
+
+    async def _run(self, what: str, command: Command, timeout: float, path: str = "") -> None:
         """Run the `check` or `reload` command; on failure, log its output and raise RenderError."""
         result = await self._agent.run(argv_of(command, path), timeout=timeout)
         if result.status == 0 and not result.timed_out:
@@ -587,6 +646,8 @@ class FilePlugin:
             needs.directory(folder, "checks a new file beside `target`")
         needs.run(file.check, "runs `check`")
         needs.run(file.reload, "runs `reload`")
+        if url_in(file.verify) is None:
+            needs.run(file.verify, "runs `verify`")
 
     @hookimpl
     def start(self) -> None:
@@ -648,6 +709,10 @@ def _content(path: str) -> bytes | None:
             return file.read()
     except FileNotFoundError:
         return None
+
+
+def _digest_of(content: bytes) -> str:
+    return next(iter(digests_in(content)), "")
 
 
 def _content_hash(path: str) -> int | None:

@@ -96,6 +96,14 @@ class Runs:
         """Whether the run that is under way is the last one."""
         return self._work is _Work.STOPPING
 
+    @property
+    def begins_by(self) -> float:
+        """The latest time for the next run; -inf if at most a distant repetition is planned."""
+        if self._changed_since is not None:
+            return self._changed_since + self.wait_max
+        is_soon = self._timer.due <= self._agent.reactor.seconds() + self.wait
+        return self._timer.due if is_soon else -inf
+
     def start(self) -> None:
         """Run as soon as possible. No earlier run counts as current any longer."""
         self._used = None
@@ -118,6 +126,10 @@ class Runs:
         if self._changed_since is None:
             self._changed_since = now
         self._schedule(max(0.0, min(self.wait, self._changed_since + self.wait_max - now)))
+
+    def repeat(self) -> None:
+        """Run now, although nothing has changed."""
+        self._schedule(0)
 
     def hold_off(self, seconds: float) -> None:
         """Begin no run for so many seconds, even if the members change."""

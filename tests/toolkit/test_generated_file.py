@@ -67,11 +67,13 @@ class Programs:
 class Generated:
     """A file on n1, with the names of the members and then the lines that the test adds."""
 
-    def __init__(self, cluster: SerfCluster, folder: Path, render=names, **settings) -> None:
+    def __init__(
+        self, cluster: SerfCluster, folder: Path, render=names, plugin="web", **settings
+    ) -> None:
         self.target = folder / "file.conf"
         self.cluster = cluster
         self.programs = Programs()
-        self.agent = agent_in(cluster, "web")
+        self.agent = agent_in(cluster, plugin)
         self.agent.run = self.programs.run
         self.renders = 0
         self.render = render

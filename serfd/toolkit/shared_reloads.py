@@ -1,0 +1,99 @@
+"""`SharedReloads`: generated files with the same reload command get one reload together.
+
+A program with two such files, like HAProxy with its configuration and a map, must not be reloaded
+while only one of them is new.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from twisted.internet.defer import CancelledError, Deferred
+
+from serfd.net.wakeup import Wakeup
+
+
+class Sharer(NamedTuple):
+    """One generated file, as the other files see it."""
+
+    command: Callable[[], Sequence[str]]
+    """Returns its reload command, as a program with arguments."""
+    written_by: Callable[[], float]
+    """Returns the time by which it should be written and checked; a past time if it is not due."""
+
+
+@dataclass
+class _Batch:
+    """The files that wait for one run of a reload command."""
+
+    changes: Wakeup
+    timeout: float
+    done: set[Sharer] = field(default_factory=set)
+    """The files that have had their turn to be written, whatever the outcome."""
+    followers: list[Deferred[None]] = field(default_factory=list)
+    """One for each file that waits, except the first, which runs the command."""
+
+
+class SharedReloads:
+    """The generated files of one process; get it from `agent.shared`."""
+
+    def __init__(self) -> None:
+        self._files: set[Sharer] = set()
+        self._batches: dict[tuple[str, ...], _Batch] = {}
+
+    def add(self, file: Sharer) -> None:
+        """Let the reloads of other files wait for this one whenever it is due."""
+        self._files.add(file)
+
+    def remove(self, file: Sharer) -> None:
+        """Forget a file that is stopping; a reload that it waits for begins at once."""
+        self._files.discard(file)
+        for batch in self._batches.values():
+            batch.changes.wake()
+
+    def needs_none(self, file: Sharer) -> None:
+        """Note that a file needs no reload, because it is unchanged or could not be written."""
+        if (batch := self._batches.get(tuple(file.command()))) is not None:
+            batch.done.add(file)
+            batch.changes.wake()
+
+    async def reload(
+        self, file: Sharer, reactor: Any, run: Callable[[float], Awaitable[None]], timeout: float
+    ) -> None:
+        """Reload for a file that has been written, once the other files that are due are too.
+
+        The first of these files calls its `run` with the longest `timeout` of all, in seconds. All
+        of them raise what that call raises.
+        """
+        command = tuple(file.command())
+        if (batch := self._batches.get(command)) is not None:
+            batch.timeout = max(batch.timeout, timeout)
+            batch.followers.append(outcome := Deferred[None]())
+            self.needs_none(file)
+            return await outcome
+        batch = self._batches[command] = _Batch(Wakeup(reactor), timeout, {file})
+        try:
+            try:
+                while (left := self._time_left(command, batch, reactor.seconds())) > 0:
+                    await batch.changes.wait(left)
+            finally:
+                del self._batches[command]
+            await run(batch.timeout)
+        except Exception as error:
+            is_cancelled = isinstance(error, CancelledError)
+            for each in batch.followers:
+                if not each.called:
+                    each.errback(
+                        InterruptedError("its reload was aborted") if is_cancelled else error
+                    )
+            raise
+        for each in batch.followers:
+            if not each.called:
+                each.callback(None)
+
+    def _time_left(self, command: tuple[str, ...], batch: _Batch, now: float) -> float:
+        """Return for how many seconds the batch may still wait for files that are due."""
+        if not batch.done <= self._files:
+            return 0.0
+        others = (it for it in self._files - batch.done if tuple(it.command()) == command)
+        return max((each.written_by() - now for each in others), default=0.0)

@@ -1,0 +1,241 @@
+"""`Verifier`: asks a running program which version of a generated file it uses.
+
+A reload command that succeeds proves little. HAProxy ignores a signal that comes while it reloads,
+and no signal tells that the new configuration has failed to start.
+"""
+
+from collections.abc import Callable
+from math import inf
+from typing import TYPE_CHECKING, NamedTuple
+
+from twisted.internet.defer import CancelledError, Deferred, TimeoutError
+from twisted.internet.error import ConnectError
+
+from serfd.config.durations import Seconds
+from serfd.host.plugin_agent import PluginAgent
+from serfd.http.exchange import Url, tls_context
+from serfd.http.fetch import Request, fetch
+from serfd.limits import Backoff
+from serfd.net.timer import Timer
+from serfd.problems import NodeProblem, ProblemSlot
+from serfd.subprocesses.command import Command, argv_of
+from serfd.toolkit.file_digest import BLANK, digests_in
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+ASK_AGAIN = Backoff(first=0.05, longest=2.0)
+"""The growing pauses, in seconds, between questions to a program that has not shown the file."""
+ASK_INTERVAL = Seconds(30.0)
+"""Seconds between questions to a program that uses the current file."""
+RELOAD_AGAIN = Backoff(first=2.0, longest=600.0)
+"""The growing pauses, in seconds, before a reload that had no effect is repeated. They grow long
+because each reload may leave old workers behind."""
+OUTAGE_AFTER = Seconds(60.0)
+"""Seconds after which it is an outage that a program uses another version of its file."""
+
+
+class Question(NamedTuple):
+    """How to ask for the version of a file, and which answer is right."""
+
+    target: str
+    verify: Command
+    timeout: Seconds
+    digest: str
+    """The digest in the file; empty if the file has none."""
+
+
+class _NoAnswerError(Exception):
+    """The program has not said which version it uses; the message says why, unless it hangs."""
+
+
+def url_in(verify: Command) -> Url | None:
+    """Return the URL that a setting `verify` is; None for a command. Raises ValueError."""
+    if not (isinstance(verify, str) and verify.lower().startswith(("http://", "https://"))):
+        return None
+    try:
+        return Url.parse(verify)
+    except ValueError:
+        raise ValueError("verify is not of the form http://HOST[:PORT]/PATH") from None
+
+
+class Verifier:
+    """Holds back drains, asks for reloads and lists a problem until a program uses its file."""
+
+    def __init__(
+        self, agent: PluginAgent, *, hold: Callable[[str], None], reload: Callable[[], None]
+    ) -> None:
+        """Nothing is asked before `expect`.
+
+        Args:
+            agent: the plugin's agent.
+            hold: is told why drains have to wait, or the empty string if they need not.
+            reload: repeats the reload, if the file has such a command.
+        """
+        self._agent = agent
+        self._hold = hold
+        self._reload = reload
+        self._problem = ProblemSlot(agent.report_problem)
+        self._question: Question | None = None
+        self._asking: Deferred[None] | None = None
+        self._tls: SSLContext | None = None
+        self._repeats = 0
+        """How often the reload of the current version has been repeated."""
+        self._behind_since = inf
+        """Since when all answers have shown another version than the file's."""
+        self._silence = Timer.in_plugin(agent, self._give_up)
+        """Is set while the program is asked in vain. It stands still during a reload."""
+        self._silence_left = inf
+        """The seconds that were left on that timer when a reload stopped it."""
+        self._is_silent = False
+        """Whether that timer has run out, so that drains no longer wait for an answer."""
+        self._why_silent = ""
+        agent.at_stop(self.pause)
+
+    def expect(self, question: Question) -> None:
+        """Ask from now on whether the program uses this version of the file."""
+        if not question.digest:
+            self.pause()
+            self._question = question
+            cause = f"{question.target} has no digest, which the setting verify needs"
+            remedy = f"put {{{{ digest }}}} into its template, or the word {BLANK.decode()} into it"
+            self._settle(NodeProblem("file", cause, remedy, subject=question.target))
+            return
+        if question != self._question:
+            self.pause()
+            self._question, self._repeats = question, 0
+            if not self._is_silent:
+                self._hold(f"{question.target} is not yet in use")
+        if self._asking is None:
+            self._asking = Deferred.fromCoroutine(self._follow(question))
+            _ = self._asking.addErrback(lambda failure: failure.trap(CancelledError))
+
+    def pause(self) -> None:
+        """Ask nothing until the next `expect`, because the program is being reloaded."""
+        if self._silence.is_set:
+            self._silence_left = self._silence.due - self._agent.reactor.seconds()
+            self._silence.cancel()
+        asking, self._asking = self._asking, None
+        if asking is not None:
+            asking.cancel()
+
+    def close(self) -> None:
+        """Ask no longer, and end all that has followed from the answers."""
+        self.pause()
+        self._end_silence()
+        self._question = None
+        self._settle(None)
+
+    async def _follow(self, question: Question) -> None:
+        now = self._agent.reactor.seconds
+        misses, reload_at = 0, inf
+        while True:
+            shown = await self._shown(question)
+            if question.digest in shown:
+                self._in_use(question)
+                misses, reload_at = 0, inf
+                await self._agent.sleep(ASK_INTERVAL)
+                continue
+            misses += 1
+            pause = ASK_AGAIN.pause(misses)
+            if shown:
+                self._behind(question)
+                if now() >= reload_at:
+                    self._repeats, reload_at = self._repeats + 1, inf
+                    self._reload()
+                reload_at = min(reload_at, now() + RELOAD_AGAIN.pause(self._repeats + 1))
+                pause = min(pause, max(0.0, reload_at - now()))
+            await self._agent.sleep(pause)
+
+    async def _shown(self, question: Question) -> list[str]:
+        """Return the digests that the program shows; none if it does not answer."""
+        if not self._is_silent:
+            self._silence.set_within(min(self._silence_left, question.timeout))
+        try:
+            shown = await self._ask(question)
+        except _NoAnswerError as error:
+            self._why_silent = str(error)
+            if self._is_silent:
+                self._give_up()
+            return []
+        self._end_silence()
+        return shown
+
+    def _end_silence(self) -> None:
+        self._silence.cancel()
+        self._silence_left, self._is_silent, self._why_silent = inf, False, ""
+
+    # What follows from an answer.
+
+    def _in_use(self, question: Question) -> None:
+        if self._repeats or self._problem.current is not None:
+            self._agent.logger.info("%s: the program uses it now", question.target)
+        self._repeats = 0
+        self._settle(None)
+
+    def _behind(self, question: Question) -> None:
+        now = self._agent.reactor.seconds()
+        self._behind_since = min(self._behind_since, now)
+        lasted = now - self._behind_since
+        cause = f"{question.target}: the program still uses another version of this file"
+        remedy = "see in the program's log why it does not load the file, or restart the program"
+        problem = NodeProblem(
+            "file", cause, remedy, subject=question.target, is_outage=lasted >= OUTAGE_AFTER
+        )
+        self._hold(cause)
+        self._list(problem if lasted >= min(question.timeout, OUTAGE_AFTER) else None)
+
+    def _give_up(self) -> None:
+        """Warn that the program has not answered for the timeout."""
+        assert self._question is not None
+        target, _, timeout, _ = self._question
+        why = self._why_silent or f"no answer within {timeout:g} s"
+        cause = f"{target}: cannot verify that the program uses this file: {why}"
+        remedy = "start the program, or correct the setting verify"
+        self._is_silent = True
+        self._settle(NodeProblem("file", cause, remedy, subject=target))
+
+    def _settle(self, problem: NodeProblem | None) -> None:
+        """Let drains go on, because the program is not known to use another version."""
+        self._behind_since = inf
+        self._hold("")
+        self._list(problem)
+
+    def _list(self, problem: NodeProblem | None) -> None:
+        if problem is not None and problem != self._problem.current:
+            self._agent.logger.warning("%s", problem.cause)
+        self._problem.set(problem)
+
+    # The question.
+
+    async def _ask(self, question: Question) -> list[str]:
+        """Return the digests that the program shows, at least one. Raises _NoAnswerError."""
+        url = url_in(question.verify)
+        asked = Deferred.fromCoroutine(self._get(url) if url else self._run(question.verify))
+        try:
+            answer = await asked.addTimeout(question.timeout, self._agent.reactor)
+        except TimeoutError:
+            raise _NoAnswerError from None
+        except (OSError, ValueError, ConnectError) as error:
+            raise _NoAnswerError(str(error)) from None
+        if not (shown := digests_in(answer)):
+            raise _NoAnswerError("the answer has no digest")
+        return shown
+
+    async def _get(self, url: Url) -> bytes:
+        reactor = self._agent.reactor
+        response = await fetch(reactor, Request(url), tls=self._context, follow_redirects=False)
+        if not 200 <= response.status < 300:
+            raise _NoAnswerError(f"{url.origin} answers with status {response.status}")
+        return response.body
+
+    async def _context(self) -> "SSLContext":
+        if self._tls is None:
+            self._tls = await self._agent.in_thread(tls_context, "", verify=True)
+        return self._tls
+
+    async def _run(self, command: Command) -> bytes:
+        result = await self._agent.run(argv_of(command), timeout=None)
+        if result.status != 0:
+            raise _NoAnswerError(f"the command failed: {result.status_text}")
+        return result.stdout
