@@ -1,3 +1,4 @@
+import re
 import shutil
 import sys
 from itertools import count
@@ -278,6 +279,19 @@ def test_the_examples_render(path):
     assert "10.0.0.9" not in text
     assert text.count("web_1 ") + text.count("web_1\n") == 1
     assert "web_1_2" in text
+
+
+@pytest.mark.parametrize("path", EXAMPLES, ids=[path.stem for path in EXAMPLES])
+def test_the_examples_show_a_digest_only_with_verify(serf_cluster, tmp_path, path):
+    cluster, target = serf_cluster(1), tmp_path / "file"
+    cluster.load("template", template=path, target=target)
+    cluster.run(1)
+    assert "digest" not in target.read_text()
+    cluster.reload(template=path, target=target, verify=["cat", str(target)])
+    cluster.run(15)
+    (digits,) = re.findall(r"serfd-digest-(\w+)", target.read_text())
+    assert digits != "0" * 16
+    assert cluster.problems() == []
 
 
 def test_one_instance_shares_its_members_word_and_labels_stay_unique(render):
