@@ -3,6 +3,9 @@
     python3 http_load.py serve PORT [SECONDS_TO_START [STATUS]]
     python3 http_load.py send HOST PORT RATE
 
+With DATABASE=HOST in its environment, the server needs port 5432 of that host: without it, the
+server crashes at its start, and later answers with status 503.
+
 It needs only the standard library. The clients keep their connections alive, every second request
 is a POST, and none is ever repeated. Requests begin on schedule, on a new connection if all others
 are busy. Each prints a line: its start, duration, outcome and method. After SIGTERM no more begin,
@@ -10,6 +13,7 @@ and the program ends when the last one has.
 """
 
 import asyncio
+import os
 import signal
 import socket
 import sys
@@ -42,6 +46,17 @@ async def read_message(reader):
     return first, headers
 
 
+async def has_database():
+    """Whether the server's database accepts a connection, if the server needs one."""
+    try:
+        if host := os.environ.get("DATABASE"):
+            _, writer = await asyncio.open_connection(host, 5432)
+            writer.close()
+    except OSError:
+        return False
+    return True
+
+
 async def serve(port, start_time=0.0, status=200):
     """Like many applications, it starts slowly, and drops its requests when it is told to end.
 
@@ -56,6 +71,8 @@ async def serve(port, start_time=0.0, status=200):
                 if not is_check:
                     await asyncio.sleep(REQUEST_TIME)
                 code = 200 if is_check else status
+                if not await has_database():
+                    code = 503
                 writer.write(b"HTTP/1.1 %d OK\r\nContent-Length: 2\r\n\r\nok" % code)
                 if headers.get("connection") == "close":
                     break
@@ -63,6 +80,8 @@ async def serve(port, start_time=0.0, status=200):
             pass
         writer.close()
 
+    if not await has_database():
+        sys.exit("cannot connect to the database")
     await asyncio.sleep(start_time)
     server = await asyncio.start_server(answer, "0.0.0.0", port, backlog=1024)
     await server.serve_forever()

@@ -3,13 +3,14 @@
 import re
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
 
 from tests.system.processes import until
 from tests.systemd.machines import SOURCE
-from tests.systemd.whole_site import ADDRESS, DEPLOY_LIMIT, PAGE, SLOW_START, VERSIONS, Site
+from tests.systemd.whole_site import ADDRESS, DEPLOY_LIMIT, LOAD, PAGE, SLOW_START, VERSIONS, Site
 
 
 def test_the_reader_edits_as_few_lines_as_the_page_says_and_writes_no_rule() -> None:
@@ -45,11 +46,12 @@ def test_the_site_survives_planned_work_and_a_power_cut_and_tells_of_a_crash_loo
     check_slow_reboot(site)
     with nearly_full_disk(site):  # whose alert takes a minute
         check_stock_haproxy(site)
+    check_database_outage(site)
     check_crash_loop(site)
 
-    # The first host has started 1.28, crashes, 1.28, good, dies-late, good, fragile and good.
+    # The last versions that the first host has started are dies-late, good and the fragile ones.
     kept = one.run("docker images --format '{{.Tag}}' shop").split()
-    assert VERSIONS.keys() - kept == {"crashes"}
+    assert VERSIONS.keys() - kept == {"crashes", "1.28"}
 
 
 def check_late_death(site: Site) -> None:
@@ -135,10 +137,32 @@ def check_stock_haproxy(site: Site) -> None:
     assert [each for each in requests if each.outcome != "200"] == []
 
 
-def check_crash_loop(site: Site) -> None:
-    """All containers crash at each start, as when the application has lost its database."""
-    one = site.hosts[0]
+def check_database_outage(site: Site) -> None:
+    """The database goes away during `stable_for`, so that the deploy and its rollback both fail."""
+    three = site.hosts[2]
+    start_database = f"systemd-run --collect --unit database {LOAD} serve 5432"
+    request = f"curl --fail --silent --max-time 5 http://{ADDRESS}/"
+    three.run(start_database)
     site.deploy("fragile")
+    with ThreadPoolExecutor(1) as background:
+        deploy = background.submit(site.deploy, "fragile-too", works=False)
+        site.wait_until_running("fragile-too")
+        site.settle()
+        three.run("systemctl stop database")
+        assert "has turned critical" in deploy.result()
+    three.until("serfctl status -all | grep 'catching up has failed, and is repeated'")
+    three.fails("serfctl status -all -strict")
+    three.fails(request)
+
+    three.run(start_database)  # and nobody types a further command
+    site.wait_for_version("fragile")
+    site.wait_until_well()
+    three.run(request)
+
+
+def check_crash_loop(site: Site) -> None:
+    """All containers of the version `fragile` crash at each start."""
+    one = site.hosts[0]
     until("no alert fires", lambda: site.alerts() == [], limit=120)
 
     for host in site.hosts:

@@ -32,11 +32,14 @@ _FOR_25_SECONDS = (
 """Runs the program that follows, and lets a signal end it."""
 SLOW_START = 30
 """Seconds that the version `good` takes to start if its container has the file /slow."""
+_FRAGILE = f"test ! -e /broken || exit 3; DATABASE=10.9.0.3 {LOAD} serve 80 1"
+"""The command of the versions that need a database on the third host."""
 VERSIONS = {
     "1.28": f"{LOAD} serve 80",
     "good": f"test ! -e /slow || {LOAD} serve 80 {SLOW_START}; {LOAD} serve 80 1",
     "crashes": "/usr/bin/python3 -c 'import missing_library'",
-    "fragile": f"test ! -e /broken || exit 3; {LOAD} serve 80 1",
+    "fragile": _FRAGILE,
+    "fragile-too": _FRAGILE,
     # Docker starts it again, and from then on it crashes at once.
     "dies-late": f"test ! -e /ran || exit 3; : > /ran; {_FOR_25_SECONDS} {LOAD} serve 80 1",
     "fails-its-test": f"{LOAD} serve 80 0 500",
@@ -94,16 +97,22 @@ class Site:
         images = [host.run("docker ps --all --format '{{.Image}}'") for host in self.hosts]
         return [image.strip().removeprefix("shop:") for image in images]
 
+    def wait_until_running(self, version: str) -> None:
+        """Wait until all hosts have a container of this version, whether it serves or not."""
+        until(f"all run {version}", lambda: self.versions() == [version] * 3, limit=DEPLOY_LIMIT)
+
     def wait_for_version(self, version: str) -> None:
         """Wait until all hosts serve this version, as they do some time after a failed deploy."""
-        until(f"all run {version}", lambda: self.versions() == [version] * 3, limit=DEPLOY_LIMIT)
+        self.wait_until_running(version)
         self.settle()
         self.hosts[2].until("! serfctl status -all | grep -qE '^ *(Maintenance|Deploy)'")
 
     def settle(self) -> None:
-        """Wait until both balancers list all three containers."""
+        """Wait until both balancers run with a file that lists all three containers."""
+        file = "/etc/haproxy/haproxy.cfg"
+        in_use = f'digest=$(curl -fsS http://127.0.0.1/serfd-digest) && grep -q "$digest" {file}'
         for host in self.hosts[:2]:
-            host.until("[ $(grep -c :8080 /etc/haproxy/haproxy.cfg) = 3 ]")
+            host.until(f"[ $(grep -c :8080 {file}) = 3 ] && {in_use}")
 
     def balancers(self) -> tuple[Machine, Machine]:
         """Return the balancer that has the address, and the other one."""
