@@ -2,14 +2,13 @@
 
 import json
 import re
-import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from tests.system import http_load
 from tests.system.processes import until
-from tests.systemd.machines import SOURCE, Cut, Machine, booted
+from tests.systemd.machines import SOURCE, Cut, Machine, booted, fresh_debian
 
 PAGE = (
     (SOURCE / "docs/guides/whole-site.md").read_text(encoding="utf-8").replace("10.0.0.", "10.9.0.")
@@ -200,22 +199,11 @@ def whole_site(
         f"export DEBIAN_FRONTEND=noninteractive; cd {package.parent}\n{INSTALL}{_ALERTMANAGER}"
     )
     with booted(
-        directory, install + more, root=_fresh_debian(), with_engine=True, count=3 + spares
+        directory, install + more, root=fresh_debian(), with_engine=True, count=3 + spares
     ) as machines:
         site = Site(machines)
         site.follow_page()
         yield site
-
-
-def _fresh_debian() -> Path:
-    """Return the root of a minimal Debian 12, which scripts/test-deb uses too."""
-    root = SOURCE / "build/roots/bookworm"
-    if not root.exists():
-        part, packages = root.with_suffix(".part"), "--include=systemd,systemd-sysv,dbus,python3"
-        part.parent.mkdir(parents=True, exist_ok=True)
-        subprocess.run(["debootstrap", "--variant=minbase", packages, root.name, part], check=True)
-        part.rename(root)
-    return root
 
 
 def _import_images(host: Machine) -> None:
