@@ -33,6 +33,7 @@ def test_the_site_survives_planned_work_and_a_power_cut_and_tells_of_a_crash_loo
     with site.under_load(three, rate=50) as requests:
         assert "missing_library" in site.deploy("crashes", works=False)
         site.wait_for_version("1.28")
+        assert "missing_library" in one.run("cat ~serfd/crash-of-shop.log")
         site.deploy("good")
         assert site.versions() == ["good"] * 3
         site.balancers()[0].reboot()
