@@ -1,0 +1,114 @@
+"""The text of a plugin's exception leaves the daemon without secrets."""
+
+import pytest
+
+from serfd.config.load import load
+from serfd.config.redaction import redacted, remember_secrets
+from serfd.daemon.effective_config import hidden_values
+from serfd.hooks import ConfigError, DrainIncomplete
+
+TOKEN = "4f9c1e77b2a05d36"
+SHOWN = "<hidden> at https://dns.example:8443/<hidden>"
+SOURCE = """
+from serfd.hooks import Struct, hookimpl, keep_in_step
+
+class Plugin:
+    class Settings(Struct):
+        token: str
+        fails_in: str
+
+    def __init__(self, agent, settings):
+        self.settings = settings
+        self.fail("__init__")
+        keep_in_step(agent, lambda members: self.fail("keep_in_step"))
+        self.agent = agent
+
+    @hookimpl
+    def start(self):
+        self.agent.add_reader(lambda change: self.fail("reader"))
+        self.fail("start")
+
+    def fail(self, place):
+        if place == self.settings.fails_in:
+            raise OSError(f"{self.settings.token} at https://dns.example:8443/" + "b81d" + "03aa")
+"""
+
+
+@pytest.fixture(autouse=True)
+def _forget_secrets():
+    yield
+    remember_secrets("n1", [])
+
+
+@pytest.mark.parametrize(
+    ("table", "text", "shown"),
+    [
+        ({"token": TOKEN}, f"bad token {TOKEN}!", "bad token <hidden>!"),
+        ({"token": "1234567"}, "row 1234567", None),
+        ({"zone": "example.org"}, "no example.org", None),
+        ({"api_key": 12345678}, "key 12345678", "key <hidden>"),
+        ({"password": "p@ss/w0rd +"}, "pw=p%40ss%2Fw0rd+%2B", "pw=<hidden>"),
+        ({"password": "back\\slash"}, repr("back\\slash"), "'<hidden>'"),
+        ({"headers": {"X-Id": f"Bearer {TOKEN}"}}, f"{TOKEN} expired", "<hidden> expired"),
+        ({"accounts": [{"secret": TOKEN}]}, TOKEN, "<hidden>"),
+        ({"command": ["redis-cli", "-a", TOKEN]}, f"redis-cli -a {TOKEN}", "redis-cli -a <hidden>"),
+        ({"command": "redis-cli -a opensesame"}, "redis-cli: opensesame", "redis-cli: <hidden>"),
+        ({"dsn": f"host=db password={TOKEN}"}, f"wrong: {TOKEN}", "wrong: <hidden>"),
+        ({"body": f'{{"severity": "{TOKEN}"}}'}, f"severity {TOKEN}", "severity <hidden>"),
+        (
+            {"url": f"https://chat.example/services/{TOKEN}"},
+            f"chat.example has no services at /services/{TOKEN}, nor {TOKEN}",
+            "chat.example has no services at /<hidden>, nor <hidden>",
+        ),
+        ({"url": "https://me:open%20sesame@db/"}, "open sesame is wrong", "<hidden> is wrong"),
+        (
+            {},
+            "for 'https://me:pw@[::1]:80/a?b#c', again",
+            "for 'https://<hidden>@[::1]:80/<hidden>', again",
+        ),
+        ({}, "http://db:80?id=1 and http://db/.", "http://db:80/<hidden> and http://db/."),
+    ],
+)
+def test_what_print_config_hides_is_hidden_and_so_is_the_path_of_any_url(table, text, shown):
+    remember_secrets("n1", hidden_values(load([], flags={"plugins": {"mine": table}})))
+    assert redacted(text) == redacted(redacted(text)) == (shown or text)
+
+
+def test_a_reload_keeps_the_former_secrets_hidden():
+    remember_secrets("n1", hidden_values(load([], flags={"rpc_auth": TOKEN})))
+    remember_secrets("n1", ["another secret"], is_reload=True)
+    assert redacted(f"{TOKEN}, another secret") == "<hidden>, <hidden>"
+
+
+@pytest.fixture
+def file(tmp_path):
+    (file := tmp_path / "records.py").write_text(SOURCE)
+    return file
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+@pytest.mark.parametrize("place", ["start", "keep_in_step"])
+def test_neither_status_nor_log_has_the_secrets_of_a_failure(
+    serf_cluster, file, place, own_process
+):
+    cluster = serf_cluster(1)
+    with cluster.errors_allowed():
+        cluster.load(file, token=TOKEN, fails_in=place, own_process=own_process)
+        cluster.run(10)
+    for text in (str(cluster.problems()), cluster.stats().last_error, cluster.log):
+        assert SHOWN in text
+        assert TOKEN not in text
+        assert "b81d03aa" not in text
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+def test_a_refused_reload_does_not_quote_its_new_secrets(serf_cluster, file, own_process):
+    with pytest.raises(ConfigError, match=f"OSError: {SHOWN}$"):
+        serf_cluster(1).load(file, token=TOKEN, fails_in="__init__", own_process=own_process)
+
+
+def test_a_drain_does_not_quote_the_secrets_of_a_reader(serf_cluster, file):
+    cluster = serf_cluster(2)
+    cluster.load(file, token=TOKEN, fails_in="reader")
+    with cluster.errors_allowed(), pytest.raises(DrainIncomplete, match=SHOWN):
+        cluster.drain("n2", timeout=5)
