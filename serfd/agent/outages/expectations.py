@@ -8,9 +8,11 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred
 
+from serfd.agent.outages.expected_service import Record
 from serfd.agent.outages.outages import Outages
+from serfd.agent.outages.records_file import RecordsFile
 from serfd.agent.outages.rules import vanished_services
 from serfd.agent.outages.values import UNMET
 from serfd.agent.problem_list import Retraction
@@ -37,8 +39,9 @@ class _Expectation(Retraction):
 class Expectations:
     """Joins the setting `expected_instances` with what plugins have installed."""
 
-    def __init__(self, outages: Outages, reactor: Any, report: Report, file: Any = None) -> None:
+    def __init__(self, outages: Outages, reactor: Any, report: Report, file: RecordsFile) -> None:
         self._outages = outages
+        self._file = file
         self._configured: Mapping[str, int] = {}
         self._installed: BoundedMap[Retraction, str] = BoundedMap(INSTALLED_MAX)
         self._implied: set[str] = set()
@@ -62,10 +65,10 @@ class Expectations:
         return expectation
 
     def stop(self) -> Deferred[str]:
-        """Set no further timer."""
+        """Set no further timer; fires when the file is written."""
         self._is_stopped = True
         self._forgetting.cancel()
-        return succeed("")
+        return self._file.stop()
 
     def _forget_soon(self) -> None:
         if not self._is_stopped:
@@ -77,7 +80,8 @@ class Expectations:
 
     def _apply(self) -> None:
         counts = dict.fromkeys(self._implied, 1) | dict(self._configured)
-        self._outages.expect({name: count for name, count in sorted(counts.items()) if count})
+        expected = {name: count for name, count in sorted(counts.items()) if count}
+        self._outages.expect(expected, self._file.records)
         if self._outages.expected and self._unfollow is None and not self._is_stopped:
             self._unfollow = self._outages.follow(self._report, with_shortages=True)
         elif not self._outages.expected and self._unfollow is not None:
@@ -87,8 +91,12 @@ class Expectations:
 
     def _report(self) -> None:
         problems = []
+        records: Mapping[str, Record] = {}
         if self._outages.expected and (verdict := self._outages.verdict()) is not None:
             # Every member can see for itself that a service with a critical instance is down.
             down = [it for it in vanished_services(verdict.outages) if not it.is_pending]
             problems = [*(replace(it.problem, kind=UNMET) for it in down), *verdict.shortages]
+            records = verdict.records
+        if not self._is_stopped:
+            self._file.update(self._outages.expected, records)
         self._problems.replace(problems)

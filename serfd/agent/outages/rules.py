@@ -53,6 +53,8 @@ class Verdict(NamedTuple):
     """When the passing of time alone will change the list; infinite if it will not."""
     shortages: tuple[NodeProblem, ...] = ()
     """A problem for each service that has fewer instances than expected, but is not down."""
+    records: Mapping[str, Record] = {}
+    """What has to be remembered of each expected service."""
 
 
 class OutageRules:
@@ -172,7 +174,7 @@ class OutageRules:
             self._records[name] = replace(record, is_short=is_short)
         outages = tuple(sorted([*found, *services.values()], key=attrgetter("key")))
         valid_until = min((each for each in deadlines if each > now), default=inf)
-        return Verdict(outages, valid_until, tuple(shortages))
+        return Verdict(outages, valid_until, tuple(shortages), dict(self._records))
 
     def _censuses(
         self, services: Collection[str], missing: Collection[Missing], now: float, timeout: float

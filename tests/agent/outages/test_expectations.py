@@ -90,17 +90,30 @@ def test_a_shortage_names_its_cause_if_what_is_down_explains_all_of_it(running):
 
 
 @slow
-def test_the_first_minute_of_a_cluster_raises_nothing_also_after_a_power_cut(shop):
+def test_the_first_minute_of_a_cluster_raises_nothing_but_a_power_cut_ends_no_outage(shop):
     shop = shop(expected_instances={"shop": 2, "blog": 1})
-    for _ in range(2):
-        shop.cluster.run(STARTING_TIME - 20)
-        assert (shop.follower("n1").ever_alerted(), unmet(shop)) == (set(), [])
-        assert shop.status()[2] == []
-        shop.cluster.run(25)
-        assert shop.follower("n1").ever_alerted() == {("service", "", "blog", "")}
-        assert len(unmet(shop)) == 2
-        shop.crash(*(names := shop.cluster.names))
-        shop.boot(*names)
+    shop.cluster.run(STARTING_TIME - 20)
+    assert (shop.follower("n1").ever_alerted(), unmet(shop)) == (set(), [])
+    assert shop.status()[2] == []
+    shop.cluster.run(25)
+    assert shop.follower("n1").ever_alerted() == {("service", "", "blog", "")}
+    assert len(unmet(shop)) == 2
+    shop.crash(*(names := shop.cluster.names))
+    shop.boot(*names)
+    shop.cluster.run(STARTING_TIME / 2)
+    assert len(unmet(shop)) == 2
+
+
+@slow
+def test_what_served_when_a_node_went_down_has_its_first_minute_to_start(running):
+    running.crash("n1")
+    running.agent("n3").registry.deregister("shop")
+    running.cluster.run(1)
+    running.boot("n1")
+    running.cluster.run(STARTING_TIME - 10)
+    assert running.follower("n1").ever_alerted() == set()
+    running.cluster.run(40)
+    assert running.follower("n1").ever_alerted() == {SHOP}
 
 
 @slow
@@ -122,7 +135,7 @@ def test_a_restart_of_one_member_hides_no_outage(shop):
     shop = shop(expected_instances={"blog": 1})
     shop.cluster.run(STARTING_TIME)
     shop.cluster.restart("n1")
-    assert [(it.service, it.is_pending) for it in shop.agent("n1").outages()] == [("blog", True)]
+    assert [(it.service, it.is_pending) for it in shop.agent("n1").outages()] == [("blog", False)]
     assert shop.status("n1")[2] == ["1 service(s) down"]
 
 
