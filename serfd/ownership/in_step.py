@@ -1,7 +1,7 @@
 """`keep_in_step`: one function of a plugin makes something outside equal to the cluster."""
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from inspect import isasyncgenfunction, isgeneratorfunction, signature
 from math import inf
 from typing import Any, Literal, TypedDict, Unpack, overload
@@ -327,7 +327,8 @@ class InStep:
         if not self._is_caller:
             return None
         self._runs.begin()
-        members, trust = self._watch.members, self._agent.trust
+        members: Sequence[Member] = self._watch.members
+        trust = self._agent.trust
         if self._remembered is not None:
             members = self._remembered.added_to(members, self._selection)
         refusal = trust.reason

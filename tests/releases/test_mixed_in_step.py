@@ -89,3 +89,21 @@ def test_a_failing_holder_lets_a_drain_of_0_6_0_pass_and_then_hands_over_to_it(
     until("the old member holds", lambda: "old" in calls.read_text()[before:])
     status = SERFCTL, "status", f"-rpc-addr={new.rpc_addr}"
     until("the problem ends", lambda: "out of step" not in run(*status).stdout)
+
+
+def test_no_newer_member_confirms_for_a_holder_of_0_7_0(agents, start_release, tmp_path):
+    (calls := tmp_path / "calls").touch()
+    (folder := tmp_path / "inventory").mkdir()
+    (folder / "inventory.py").write_text(INVENTORY)
+    config = {"services": {"web": {"port": 80}}, "plugin_dirs": [str(folder)]}
+    config["plugins"] = {"inventory": {}}
+    new = agents.start("serfd", "n2", config=config)
+    old = start_release("0.7.0", "n1", config=config)
+    old.join(new)
+    until("a member holds", calls.read_text)
+    moved = run(SERFCTL, "owner", f"-rpc-addr={new.rpc_addr}", "-move=inventory", "-to=n1")
+    assert moved.returncode == 0, moved.stdout + moved.stderr
+
+    words = "-enable", "-wait", "-service=web", "-delay=0s"
+    drained = run(SERFCTL, "maint", f"-rpc-addr={new.rpc_addr}", *words)
+    assert "n2 (inventory: n1, which holds inventory, cannot confirm)" in drained.stdout
