@@ -36,6 +36,7 @@ from serfd.storage.outdated_files import set_aside_after_older_release
 from serfd.subprocesses.pid_file import PidFiles, Program
 from serfd.testing import SerfCluster
 from serfd.wire.sealing import Keyring
+from tests.agent.outages.test_expectations import configure
 from tests.plugins.containers.mock_engine import SOCKET, MockEngine
 from tests.system.processes import free_port
 
@@ -197,6 +198,7 @@ FILES = {
     "last-health.json": Json(("state", "healthy"), WRAPPED),
     "last-instances.json": Json(("state", "healthy", "provider"), WRAPPED),
     "members.json": Json(("state", "present"), WRAPPED),
+    "expected.json": Json(("state",)),
     "votes.json": Json(("state", "memory", "keys"), [*WRAPPED, ("state", "memory")]),
     "rotated-keys.json": rotated_keys,
     "history.sqlite": history,
@@ -231,6 +233,7 @@ WRITERS = {
     "plugins/runner/outcomes.py": ["runner/outcomes"],
     "plugins/webhook/events/alerts.py": ["webhook/alerts.json"],
     "serfd/agent/outages/members_file.py": ["members.json"],
+    "serfd/agent/outages/records_file.py": ["expected.json"],
     "plugins/webhook/problems/told.py": ["PLUGIN/told.json"],
     "serfd/agent/services/last_health.py": ["last-health.json", "last-instances.json"],
     "serfd/agent/services/last_provisions.py": ["last-instances.json"],
@@ -290,6 +293,7 @@ class Site:
             cluster.load("webhook", "chat", url=url, events=["member-failed", "problems"])
             cluster.join("n4")
             cluster.fail("n4")
+            configure(cluster, "n1", web=1, **{"new-b": 1})
             self._change_everything(cluster, "a")
             cluster.stop()
             self.inodes = {path: path.stat().st_ino for path in self.files()}
