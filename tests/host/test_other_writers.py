@@ -13,8 +13,8 @@ pytestmark = pytest.mark.slow
 # The volume has the layout and modes of a ConfigMap of Kubernetes. Its name has a space, which the
 # kernel escapes in its list of mounts.
 SET_UP = """
-mount -t tmpfs -o mode=755 none /mnt
-cd /mnt
+mount -t tmpfs -o mode=755 none /run
+cd /run
 mkdir -p host/volume/..2031 "my plugins"
 touch host/volume/..2031/a.py
 ln -s ..2031 host/volume/..data
@@ -24,13 +24,13 @@ bind() { mount --bind "$1" "my plugins"; mount -o "remount,bind,$2" "my plugins"
 """
 ASK = (
     "import pathlib, serfd.host.other_writers as module; "
-    "print(module.other_writers(pathlib.Path('/mnt/my plugins/a.py')))"
+    "print(module.other_writers(pathlib.Path('/run/my plugins/a.py')))"
 )
 HIDDEN = "chmod 750 host;"
 SECRET = (
     "mount -t tmpfs none 'my plugins'; touch 'my plugins/a.py'; mount -o remount,ro 'my plugins'"
 )
-OPEN = "other users can write to /mnt/my plugins: type chmod go-w '/mnt/my plugins'"
+OPEN = "other users can write to /run/my plugins: type chmod go-w '/run/my plugins'"
 MOUNTS = {
     "a ConfigMap": (f"{HIDDEN} bind host/volume ro", ""),
     "a Secret": (SECRET, ""),
@@ -41,18 +41,18 @@ MOUNTS = {
     ),
     "a volume that is writable at another path": (
         "bind host/volume ro",
-        "other users can write to /mnt/host/volume: type chmod go-w /mnt/host/volume",
+        "other users can write to /run/host/volume: type chmod go-w /run/host/volume",
     ),
     "a read-only view of a directory": ("chmod 777 'my plugins'; bind 'my plugins' ro", OPEN),
     "the sandbox of a service": (f"{SECRET}; export INVOCATION_ID=1", OPEN),
     "a volume that a writable mount covers": (
-        f"{SECRET}; mount -t tmpfs -o mode=755 none /mnt; mkdir -m 777 '/mnt/my plugins'",
+        f"{SECRET}; mount -t tmpfs -o mode=755 none /run; mkdir -m 777 '/run/my plugins'",
         OPEN,
     ),
     "a link out of a volume": (
-        f"{HIDDEN} install -m 666 /dev/null b.py; ln -sf /mnt/b.py host/volume/a.py;"
+        f"{HIDDEN} install -m 666 /dev/null b.py; ln -sf /run/b.py host/volume/a.py;"
         " bind host/volume ro",
-        "other users can write to /mnt/b.py: type chmod go-w /mnt/b.py",
+        "other users can write to /run/b.py: type chmod go-w /run/b.py",
     ),
 }
 
@@ -80,7 +80,7 @@ def test_only_a_volume_that_others_cannot_write_is_safe_whatever_its_modes(kind)
 def test_a_read_only_root_is_no_volume(tmp_path):
     script = f"""
     mount -t tmpfs -o mode=755 none {tmp_path}; cd {tmp_path}
-    mkdir -p proc "mnt/my plugins"; chmod 777 "mnt/my plugins"
+    mkdir -p proc "run/my plugins"; chmod 777 "run/my plugins"
     mount --rbind /proc proc; mount -o remount,ro .
     "$0" -c "import os, serfd.host.other_writers; os.chroot('.'); $1"
     """
