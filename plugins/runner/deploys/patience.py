@@ -31,7 +31,7 @@ class Patience:
     def pause_left(self) -> float:
         """Seconds until a failed attempt may be repeated."""
         pause = _PAUSES.pause(max(1, self._attempts)) if self._has_failed else 0.0
-        return max(0.0, self._ended_at + pause - self._agent.reactor.seconds())
+        return self._seconds_until(self._ended_at + pause)
 
     @property
     def ticket(self) -> float:
@@ -66,4 +66,8 @@ class Patience:
         if self._critical_since is None:
             return 0.0
         since = max(self._critical_since, failure_at)
-        return max(0.0, since + seconds - self._agent.reactor.seconds())
+        return self._seconds_until(since + seconds)
+
+    def _seconds_until(self, moment: float) -> float:
+        now: float = self._agent.reactor.seconds()
+        return max(0.0, moment - now)
