@@ -593,9 +593,9 @@ class GeneratedFile:
             content = await self._on_disk(_content, self._settings.target)
             if content is not None:  # the reload command may have moved the file away
                 self._digest = _digest_of(content)
+        # A file that serfd has not yet replaced, such as a package's own, need not have a digest.
+        is_foreign = not self._digest and await self._is_damaged()
         settings, digest = self._settings, self._digest
-        # A file from before the first rendering, such as a package's own, need not have a digest.
-        is_foreign = not digest and self._expected is None
         if digest is None or is_foreign or not settings.verify or self._runs.is_stopping:
             self._verifier.close()
         else:

@@ -32,7 +32,7 @@ class Program:
         self.reloads = []
 
     def _run(self, argv, *, timeout):
-        if tuple(argv) == VERIFY:
+        if argv[0] in VERIFY:
             return self.answer()
         self.reloads.append(self.agent.reactor.seconds())
         self.load()
@@ -228,12 +228,16 @@ def test_a_rendering_without_a_digest_is_written_and_says_what_it_lacks(cluster,
     assert (program.is_current, program.drains_wait_for) == (True, "")
 
 
-def test_a_file_that_serfd_has_not_yet_rendered_needs_no_digest(cluster, tmp_path):
-    program = Program(cluster, tmp_path, service="gone")
+@pytest.mark.parametrize("settings", [{"service": "gone"}, {"check": (*VERIFY, "{}")}], ids=str)
+def test_a_file_that_serfd_has_not_yet_replaced_needs_no_digest(cluster, tmp_path, settings):
+    program = Program(cluster, tmp_path, **settings)
+    program.answer = lambda: succeed(exited(1))
     program.generated.target.write_text("the package's own\n")
     program.generated.start()
     cluster.run(20)
-    assert not any("verify" in each.cause for each in program.problems)
+    assert ["digest" in each.cause or "verify " in each.cause for each in program.problems] == [
+        False
+    ]
 
 
 def test_a_reload_that_moves_the_file_away_makes_no_new_version(cluster, program):
