@@ -9,6 +9,7 @@ from pathlib import Path
 from twisted.internet.defer import Deferred
 
 from serfd.events import MemberEvent, MemberEventKind
+from serfd.sim.faults import Kind
 from serfd.sim.truth import ALL
 from serfd.subprocesses.process import ProcessResult
 from tests.sweep.audits import ORDERLY, RECOVERY, STARTUP, Complaint
@@ -144,7 +145,7 @@ class Mirrors:
                 one.key == name and one.started_at + STARTUP < at < (one.ended_at or audit.end)
                 for one in self._fleet.started
             )
-            if is_calm and runs:
+            if is_calm and runs and name not in audit.truth.ailing(at, at, {Kind.LEAVE}):
                 yield Complaint(at, f"false end: {process.key} has removed {name}, which runs")
 
     def _fault(self, key, verb, name):
