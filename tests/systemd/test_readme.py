@@ -78,12 +78,12 @@ def test_a_newcomer_gets_from_the_clone_to_a_service_and_can_remove_it(machine: 
 @pytest.mark.skipif("SERFD_DEB" not in os.environ, reason="needs the package: make test-deb")
 def test_the_package_takes_over_the_configuration_and_the_data(machine: Machine) -> None:
     machine.run("serfd --print-drain-unit > /etc/systemd/system/serfd-drain.service")
-    machine.run("systemctl enable --now serfd-drain; serfctl maint -enable -reason moving")
+    machine.run("systemctl enable --now serfd-drain; serfctl maint -enable")
     machine.run(installing("systemctl disable"))
     machine.run(f"cd /srv; {installing('apt install')}", limit=BOOT_LIMIT)
     assert machine.run("systemctl is-enabled serfd") == "enabled\n"
     assert not machine.run("systemctl show -P FragmentPath serfd").startswith("/etc")
-    machine.run("serfctl members | grep web1; serfctl maint | grep moving")
+    machine.run("serfctl members | grep 'web1.*health=maint'; serfctl maint -disable")
     machine.run("rm /var/lib/serfd/roster.txt; systemctl restart serfd; systemctl reload serfd")
     machine.until("grep web1 /var/lib/serfd/roster.txt")
     machine.run("systemctl enable --now serfd-drain")
