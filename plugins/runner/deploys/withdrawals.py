@@ -18,6 +18,8 @@ NODE: Final = ""
 """Stands for the whole member where the id of an instance is expected."""
 
 _TAG_PREFIX: Final = "deploy~"
+_DOWN_PREFIX: Final = _TAG_PREFIX + "down~"
+"""The rules for expected services read the tags with this prefix (docs/concepts/services.md)."""
 
 
 def is_left_without_instance(member: Member, service: str) -> bool:
@@ -60,6 +62,8 @@ class Withdrawals:
         self._problems = ProblemSet(agent.report_problem)
         self._left: dict[tuple[str, str], tuple[Withdrawal, str]] = {}
         """By scope, the withdrawals of failed deploys that are listed as problems, and why."""
+        self._broken: set[str] = set()
+        """The services whose instances here are critical or gone, or were so before a deploy."""
         self.close = agent.registry.follow_withdrawals(self.make_known)
         agent.watch(lambda it: it.name == agent.name, self.make_known, trusted=False)
         self.make_known()
@@ -159,7 +163,30 @@ class Withdrawals:
             it.scope: (it, self._explain(it)) for it in withdrawals if it.step in ENDINGS
         }
         self._list_problems(self._left.values(), missing)
-        self._set_tags({_TAG_PREFIX + each: "no-instance" for each in sorted(missing)})
+        others = set(self._services.values()) - services
+        self._broken = (self._broken & services) | set(filter(self._is_broken, others))
+        down = {each for each in self._broken & services if not self._is_served(each)}
+        down |= {self._service_of(each) for each, _ in self._left.values()} - {""}
+        self._set_tags(
+            {_TAG_PREFIX + each: "no-instance" for each in sorted(missing)}
+            | {_DOWN_PREFIX + each: "1" for each in sorted(down) if not self._is_taken_out(each)}
+        )
+
+    def _is_broken(self, service: str) -> bool:
+        own = self._agent.catalog.instances([self._agent.me], service)
+        return all(each.health == "critical" for each in own)
+
+    def _is_served(self, service: str) -> bool:
+        return any(each.is_healthy for each in self._agent.services(service))
+
+    def _is_taken_out(self, service: str) -> bool:
+        """Whether an operator, too, has put this member's instances of a service in maintenance."""
+        instances = self.instances(service)
+        return any(
+            each.service == service if each.service else each.instance in instances
+            for each in self._agent.registry.withdrawals()
+            if not each.is_unattended
+        )
 
     def _all(self) -> list[Withdrawal]:
         return [each for each in self._agent.registry.withdrawals() if each.author == "deploy"]
@@ -185,9 +212,10 @@ class Withdrawals:
         self._problems.replace(problems)
 
     def _set_tags(self, wanted: Mapping[str, str]) -> None:
-        """Set the tags that name the services which a deploy has left here without an instance.
+        """Set the tags that name the services which a deploy leaves without an instance, or down.
 
-        The tags make the next deploy of such a service include this member.
+        The former make the next deploy of such a service include this member. The latter tell other
+        members that this maintenance excuses no outage.
         """
         agent = self._agent
         current = {tag: it for tag, it in agent.me.tags.items() if tag.startswith(_TAG_PREFIX)}
