@@ -43,6 +43,10 @@ class Audit:
         self._now = 0.0
         self._without_reporter = deque()
         """The seconds of the last two minutes in which no reporter could reach the receiver."""
+        self._warned_at = {}
+        """When a warning last fired as an alert, by its kind and subject."""
+        self._opened_at = {}
+        """Since when the chat has had each warning that is still open, by its key."""
 
     @property
     def is_all_well(self):
@@ -81,6 +85,8 @@ class Audit:
     def alerts(self, firing):
         """Judge the alerts that fire now. Only a missing one is excused by a lack of reporters."""
         told = set(map(_thing_of_alert, firing))
+        warnings = (labels for labels in firing if labels.get("severity") == "warning")
+        self._warned_at |= {(it["kind"], it.get("subject", "")): self._now for it in warnings}
         can_post = len(self._without_reporter) <= BRIEF
         for thing, spell in self._due():
             state = "down" if spell.is_down else "well"
@@ -109,6 +115,16 @@ class Audit:
             for post in still_open:
                 if post["severity"] == "critical" and post not in unknown:
                     self._complain(f"false message: all is well, but not for {post['summary']}")
+        self._judge_warnings([it for it in still_open if it not in unknown], can_post=can_post)
+
+    def _judge_warnings(self, still_open, *, can_post):
+        """The key of a warning must be ended too, even if its problem has gone on as an outage."""
+        warnings = {it.get("key"): it for it in still_open if it["severity"] == "warning"}
+        self._opened_at = {key: self._opened_at.get(key, self._now) for key in warnings}
+        for key, post in warnings.items() if self.is_all_well and can_post else ():
+            warned_at = self._warned_at.get((post["kind"], post["subject"]), 0.0)
+            if self._now - max(warned_at, self._opened_at[key]) > PATIENCE:
+                self._complain(f"no end: the key of {post['summary']} is still open")
 
     def status(self, asker, status, starting, *, is_alone=False):
         """Judge a member's `status -all`; the daemons of the hosts in `starting` are starting.

@@ -13,7 +13,7 @@ RETURN_TIMEOUT = 150.0
 STORY = 360.0
 """Seconds within which all faults begin."""
 CHAT = "chat.test"
-_FIELDS = "state severity kind subject cause name service instance summary"
+_FIELDS = "key state severity kind subject cause name service instance summary"
 JUDGED = json.dumps({name: f"${name}" for name in _FIELDS.split()})
 _ABSENCES = ("crash", "reboot", "pause", "restart_daemon", "cut_off")
 
@@ -43,7 +43,7 @@ class OutagePlan:
     give_up_after: float = 0.0
     """Seconds after which a holder whose start fails lets another try; 0 for never."""
     expecting: list[str] = field(default_factory=list)
-    """The hosts whose `expected_instances` has one container of `web` for each engine."""
+    """The hosts whose `expected_instances` has all instances of `web` and of `app`."""
     chat: str = "judged"
     """`judged`: the chat gets a post for each problem, with its fields; `slack`: as people do."""
     steps: list[Action] = field(default_factory=list)
@@ -76,6 +76,9 @@ class OutagePlan:
             at, seconds = rng.uniform(0, STORY), rng.uniform(150, 450)
             victims = rng.choice((sorted(plan.engines), [rng.choice(sorted(plan.engines))]))
             plan.steps.append(Action(at, "remove_containers", (seconds, *victims)))
+        if rng.random() < 0.3:
+            at, seconds = rng.uniform(0, STORY), rng.uniform(250, 450)
+            plan.steps.append(Action(at, "fill_disk", (seconds, rng.choice(names))))
         plan.steps.sort()
         return plan
 
@@ -134,7 +137,10 @@ class OutagePlan:
             db["give_up_after"] = f"{self.give_up_after}s"
         plugins = {
             "owner": {"things": {"db": db}},
-            "health": {"checks": {"disk": {"command": ["disk"], "interval": "10s"}}},
+            "health": {
+                "checks": {"disk": {"command": ["disk"], "interval": "10s"}},
+                "report_warnings": True,
+            },
         }
         if name in self.engines:
             plugins["containers"] = {"socket": SOCKET}
@@ -158,13 +164,14 @@ class OutagePlan:
                 "plugin": "webhook", "url": f"http://{CHAT}/", "events": ["problems"], "once": True,
                 "once_tags": {"alerts": "yes"},
             } | ({"format": "slack"} if self.chat == "slack" else {"body": JUDGED})  # fmt: skip
+        expected = {"web": len(self.engines), "app": len(self.apps)}
         roles = {"db": self.candidates, "alerts": self.reporters}
         app = {"port": 81, "check": {"command": ["app"], "interval": "10s"}}
         return {
             "node_name": name, "retry_join": self.names, "retry_interval": "5s",
             "tags": {tag: "yes" for tag, hosts in roles.items() if name in hosts},
             "services": {"app": app} if name in self.apps else {},
-            "expected_instances": {"web": len(self.engines)} if name in self.expecting else {},
+            "expected_instances": expected if name in self.expecting else {},
             "return_timeout": f"{RETURN_TIMEOUT}s", "plugin_dirs": [bundled_plugins()],
             "state_dir": str(folder), "enable_compression": False, "plugins": plugins,
         }  # fmt: skip

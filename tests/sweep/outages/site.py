@@ -58,7 +58,7 @@ class Alertmanager:
 
 
 class Chat:
-    """Keeps all that is posted, and the last word about each problem."""
+    """Keeps all that is posted, and the last word about each key."""
 
     def __init__(self, site):
         self._site = site
@@ -89,7 +89,7 @@ class Chat:
         ]
 
     def still_open(self):
-        """Return the last post about each problem whose end has not been posted."""
+        """Return the last post about each key whose end has not been posted."""
         return [post for post in self._last.values() if post["state"] == "firing"]
 
     def post(self, reporter, body):
@@ -98,8 +98,7 @@ class Chat:
         if "text" in post:
             self.messages.append(post["text"])
         else:
-            is_resource = post["subject"] == "owner db" and post["severity"] == "critical"
-            key = "resource" if is_resource else post["kind"], post["subject"], post["name"]
+            key = post["key"]
             self._last[key], self._knowing[key] = post, {reporter}
             self._unknown_at.pop(key, None)
 
@@ -159,9 +158,9 @@ class Host:
             if program == "deploy":
                 site.record.note(self.name, "runs", f"`deploy`{'' if works else ', which fails'}")
                 site.deploys.ran(self.name, works=works)
-            result = ProcessResult(
-                0 if works else 2, b"", b"", timed_out=False, seconds=PROGRAM_TIME
-            )
+            warns = program == "disk" and self.faults["reserve"]
+            status = (1 if warns else 0) if works else 2
+            result = ProcessResult(status, b"", b"", timed_out=False, seconds=PROGRAM_TIME)
             daemon.reactor.callLater(0, lambda: ended.called or ended.callback(result))
 
         ended, works, daemon = Deferred(), not self.faults[program], self.daemon
@@ -321,6 +320,11 @@ class Site(Cluster):
 
     def fail_check(self, seconds, key, program):
         self._break(seconds, self.hosts[key], program)
+
+    def fill_disk(self, seconds, key):
+        """The check `disk` warns for the first half of the time, and then fails."""
+        self._break(seconds, self.hosts[key], "reserve")
+        self.after(seconds / 2, self.fail_check, seconds / 2, key, "disk")
 
     def fail_database(self, seconds):
         """All instances of `app` need it. Each host notices that at its own next check."""

@@ -119,7 +119,7 @@ def test_a_post_is_excused_only_while_all_who_can_know_of_it_stay_away(
         plan=SimpleNamespace(reporters=hosts), hosts=hosts, side=set(),
         record=SimpleNamespace(note=lambda *_: None),
     )  # fmt: skip
-    chat, post = Chat(site), {"kind": "member", "subject": "n2", "name": "", "summary": "failed"}
+    chat, post = Chat(site), {"kind": "member", "subject": "n2", "key": "k", "summary": "failed"}
     chat.post("n1", json.dumps(post))
     for now in range(60):
         site.now = now
@@ -127,6 +127,24 @@ def test_a_post_is_excused_only_while_all_who_can_know_of_it_stay_away(
         hosts["n2"].is_in_touch = now not in other_away
         chat.tick()
     assert chat.unknown(BRIEF, PATIENCE) == [post] * is_excused
+
+
+@pytest.mark.parametrize("still_fires", [False, True])
+def test_the_key_of_a_warning_that_is_over_must_be_ended(still_fires):
+    audit = Audit(Shares())
+    warning = {
+        "kind": "check",
+        "subject": "load",
+        "severity": "warning",
+        "cause": "",
+        "summary": "",
+    }
+    for now in 0, PATIENCE + 1:
+        audit.take(now, {WEB: WELL}, has_reporter=True)
+        audit.alerts([warning | {"alertname": "SerfProblem"}] if still_fires or not now else [])
+        audit.chat([warning])
+    complaints = [what.partition(":")[0] for _, what in audit.complaints]
+    assert complaints == ([] if still_fires else ["no end"])
 
 
 def test_a_plan_can_be_stored(tmp_path):

@@ -50,6 +50,9 @@ class Truth:
         """When each was last paused, cut off or without power. A restart changes no verdict."""
         self._was_stopped = dict.fromkeys(site.hosts, False)
         """Whether each host's container was stopped when the others could last hear of it."""
+        self._witnesses = {"app": set(), "web": set()}
+        """The hosts that expect a service, and have seen it down since it last served."""
+        self._down_since = dict.fromkeys(self._witnesses, inf)
 
     def states(self):
         """Return the state of each thing that has one now."""
@@ -62,6 +65,8 @@ class Truth:
                 self._was_stopped[key] = host.container in ("stopped", "absent")
         if site.link != "whole":  # the sides rightly disagree about all else
             is_plain = site.link == "broken" and all(it.power == "on" for it in site.hosts.values())
+            self._witnesses = {service: set() for service in self._witnesses}
+            self._down_since = dict.fromkeys(self._witnesses, inf)
             return {LINK: State(is_down=True, hosts=tuple(site.hosts))} if is_plain else {}
         found = {Thing("member", key): self._member(host) for key, host in site.hosts.items()}
         for service, keys in ("app", plan.apps), ("web", plan.engines):
@@ -70,7 +75,9 @@ class Truth:
             found |= {
                 Thing("instance", instance, it.name): self._instance(it, service) for it in hosts
             }
-            found[Thing("service", service)] = self._service(hosts, service)
+            found[Thing("service", service)] = self._as_expected(
+                hosts, service, self._service(hosts, service)
+            )
         found[Thing("check", "disk")] = self._check()
         found[Thing("resource", "db")] = self._resource()
         found[Thing("job", "backup")] = self._job(site.hosts[plan.worker])
@@ -129,8 +136,8 @@ class Truth:
             return None  # the deploy drains the only instance that works
         if well:
             return well[0]
-        if not states and service == "web" and self._site.plan.expecting:
-            return self._vanished(hosts)
+        if not states and self._site.plan.expecting:
+            return self._vanished(hosts) if service == "web" else None
         if not states:
             return WELL if all(self._is_there(it) or it.is_written_off for it in hosts) else None
         is_unheard_of = service == "web" and any(self._was_stopped[it.name] for it in wanted)
@@ -140,25 +147,55 @@ class Truth:
         return State(is_down=True, limit=max(state.limit for state in states), hosts=knowing)
 
     def _vanished(self, hosts):
-        """Only a host with the setting knows that `web` should run, once its own start is over."""
-        site = self._site
-        knowing = tuple(
-            key for key in site.plan.expecting
-            if site.now - self.absent_at[key] > STARTING_TIME
-            and not self._time_to_return(site.hosts[key])
-        )  # fmt: skip
+        """Only a host with the setting knows that `web` should run."""
+        knowing = self._expecting()
         if not (knowing and all(self._is_there(it) or it.is_written_off for it in hosts)):
             return None
         # What has vanished during a reboot is expected back.
         limit = RETURN_TIMEOUT if any(map(self._time_to_return, hosts)) else 0.0
         return State(is_down=True, limit=limit, hosts=knowing)
 
+    def _as_expected(self, hosts, service, state):
+        """Return the state of a service for the hosts that expect it, given that for all others.
+
+        A failed deploy excuses nothing, a reboot excuses only its own instance, and neither ends
+        an outage.
+        """
+        site, knowing = self._site, self._expecting()
+        has_failed = service == "app" and all(
+            site.deploys.outcomes[it.name] == "failed" and self._is_there(it) for it in hosts
+        )
+        if has_failed and knowing:
+            state = State(is_down=True, hosts=(*knowing, *(it.name for it in hosts)))
+        if state is None or not state.is_down:
+            self._witnesses[service], self._down_since[service] = set(), inf
+            return state
+        is_planned = all(it.power == "rebooting" or self._time_to_return(it) for it in hosts)
+        witnesses = tuple(key for key in knowing if key in self._witnesses[service])
+        if state.limit and (excusing_nothing := witnesses if is_planned else knowing):
+            state = State(is_down=True, hosts=state.hosts + excusing_nothing)
+        since = inf if state.limit or not knowing else min(self._down_since[service], site.now)
+        self._down_since[service] = since
+        if site.now - since > STARTING_TIME:
+            self._witnesses[service].update(knowing)
+        return state
+
+    def _expecting(self):
+        """Return the hosts with expectations whose own start is over. A restart is no new start."""
+        site = self._site
+        return tuple(
+            key for key in site.plan.expecting
+            if site.now - self._lost_at[key] > STARTING_TIME
+            and not self._time_to_return(site.hosts[key])
+        )  # fmt: skip
+
     def _check(self):
         """The same problem on several members is one alert."""
         failing = [host for host in self._site.hosts.values() if host.faults["disk"]]
         if there := [host for host in failing if self._is_there(host)]:
             return State(is_down=True, limit=self._time_to_return(there[0]), hosts=(there[0].name,))
-        return None if failing else WELL
+        warns = any(host.faults["reserve"] for host in self._site.hosts.values())
+        return None if failing or warns else WELL
 
     def _resource(self):
         """Only its candidates know of it. If none is there, their own alerts stand for it."""
