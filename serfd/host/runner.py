@@ -59,6 +59,9 @@ CRASHES_MAX = 3
 aside instead of being delivered again."""
 
 log = logging.getLogger("serfd.hooks.runner")
+_calls_log = logging.getLogger("serfd.hooks_called")
+"""No child of `serfd.hooks`, whose DEBUG lines the testing kit collects for tests to compare.
+`serfctl plugin try` shows it, as it shows every logger whose name begins so."""
 
 REST = Backoff(first=1.0, longest=60.0)
 """The growing pauses, in seconds, before serfd calls a plugin that keeps failing again."""
@@ -483,8 +486,8 @@ class PluginRunner:
         return result if isinstance(result, Deferred) else succeed(result)
 
     def _log_call(self, call: HookCall) -> None:
-        if is_read(log, logging.DEBUG) and call.hook in self.plugin.hooks:
-            log.debug("plugin %s: calling %s", self.plugin.name, call)
+        if is_read(_calls_log, logging.DEBUG) and call.hook in self.plugin.hooks:
+            _calls_log.debug("plugin %s: calling %s", self.plugin.name, call)
 
     def _enter(self, state: PluginState) -> None:
         assert state in NEXT[self._state], f"{self._state} → {state}"

@@ -41,13 +41,14 @@ def test_the_success_of_another_hook_does_not_hide_the_failures(serf_cluster, ow
 
 
 @pytest.mark.parametrize("own_process", [False, True])
-def test_each_call_of_a_hook_that_the_plugin_has_is_logged(serf_cluster, own_process):
+def test_each_call_of_a_hook_that_the_plugin_has_is_logged(serf_cluster, own_process, caplog):
+    caplog.set_level(logging.DEBUG, "serfd.hooks_called")
     cluster = serf_cluster(2)
     cluster.load(Pager, own_process=own_process)
     cluster.join("n3")
     cluster.leave("n3")
-    calls = [line.partition("plugin pager: calling ")[2] for line in cluster.log.splitlines()]
-    assert list(filter(None, calls)) == ["member_join('n3')"]
+    calls = [each.getMessage() for each in caplog.records if each.name == "serfd.hooks_called"]
+    assert calls == ["plugin pager: calling member_join('n3')"]
 
 
 def test_a_level_that_only_the_ring_keeps_is_not_read():
