@@ -101,6 +101,8 @@ class Plan:
     """Whether a deploy's new container has another id."""
     converges: bool = False
     """Whether deploys are signed, and machines that differ from the last success catch up."""
+    retries: bool = False
+    """Whether they repeat an attempt that has failed."""
     stable_for: float = 0.0
     requires: bool = False
     """Whether the resource requires that service, which some candidates may lack."""
@@ -302,10 +304,14 @@ class Plan:
                 )
             case "refusal":
                 arguments = key, deploys.REFUSED, rng.choice(self.deployed[1:])
+        is_refused = deploys.REFUSED in arguments
         self.steps.append(Action(at, "deploy", arguments))
         if rng.random() < 0.3:
             arguments = rng.choice(self.deployed), rng.uniform(0.2, 3)
             self.steps.append(Action(at + rng.uniform(5, 30), "restart_daemon", arguments))
+        self.retries = rng.random() < 0.6
+        if self.retries and is_refused:
+            self.steps.append(Action(at + rng.uniform(20, 80), "repair_registry", ()))
         self.seconds += 90
 
     def _draw_mishap(self, rng):
