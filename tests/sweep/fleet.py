@@ -23,6 +23,7 @@ from serfd.testing.virtual_machine import EPOCH
 from tests.sweep.audits import Span
 from tests.sweep.clock_rates import NodeAtRate
 from tests.sweep.deploys import Deploys
+from tests.sweep.mirrors import Mirrors
 from tests.sweep.mishaps import DISK, PROGRAM, Mishaps
 from tests.sweep.outputs import OUTPUTS, File
 from tests.sweep.ownership import TIMEOUT
@@ -88,8 +89,10 @@ class Machine:
         if program in ("gained", "lost", "once", "up", "down", "rank"):
             fleet.record.note(self.name, "runs", f"`{program}`")
         if program == "once":
-            _, announcement = fleet.log[-1]  # the runner logs the id just before
-            fleet.once_runs.append((fleet.now, self.name, announcement.getMessage()))
+            # The runner has just logged the id; a full disk may have logged something since.
+            lines = (record.getMessage() for _, record in reversed(fleet.log))
+            announcement = next((it for it in lines if it.startswith("Running job 'once'")), "")
+            fleet.once_runs.append((fleet.now, self.name, announcement))
         if program == "gained":
             self._take()
         if program == "up" and self.following is None:
@@ -165,6 +168,7 @@ class Fleet(Cluster):
         """The times at which machines asked for a lease in order to start its resource."""
         self.mishaps = Mishaps(self)
         self.deploys = Deploys(self)
+        self.mirrors = Mirrors(self)
         self.without_state = set()
         """The processes whose predecessor could not store what it knew as a voter."""
         self.once_runs = []

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from serfd.package_files import bundled_plugins
 from serfd.sim.faults import Fault, Kind, draw_faults
-from tests.sweep import deploys
+from tests.sweep import deploys, mirrors
 from tests.sweep.outputs import OUTPUTS
 
 SIZES = {(3, 3): 400, (4, 5): 480, (6, 9): 100, (10, 20): 16, (21, 50): 4}
@@ -108,6 +108,8 @@ class Plan:
     """Whether the resource requires that service, which some candidates may lack."""
     give_up_after: float = 0.0
     wait_for_restart: float = 0.0
+    mirrors: dict[str, str] = field(default_factory=dict)
+    """The machines with a user's plugin or scripts that mirror the members, and of which kind."""
     steps: list[Fault | Action] = field(default_factory=list)
 
     @classmethod
@@ -163,6 +165,8 @@ class Plan:
         plan._add_fitness(Random(f"{seed} fitness"))
         plan._add_missed_deploys(Random(f"{seed} versions"))
         plan._add_bad_deploy(Random(f"{seed} brakes"))
+        plan.mirrors, steps = mirrors.draw(plan, Random(f"{seed} mirrors"))
+        plan.steps += map(Action._make, steps)
         if plan.join != [NAME] and plan._has_start_without_a_way_in():
             plan.join = names
         return plan
@@ -385,7 +389,7 @@ class Plan:
         if name in self.acting:
             plugins |= self._acting(edits)
         jobs, balancer = deploys.tables(self, name, folder)
-        plugins |= balancer
+        plugins |= balancer | mirrors.tables(self, name, edits)
         if jobs:
             plugins.setdefault("runner", {"jobs": {}})["jobs"] |= jobs
             plugins["runner"] |= {"secret": deploys.SECRET} if self.converges else {}
@@ -395,7 +399,7 @@ class Plan:
             plugins["health"] = {"checks": {"web": {"command": ["check"], "interval": "10m"}}}
         return {
             "node_name": name, "tags": tags, "retry_join": self.join, "retry_interval": "5s",
-            "plugin_dirs": [bundled_plugins()],  # saves the search among installed packages
+            "plugin_dirs": [bundled_plugins(), mirrors.FOLDER],  # no search among packages
             "state_dir": str(folder), "enable_compression": False, "plugins": plugins, **more,
         }  # fmt: skip
 

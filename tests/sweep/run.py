@@ -19,7 +19,7 @@ from serfd.sim.inflict import inflict
 from serfd.sim.process import MET, End
 from serfd.sim.truth import Shares, Spell, Truth
 from serfd.testing.virtual_machine import EPOCH
-from tests.sweep import deploy_audits, operators
+from tests.sweep import deploy_audits, mirrors, operators
 from tests.sweep.audits import REACTION, RECOVERY, Audit, Complaint
 from tests.sweep.fitness import Fitness
 from tests.sweep.fleet import Fleet
@@ -71,7 +71,7 @@ class Run:
             if isinstance(step, Fault):
                 fleet.after(step.at, self._inflict, step)
             else:
-                actors = fleet.mishaps, fleet.deploys, fleet
+                actors = fleet.mishaps, fleet.deploys, fleet.mirrors, fleet
                 actor = next(one for one in actors if hasattr(one, step.method))
                 fleet.after(step.at, getattr(actor, step.method), *step.arguments)
         self._watch(plan.seconds)
@@ -141,9 +141,11 @@ class Run:
         yield from deploy_audits.complaints(fleet.deploys.log, audit, plan.healthy_min, forced)
         yield from deploy_audits.brakes(fleet, audit)
         yield from self._backends()
+        yield from fleet.mirrors.false_ends(audit)
         yield from audit.overlaps(one for one in fleet.programs if one.what in ("once", "long"))
         for at, record in fleet.log:
-            if "Traceback" in (details := details_of(record) or ""):
+            details = details_of(record) or ""
+            if "Traceback" in details and not details.rstrip().endswith(mirrors.REFUSAL):
                 yield Complaint(at, f"error: {record.name}: {record.getMessage()}\n{details}")
 
     def _until_given_up(self, held):
@@ -173,6 +175,7 @@ class Run:
         quorum = self._quorum if plan.job_has_quorum else 0
         yield from audit.turns(*self._turns(), plan.candidates, full_disks, quorum)
         yield from deploy_audits.versions_in_the_end(fleet, audit)
+        yield from fleet.mirrors.unsettled(audit, WARM_UP + plan.seconds)
         heard = {process: _heard(process) for process in fleet.started}
         for check in self._posts, self._new_events, self._old_events:
             yield from check(audit, heard)
