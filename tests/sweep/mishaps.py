@@ -185,6 +185,9 @@ class Mishaps:
             return
         if machine.takes_orders and not machine.daemon.agent.registry.maintenance():
             self._end(mishap)
+            # The daemon that has forgotten it may have acted since its start, before this look.
+            if (started_at := self._fleet.processes[machine.name].started_at) > mishap.since:
+                mishap.until = started_at
         else:
             self._fleet.after(0.1, lambda: self._end_when_forgotten(machine, mishap))
 

@@ -275,6 +275,8 @@ class Ownership:
         successor = min(later, key=lambda one: one.since, default=Span("", "", self._end))
         if (gap := successor.since - held.until) > HANDOVER:
             yield Complaint(held.until, f"slow handover: {gap:.2f} s after {held.who}")
+        elif successor.who == held.who and self._has_reloaded(held.who, held.until):
+            return  # a reload restarts a resource where it is, and compares no scores
         elif (scores := self._plan.scores) and not self._is_moved(held.until):
             times = held.until - REACTION, held.until
             able = [key for key in self._voters if all(self._is_able(key, at) for at in times)]
@@ -287,11 +289,14 @@ class Ownership:
         moves = (one for one in self._fleet.moves if one.who != away_from)
         return any(one.since <= at <= one.until + LEASE for one in moves)
 
+    def _has_reloaded(self, key, at):
+        return any(one.who == key and at - TIMEOUT <= one.time <= at for one in self._reloads)
+
     def _is_ordered_to_stop(self, key, at):
         takes_to_start = self._plan.takes["gained"]  # `lost` waits for it
         return (
             key in self._truth.ailing(at - REACTION, at, DOWN)
-            or any(one.who == key and at - TIMEOUT <= one.time <= at for one in self._reloads)
+            or self._has_reloaded(key, at)
             or any(self._mishap(MAINTENANCE, key, time) for time in (at - TIMEOUT, at))
             or self._mishap(PROGRAM, key, at)
             or self._fitness.may_be_unfit(key, at - takes_to_start, at)
