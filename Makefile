@@ -286,9 +286,11 @@ release:  ## build all files of a release in dist: source, wheel, Debian package
 		--pyproject build/deb/pyproject.toml --output-reproducible --output-file dist/serfd-$(VERSION).cdx.json
 	cd dist && sha256sum * > SHA256SUMS
 
-test-deb: deb  ## install, upgrade and purge the package in a booted SUITE=bookworm; needs root
+test-deb: deb .venv/dev  ## install, upgrade and purge the package in a booted SUITE=bookworm; needs root
 	lintian --display-info --fail-on error,warning dist/*.deb
 	scripts/test-deb $(or $(SUITE),$(if $(filter debian,$(LIBRARIES)),trixie,bookworm)) $(UPGRADED)
+	$(if $(filter own,$(LIBRARIES)),SERFD_DEB=$$(realpath dist/serfd_*.deb) SERFD_INTEROP=required \
+		$(BIN)/pytest tests/systemd/test_readme.py -k takes_over)
 
 test-site: deb .venv/dev  ## follow whole-site.md and second-week.md on booted machines, with the package and Docker; needs root
 	SERFD_DEB=$$(realpath dist/serfd_*.deb) SERFD_INTEROP=required $(BIN)/pytest $(REPORT) \
