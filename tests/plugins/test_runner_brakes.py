@@ -238,6 +238,8 @@ def test_a_member_whose_instance_has_vanished_goes_back_too(site):
     site.deploy(2, seconds=15)
     vanish(site, "n2")
     run_until(site, lambda: ("n2", 1) in site.runs)
+    site.cluster.run(3)
+    assert site.runs[3:] == [("n2", 1)], "the others wait for it"
     _ = site.agent("n2").registry.register("web", {"port": 80})
     run_until(site, lambda: site.served() == dict.fromkeys(site.webs, 1))
 

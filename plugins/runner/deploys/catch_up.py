@@ -5,7 +5,7 @@ member also runs that deploy's job by itself: once, or with `converge_retry` unt
 `peers.py` has the brakes on that.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import partial
 from typing import NamedTuple, Protocol
 
@@ -205,7 +205,7 @@ class CatchUp:
             self._asked_in_round = self._exchange.rounds
             # A critical member also looks for one that catching up has cured.
             is_critical = self._patience.is_critical
-            asked = self._deployer.roster(target.job) if is_critical else self._brakes(target)
+            asked = self._members_for(target.job) if is_critical else self._brakes(target)
             _ = self._agent.as_task(self._ask_again(asked))
 
     def _target(self) -> _Target:
@@ -317,6 +317,12 @@ class CatchUp:
         except Refused as error:
             return None, f"repeat that deploy, whose request cannot be used again: {error}"
 
+    def _members_for(self, job: Job) -> set[str]:
+        """Return the members that may catch up, even if a deploy has cost them their instances."""
+        deployed = {name for each in self._ledger.of(self._service) for name in each.parts}
+        selected = {each.name for each in self._agent.members(tags=job.tags)}
+        return {*self._deployer.roster(job), *(deployed & selected)}
+
     def _serves(self) -> bool:
         agent = self._agent
         return any_works(agent.catalog.instances([agent.me], self._service))
@@ -400,7 +406,7 @@ class CatchUp:
     async def _has_turn(self, wanted: Record, job: Job) -> bool:
         """Ask the other members. One that is out of use waits for them only to repeat the job."""
         assert self._peers is not None
-        peers, members = self._peers, partial(self._deployer.roster, job)
+        peers, members = self._peers, partial(self._members_for, job)
         if self._standing is Standing.WAITING:
             return await peers.has_place(members, job.at_once or 1)
         is_repeat = self._standing is Standing.FAILED
@@ -411,7 +417,7 @@ class CatchUp:
             await peers.ask(members())  # for `_brakes`
         return self._withdrawals.is_kept_out(self._service) if is_repeat else not self._serves()
 
-    async def _ask_again(self, members: list[str]) -> None:
+    async def _ask_again(self, members: Collection[str]) -> None:
         """Ask the members whose failures stop this one whether they have been repaired."""
         assert self._peers is not None
         await self._peers.ask(members)
