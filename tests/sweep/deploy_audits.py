@@ -1,6 +1,7 @@
 """Audits what drains and deploys promise, by the samples in a `deploys.Log`."""
 
-from itertools import pairwise
+from itertools import combinations, pairwise
+from math import inf
 
 from serfd.sim.faults import Kind
 from serfd.sim.truth import DOWN, SILENT
@@ -27,8 +28,10 @@ def complaints(log, audit, healthy_min, forced=()):
 def versions_in_the_end(fleet, audit):
     """With `converge`, all machines agree on the last success, and have that version.
 
-    One may differ only if it says so, and serves nothing, is needed for `healthy_min`, or has
-    stopped because an attempt has failed elsewhere.
+    One may differ only if it says so, and is needed for `healthy_min`, serves nothing because its
+    attempt has failed, or has stopped because another's has. With `converge_retry`, a failure is
+    an excuse only while the job cannot succeed there, or that machine is down or was returned by
+    an operator. Then one without a container is judged too.
     """
     plan, log, now = fleet.plan, fleet.deploys.log, fleet.now
     if not plan.converges:
@@ -42,21 +45,39 @@ def versions_in_the_end(fleet, audit):
         yield Complaint(now, f"versions in the end: the last successes are {wanted}")
     installed = {key: version for _, key, version in log.installs}
     serving = {key for key, health in log.samples[-1].healths.items() if health == "passing"}
-    for key in filter(fleet.deploys.has_container, up):
+    failed = _failed_to_catch_up(log)
+    if plan.retries:
+        failed = {key for key in failed if key not in up or _stays_failed(fleet, key, wanted[key])}
+    for key in up:
+        has_container = fleet.deploys.has_container(key)
+        if not (has_container or plan.retries) or wanted[key] is None:
+            continue
         is_told = any(it.subject == f"version of {SERVICE}" for it in agents[key].problems())
-        is_needed = len(serving - {key}) < plan.healthy_min
-        has_given_up = key not in serving and any(
-            "one attempt" in it.remedy for it in agents[key].problems()
-        )
-        has_stopped = any(
+        is_needed = key in serving and len(serving - {key}) < plan.healthy_min
+        has_given_up = key in failed and (key not in serving or _is_returned(log, key))
+        has_stopped = key in serving and any(
             f"has failed on {other}:" in it.remedy
-            for other in _failed_to_catch_up(log)
+            for other in failed
             for it in agents[key].problems()
         )
         is_excused = is_told and (is_needed or has_given_up or has_stopped)
         if installed.get(key) != wanted[key] and not is_excused:
             has = f"{key} has {installed.get(key)}, not {wanted[key]}"
             yield Complaint(now, f"version in the end: {has}")
+        elif plan.retries and key in log.samples[-1].catching_up and not is_excused:
+            yield Complaint(now, f"still out in the end: {key} has not finished catching up")
+
+
+def _stays_failed(fleet, key, version):
+    """Whether no repetition can end a machine's failure."""
+    is_hopeless = version is not None and not fleet.deploys.can_install(key, version)
+    return is_hopeless or _is_returned(fleet.deploys.log, key)
+
+
+def _is_returned(log, key):
+    """Whether an operator has ended all withdrawals on a machine since its last job began."""
+    jobs = [it for it in log.jobs if it.who == key]
+    return bool(jobs) and _is_overridden(log, jobs[-1], inf)
 
 
 def _failed_to_catch_up(log):
@@ -76,6 +97,7 @@ def brakes(fleet, audit):
     """Yield what deploys that should have stopped, and steps that nobody asked for, have done."""
     log, truth, judges = fleet.deploys.log, audit.truth, audit.shares.judges
     yield from _automatic_steps(log, audit, fleet.plan.at_once)
+    yield from _repetitions(log, audit)
     for at, stopper, version in log.stops:
         ailing = truth.ailing(at - SETTLED, at + SPREAD)
         for key in fleet.plan.deployed:
@@ -93,10 +115,15 @@ def brakes(fleet, audit):
 
 
 def _automatic_steps(log, audit, at_once):
-    """At most `at_once` machines stop serving unasked, and none after that has failed on one."""
-    out = set()
+    """At most `at_once` machines stop serving unasked.
+
+    None does while one that served nothing is catching up, or after that has failed on one.
+    """
+    out, served_at = set(), {}
     for before, after in pairwise(log.samples):
-        taken = {key for key in after.catching_up - out if before.healths.get(key) == "passing"}
+        serving = {key for key, it in before.healths.items() if it == "passing"} - before.failing
+        served_at |= dict.fromkeys(serving, before.at)
+        taken = (after.catching_up - out) & serving
         out = (out & after.catching_up) | taken
         if not taken:
             continue
@@ -104,6 +131,9 @@ def _automatic_steps(log, audit, at_once):
         ended = (it for it in latest if it.until < after.at - SPREAD)
         failed = {it.who for it in ended if it in log.failed_catch_ups}
         failed &= after.catching_up - taken
+        running = (it for it in log.catch_ups if it.since - SPREAD < after.at < it.until)
+        idle = {it.who for it in running if served_at.get(it.who, 0.0) < after.at - SPREAD}
+        repairing = idle - out
         # A machine does not ask those that it takes for failed.
         ailing = audit.truth.ailing(after.at - SETTLED, after.at, SILENT)
         if audit.shares.judges("automatic steps do no harm", ailing.isdisjoint(taken)):
@@ -111,6 +141,23 @@ def _automatic_steps(log, audit, at_once):
                 yield Complaint(after.at, f"more than at_once: {sorted(out)} catch up together")
             if failed - ailing:
                 yield Complaint(after.at, f"second host: {min(taken)} follows {min(failed)}")
+            if repairing - ailing:
+                yield Complaint(after.at, f"no wait: {min(taken)} goes beside {min(repairing)}")
+
+
+def _repetitions(log, audit):
+    """Failed attempts are repeated on one machine at a time."""
+    repeated = [
+        job
+        for key in sorted({it.who for it in log.catch_ups})
+        for before, job in pairwise(it for it in log.jobs if it.who == key)
+        if before in log.failed_catch_ups and job in log.catch_ups
+    ]
+    for one, other in combinations(sorted(repeated, key=lambda it: it.since), 2):
+        ailing = audit.truth.ailing(one.since - SETTLED, other.since, SILENT)
+        is_due = ailing.isdisjoint({one.who, other.who})
+        if other.since < one.until and is_due:
+            yield Complaint(other.since, f"repeated together: on {one.who} and {other.who}")
 
 
 def _listed_during_a_job(log, audit):

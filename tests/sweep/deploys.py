@@ -26,7 +26,7 @@ DIES = "dies late"
 """The version works, but its container vanishes after `LIFETIME` seconds."""
 LIFETIME = 6.0
 REFUSED = "meets a registry that refuses"
-"""From this job on, all jobs fail on all machines before they touch the container."""
+"""From this job on, all jobs fail before they touch the container, until `repair_registry`."""
 
 
 def tables(plan, name, folder):
@@ -41,6 +41,7 @@ def tables(plan, name, folder):
         }  # fmt: skip
         if plan.converges:
             jobs["deploy"] |= {"unsigned": False, "converge": True, "version": "{version}"}
+            jobs["deploy"]["converge_retry"] = plan.retries
         if plan.stable_for:
             jobs["deploy"]["stable_for"] = f"{plan.stable_for}s"
     if name in plan.balancers:
@@ -97,6 +98,8 @@ class Log:
     """For each container that has died late: its job, the time, and the version."""
     failed_catch_ups: list = field(default_factory=list)
     """The jobs that machines have run unasked, and that have failed or will."""
+    catch_ups: list = field(default_factory=list)
+    """All jobs that machines have run unasked."""
 
 
 class Deploys:
@@ -134,6 +137,17 @@ class Deploys:
             self._fleet.record.note(key, "forges a request", secret)
             self.log.forged.add(len(self._versions))
             self._request(key, {}, secret)
+
+    def repair_registry(self):
+        self._fleet.record.note("all", "can use the registry again")
+        self._is_refusing = False
+        for effects in self._versions:
+            for key in [key for key, effect in effects.items() if effect == REFUSED]:
+                del effects[key]
+
+    def can_install(self, key, version):
+        """Whether the job would succeed on a machine now."""
+        return not self._is_refusing and self._versions[version].get(key, GOOD) in (GOOD, DIES)
 
     def has_container(self, key):
         return self._containers[key] is not None
@@ -205,8 +219,10 @@ class Deploys:
         self.log.jobs.append(job := fleet.programs[-1])
         fleet.record.note(key, "runs", f"`deploy`: {effect}")
         self._sample()
-        if effect not in (GOOD, DIES) and key in self.log.samples[-1].catching_up:
-            self.log.failed_catch_ups.append(job)
+        if _is_catching_up(fleet.machines[key].daemon.agent):
+            self.log.catch_ups.append(job)
+            if effect not in (GOOD, DIES):
+                self.log.failed_catch_ups.append(job)
         if effect == REFUSED:
             return ended.addCallback(lambda it: replace(it, status=1))
         self.log.installs.append((fleet.now, key, int(version)))
