@@ -1,0 +1,19 @@
+"""The audit of the mirrors can fail."""
+
+import pytest
+
+from serfd.host.resync.resyncs import Resyncs
+from tests.sweep import plan_files, run
+
+
+@pytest.mark.slow
+def test_without_resync_members_each_kind_of_mirror_keeps_a_dead_member(monkeypatch, caplog):
+    caplog.set_level("INFO", "serfd.plugins.runner")  # another audit reads these lines
+    monkeypatch.setattr(Resyncs, "of", lambda *_: None)
+    monkeypatch.setattr(run, "SETTLING_MAX", 40.0)
+    played = run.Run(plan_files.read(plan_files.REGRESSIONS / "mirrors-miss-ends.toml"))
+    assert [what.partition(", expected")[0] for _, what in played.complaints] == [
+        "mirror: n0 (scripts) has ['n0', 'n1', 'n2', 'n3', 'n4']",
+        "mirror: n1 (daemon) has ['n0', 'n1', 'n2', 'n3']",
+        "mirror: n2 (process) has ['n0', 'n1', 'n2', 'n3']",
+    ]
