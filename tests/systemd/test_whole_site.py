@@ -151,7 +151,7 @@ def check_database_outage(site: Site) -> None:
         site.settle()
         three.run("systemctl stop database")
         assert "has turned critical" in deploy.result()
-    three.until("serfctl status -all | grep 'catching up has failed, and is repeated'")
+    three.until("serfctl status -all | grep 'it is repeated until it succeeds'")
     three.fails("serfctl status -all -strict")
     three.fails(request)
 
