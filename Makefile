@@ -33,7 +33,7 @@ CI_WAITING = test-programs test-daemons
 CI_STAGES = $(CI_COMPUTING) / $(CI_WAITING)
 ALL_STAGES = $(CI_COMPUTING) test-release-compute test-seeds \
 	/ $(CI_WAITING) test-system test-release-wait / wheel test-systemd test-site
-NIGHTLY_STAGES = test-series test-release-series sim+sweep sweep-outages \
+NIGHTLY_STAGES = test-series test-release-series sim+sweep sweep-outages sweep-shop \
 	lowest-rest$(and $(NEWEST),+newest-rest)
 
 # What `make ci` takes from the long tests. `make test-all` runs the others, or else `make test-nightly`.
@@ -66,7 +66,7 @@ unexport PYTHONDONTWRITEBYTECODE
 IN_MEMORY := $(shell findmnt --noheadings --output OPTIONS /dev/shm 2>/dev/null | grep -q noexec || \
 	{ test -w /dev/shm && echo /dev/shm; })
 check test-fast test-slow test-regressions test-series test-release-compute test-release-series sweep sweep-outages \
-	lowest lowest-rest newest newest-rest: export TMPDIR := $(or $(TMPDIR),$(IN_MEMORY),/tmp)
+	sweep-shop lowest lowest-rest newest newest-rest: export TMPDIR := $(or $(TMPDIR),$(IN_MEMORY),/tmp)
 
 # The order of sets is the same in every run of the tests.
 test-%: export PYTHONHASHSEED = 1
@@ -75,7 +75,7 @@ check lowest lowest-rest newest newest-rest: export PYTHONHASHSEED = 1
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .PHONY: help run demo test test-system test-systemd test-series check lowest newest lock format reference docs man sim sim-nightly \
-	sweep sweep-outages lease-search experiments mutants bench bench-release storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
+	sweep sweep-outages sweep-shop lease-search experiments mutants bench bench-release storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
 	test-all test-nightly compiled test-fast test-daemons test-slow test-regressions test-programs lowest-rest newest-rest \
 	test-seeds test-release test-release-compute test-release-series test-release-wait static formatted lint types
 
@@ -133,6 +133,7 @@ test-seeds:
 	$(MAKE) sim SEEDS=50
 	$(MAKE) sweep SEEDS=20
 	$(MAKE) sweep-outages SEEDS=10
+	$(MAKE) sweep-shop SEEDS=10
 
 test-system: .venv/dev  ## the long system tests, and those beside other programs, that `make ci` leaves out
 	$(BIN)/pytest $(WAIT) -m "interop or long" $(PROGRAMS:%=--ignore %) --ignore tests/systemd
@@ -198,6 +199,9 @@ sweep: .venv/dev  ## the bundled plugins in SEEDS=100 (or 1-5000) simulated clus
 
 sweep-outages: .venv/dev  ## alerts and status -all during real outages, in SEEDS=30 simulated clusters; SEED=14 shows one run
 	$(BIN)/python -m tests.sweep --outages $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),30))
+
+sweep-shop: .venv/dev  ## whether the example site serves after its faults, in SEEDS=30 simulated clusters; SEED=14 shows one run
+	$(BIN)/python -m tests.sweep --shop $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),30))
 
 lease-search: .venv/dev  ## every placement of two faults on three voters of a lease
 	$(BIN)/python -m tests.lease_search

@@ -22,6 +22,12 @@ from tests.sweep.outages.plan import OutagePlan
 from tests.sweep.outages.run import OutageRun
 from tests.sweep.plan import Plan
 from tests.sweep.run import Run
+from tests.sweep.shop.plan import ShopPlan
+from tests.sweep.shop.run import ShopRun
+
+KINDS = {"": Plan, "outages": OutagePlan, "shop": ShopPlan}
+"""The plans, by the option that chooses them."""
+RUNS = {Plan: Run, OutagePlan: OutageRun, ShopPlan: ShopRun}
 
 
 def main():
@@ -31,7 +37,9 @@ def main():
     add(
         "--seed", type=int, help="show what happens with this seed, with as few steps as still fail"
     )
-    add("--outages", action="store_true", help="long runs that judge alerts and `status -all`")
+    kind = partial(add, action="store_const", dest="kind", default="")
+    kind("--outages", const="outages", help="long runs that judge alerts and `status -all`")
+    kind("--shop", const="shop", help="runs of the example site that judge whether it serves")
     add("--only", type=parse_numbers, metavar="N,N", help="with --seed: these steps, or `none`")
     add("--plan", metavar="FILE", help="play this plan; seeds then only decide chance in the run")
     add("--regressions", action="store_true", help="play all stored plans")
@@ -82,7 +90,7 @@ def sweep(options):
     print(f"{done} seeds, {failed} failed, {cpu:.0f} s of CPU")
     if failed:
         print(", ".join(f"{kind}: {count}" for kind, count in kinds.most_common()))
-        print(f"what happens in one: make sweep{'-outages' if options.outages else ''} SEED=...")
+        print(f"what happens in one: make sweep{options.kind and '-'}{options.kind} SEED=...")
     return bool(failed or (shares.too_low and done >= SEEDS_MIN))
 
 
@@ -122,8 +130,8 @@ def tell(options):
     steps = f"--seed {plan.seed} --only {','.join(map(str, only or ())) or 'none'}"
     if options.plan:
         steps = f"--plan {options.plan} {steps}"
-    elif options.outages:
-        steps = f"--outages {steps}"
+    elif options.kind:
+        steps = f"--{options.kind} {steps}"
     print(f"again: python -m tests.sweep {steps} --log" if complaints else "all checks hold")
     return bool(complaints)
 
@@ -131,11 +139,11 @@ def tell(options):
 def _plan(options, seed):
     if options.plan:
         return replace(plan_files.read(options.plan), seed=seed)
-    return (OutagePlan if options.outages else Plan).drawn(seed, options.nodes)
+    return KINDS[options.kind].drawn(seed, options.nodes)
 
 
 def _played(plan):
-    return OutageRun(plan) if isinstance(plan, OutagePlan) else Run(plan)
+    return RUNS[type(plan)](plan)
 
 
 def _with_only(plan, numbers):

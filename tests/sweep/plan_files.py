@@ -8,6 +8,7 @@ from pathlib import Path
 from serfd.sim.faults import Fault, Kind
 from tests.sweep.outages.plan import OutagePlan
 from tests.sweep.plan import Action, Plan
+from tests.sweep.shop.plan import ShopPlan
 
 REGRESSIONS = Path(__file__).with_name("regressions")
 """Runs in which the sweep has found a fault, reduced to the steps that the fault needs."""
@@ -16,7 +17,7 @@ REGRESSIONS = Path(__file__).with_name("regressions")
 def read(path):
     """Return the plan in a file."""
     stored = tomllib.loads(Path(path).read_text())
-    kind = OutagePlan if "reporters" in stored else Plan
+    kind = OutagePlan if "reporters" in stored else ShopPlan if "patience" in stored else Plan
     return kind(**{**stored, "steps": [_step(**each) for each in stored.get("steps", ())]})
 
 

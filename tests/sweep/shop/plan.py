@@ -1,0 +1,113 @@
+"""A plan of a run of the example site: what its operator does, and what breaks for how long."""
+
+import tomllib
+from dataclasses import dataclass, field
+from pathlib import Path
+from random import Random
+
+from serfd.package_files import bundled_plugins
+from tests.plugins.containers.mock_engine import SOCKET
+from tests.sweep.plan import Action
+
+EXAMPLE = Path(__file__).absolute().parents[3] / "conf/examples/site"
+SECRET = "the secret of the sweep"
+STORY = 120.0
+"""Seconds within which all steps begin, but for those that aim at a deploy."""
+GOOD, FAILS, UNHEALTHY = "works", "fails its test", "fails its check"
+"""What a version does, on every host."""
+FOR_GOOD = 1e6
+"""The seconds of a step that is never undone."""
+
+
+@dataclass(kw_only=True)
+class ShopPlan:
+    """A seed draws one (`drawn`), or a file stores it.
+
+    Each step is a method of `Shop`. Its first argument is the seconds after which it is undone.
+    """
+
+    seed: int
+    names: list[str]
+    """The first two hosts run HAProxy."""
+    patience: float
+    """Seconds for which the deploy's script waits until a new container passes its test."""
+    has_heartbeats: bool = True
+    """Whether the hosts keep the example's `fail_after`, which takes most of a run's CPU."""
+    snapshots: bool = True
+    steps: list[Action] = field(default_factory=list)
+
+    apps = engines = ()
+    """Unlike in the runs with outages, a host has no instance before the first deploy."""
+
+    @property
+    def balancers(self):
+        return self.names[:2]
+
+    @classmethod
+    def drawn(cls, seed, size=None):
+        """Return the plan that a seed stands for. Any change here gives seeds another meaning."""
+        rng = Random(f"{seed} shop")
+        names = [f"n{number}" for number in range(size or rng.choice((3, 3, 3, 4)))]
+        plan = cls(seed=seed, names=names, patience=rng.choice((3.0, 3.0, 180.0)))
+        plan.has_heartbeats = rng.random() < 0.2
+        steps = [plan._draw_fault(rng, rng.uniform(0, STORY)) for _ in range(rng.randint(1, 3))]
+        for _ in range(rng.choice((0, 1, 1, 1, 2))):
+            at, effect = rng.uniform(0, STORY), rng.choice((GOOD, GOOD, GOOD, FAILS, UNHEALTHY))
+            steps.append(Action(at, "deploy", (0.0, effect)))
+            if rng.random() < 0.7:  # while the hosts take turns, or during `stable_for`
+                steps.append(plan._draw_fault(rng, at + rng.uniform(0, 20 * len(names))))
+        if rng.random() < 0.4:
+            seconds = rng.choice((FOR_GOOD, rng.uniform(0.3, 3), rng.uniform(10, 200)))
+            steps.append(Action(rng.uniform(0, STORY), "drain", (seconds, rng.choice(names))))
+        plan.steps = sorted(steps)
+        return plan
+
+    def _draw_fault(self, rng, at):
+        seconds = rng.uniform(5, 40) if rng.random() < 0.6 else rng.uniform(130, 240)
+        host, balancer = rng.choice(self.names), rng.choice(self.balancers)
+        faults = [
+            *[("fail_database", (seconds,))] * 3,
+            *[("drop_reloads", (seconds, balancer))] * 3,
+            ("fail_registry", (seconds,)),
+            ("crash", (seconds, host)),
+            ("reboot", (rng.uniform(15, 60), host, rng.random() < 0.5)),
+            ("cut_off", (seconds, host)),
+            ("cut_power", (rng.uniform(5, 40),)),
+            ("restart_daemon", (rng.uniform(0.2, 3), host)),
+            ("block_receiver", (seconds, host)),
+        ]
+        return Action(at, *rng.choice(faults))
+
+    def settings(self, name, folder, edits):
+        """Return a host's configuration: the example's files, without what needs a kernel."""
+        settings = {"plugins": {}}
+        for file in "shop", "alerts", *["balancer"] * (name in self.balancers):
+            _merge(settings, tomllib.loads((EXAMPLE / f"{file}.toml").read_text()))
+        if not self.has_heartbeats:
+            del settings["fail_after"]
+        plugins = settings["plugins"]
+        for left_out in "vip", "dns", "http":
+            plugins.pop(left_out, None)
+        del plugins["runner"]["jobs"]["heartbeat"]
+        plugins["runner"]["secret"] = SECRET
+        plugins["containers"]["socket"] = SOCKET
+        if name in self.balancers:
+            plugins["template"]["template"] = str(EXAMPLE / "haproxy.cfg.j2")
+            plugins["template"]["target"] = str(folder / "haproxy.cfg")
+        settings["expected_instances"]["web"] = len(self.names)
+        return settings | {
+            "node_name": name,
+            "retry_join": self.names,
+            "retry_interval": "5s",
+            "plugin_dirs": [bundled_plugins()],
+            "state_dir": str(folder),
+            "enable_compression": False,
+        }
+
+
+def _merge(settings, more):
+    for key, value in more.items():
+        if isinstance(value, dict):
+            _merge(settings.setdefault(key, {}), value)
+        else:
+            settings[key] = value
