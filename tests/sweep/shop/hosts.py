@@ -1,4 +1,4 @@
-"""What really runs on a host of the example site: the container, HAProxy, and the deploy's script."""
+"""What really runs on a host of the example site: its container, HAProxy and deploy script."""
 
 import errno
 import re

@@ -76,7 +76,7 @@ class ShopRun:
         return host.is_in_touch and not any(host.faults.values()) and not is_testing
 
     def _judge_recovery(self):
-        """Each balancer sends requests to the hosts that no operator has taken out, and no other."""
+        """Each balancer sends requests to exactly the hosts that no operator has taken out."""
         shop = self.fleet
         wanted = shop.hosts.keys() - shop.taken_out
         self.shares.judges("the site serves again", condition=True)
