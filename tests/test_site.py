@@ -15,6 +15,8 @@ from tests.programs import require
 
 ROOT = Path(__file__).parents[1]
 START = ROOT / "docs/README.md"
+INDEXES = {START: "-", ROOT / "docs/internals/README.md": "|", ROOT / "docs/spec/README.md": "|"}
+"""The pages that list pages, each with the character that begins its entries."""
 
 
 def build(builder: str, target: Path, doctrees: Path) -> None:
@@ -69,7 +71,7 @@ def test_the_generated_pages_are_current() -> None:
 def test_the_start_page_leads_to_every_page() -> None:
     linked = {
         (index.parent / target).resolve()
-        for index, line in ((START, "-"), (ROOT / "docs/spec/README.md", "|"))
+        for index, line in INDEXES.items()
         for target in re.findall(rf"^[{line}] \[.*?\]\((.*?)\)", index.read_text(), re.MULTILINE)
     }
     written = {*ROOT.glob("*.md"), *ROOT.glob("[a-z]*/README.md"), *ROOT.glob("docs/**/*.md")}

@@ -17,7 +17,8 @@ from scripts import reference_pages
 
 ROOT = Path(__file__).parents[2]
 HOME = "docs/README"
-SERF_INDEX = "docs/spec/README"
+SUBINDEXES = {"docs/internals/README", "docs/spec/README"}
+"""The pages whose tables list further pages, which become their submenus."""
 REFERENCE = {"conf/serfd": reference_pages.settings}
 
 project = "serfd"
@@ -80,9 +81,9 @@ def page(app, name, text):
         text[0] = re.sub(r"\[(?:docs/)?([\w/-]+)\.md\]\(", r"[\1](", text[0])
     if name == HOME:
         text[0] += menu(text[0])
-    elif name == SERF_INDEX:
+    elif name in SUBINDEXES:
         pages = re.findall(r"^\| \[.*?\]\((.*?)\)", text[0], re.MULTILINE)
-        text[0] = text[0].replace("\n## ", toctree(pages) + "\n## ", 1)
+        text[0] = text[0].replace("\n\n", f"\n{toctree(pages)}\n", 1)
 
 
 def menu(home):
