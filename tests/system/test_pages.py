@@ -20,6 +20,7 @@ ELSEWHERE = {
     "operate/logs.md": "systemd/test_logs.py",
     "operate/permissions.md": "systemd/test_permissions.py",
     "guides/containers.md": "systemd/test_containers.py; DNS: system/test_containers.py",
+    "guides/testing-plugins.md": "test_writing_plugins, with the plugins of that guide",
     "guides/redis.md": "interop/test_redis.py",
     "operate/resources.md": "system/test_owner_command.py, with other names",
     "upgrading.md": "systemd/test_guides.py, `make test-deb`",
@@ -247,9 +248,9 @@ def test_production(reader: Reader) -> None:
 
 def test_writing_plugins(reader: Reader) -> None:
     page = "guides/plugins.md"
-    journal, pool, *_ = (block.text for block in blocks(page) if block.language == "python")
-    tables, web1, *_ = (block.text for block in blocks(page) if block.language == "toml")
-    _, start = (block.text for block in blocks(page) if block.language == "sh")
+    journal, _, pool, *_ = (block.text for block in blocks(page) if block.language == "python")
+    tables = first(page)
+    web1, start = (first("guides/testing-plugins.md", language) for language in ("toml", "sh"))
     # Nothing listens at this address, so the pool is out of step, which is only a warning.
     tables = tables.replace("https://provider.example.com", "http://127.0.0.1:8081")
     files = {"pool.py": pool, "journal.py": journal, "plugins.toml": tables, "web1.toml": web1}
@@ -267,7 +268,6 @@ def test_writing_plugins(reader: Reader) -> None:
         "guides/plugins.md",
         here={"/etc/serfd": "etc", "serfd --": "command serfd --"},  # the check does not stay
         skipped={
-            "serfd --node web1": "run below, once the first daemon has left",
             "import pool": "hooks/test_plugin_docs.py",
             "[plugins.pool]": "saved above, with a provider on loopback",
         },
