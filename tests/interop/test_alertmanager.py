@@ -29,7 +29,9 @@ __all__ = ["receiver"]
 
 pytestmark = pytest.mark.interop("prometheus-alertmanager")
 
-PAGE = (Path(__file__).parents[2] / "docs/plugins/webhook.md").read_text()
+DOCS = Path(__file__).parents[2] / "docs"
+PAGE = (DOCS / "plugins/webhook.md").read_text()
+EVENTS_PAGE = (DOCS / "reference/webhook-events.md").read_text()
 NAME = 'n3 "{<é>}'
 
 
@@ -43,7 +45,7 @@ def command(folder: Path, address: str, configuration: str) -> list[str]:
 
 
 def table_of_the_page(address: str) -> dict[str, Any]:
-    found = re.search(r"^\[plugins.alerts\]\n.*?(?=^```)", PAGE, re.DOTALL | re.MULTILINE)
+    found = re.search(r"^\[plugins.alerts\]\n.*?(?=^```)", EVENTS_PAGE, re.DOTALL | re.MULTILINE)
     assert found is not None
     return tomllib.loads(found[0].replace("10.0.0.5:9093", address))
 

@@ -24,7 +24,7 @@ from tests.plugins.values import bundled, member
 
 webhook = bundled("webhook")
 MEMBER_EVENTS = ("member-join", "member-leave", "member-failed", "member-update", "member-reap")
-PAGE = (Path(__file__).parents[2] / "docs/plugins/webhook.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs/reference/webhook-events.md").read_text()
 
 
 class Hosted:

@@ -97,11 +97,11 @@ def test_moving_from_consul(reader: Reader) -> None:
     reader.see(answers.replace("7353", "8600").replace("7380", "8500"))
 
 
-def test_services(reader: Reader) -> None:
+def test_maintenance(reader: Reader) -> None:
     reader.type("python3 -m http.server 8080")
     reader.start("web1", "10.0.0.7", first("concepts/services.md"))
     skipped = {"serfctl maint -enable -wait -until-gone": "needs an engine: plugins/containers"}
-    reader.follow("concepts/services.md", skipped=skipped)
+    reader.follow("concepts/maintenance.md", skipped=skipped)
 
 
 def test_taking_out_and_removing_hosts(reader: Reader) -> None:
