@@ -332,6 +332,10 @@ class Fleet(Cluster):
     def reload(self, key, changed):
         if (machine := self.machines[key]).takes_orders:
             self.record.note(key, "reloads", changed)
+            kept = {each.name for each in machine.daemon.host.kept()}
+            if changed != "owner" and key in self.plan.acting and "owner" not in kept:
+                # Any reload replaces a plugin whose last one has failed.
+                self.record.note(key, "reloads", "owner")
             machine.edits[changed] += 1
             self._spawn(machine.reload())
 
