@@ -31,8 +31,8 @@ class ShopPlan:
     """The first two hosts run HAProxy."""
     patience: float
     """Seconds for which the deploy's script waits until a new container passes its test."""
-    has_heartbeats: bool = True
-    """Whether the hosts keep the example's `fail_after`, which takes most of a run's CPU."""
+    without: list[str] = field(default_factory=list)
+    """The example's settings that the hosts lack. `fail_after` takes most of a run's CPU."""
     snapshots: bool = True
     steps: list[Action] = field(default_factory=list)
 
@@ -49,7 +49,7 @@ class ShopPlan:
         rng = Random(f"{seed} shop")
         names = [f"n{number}" for number in range(size or rng.choice((3, 3, 3, 4)))]
         plan = cls(seed=seed, names=names, patience=rng.choice((3.0, 3.0, 180.0)))
-        plan.has_heartbeats = rng.random() < 0.2
+        plan.without = [] if rng.random() < 0.2 else ["fail_after"]
         steps = [plan._draw_fault(rng, rng.uniform(0, STORY)) for _ in range(rng.randint(1, 3))]
         for _ in range(rng.choice((0, 1, 1, 1, 2))):
             at, effect = rng.uniform(0, STORY), rng.choice((GOOD, GOOD, GOOD, FAILS, UNHEALTHY))
@@ -83,8 +83,6 @@ class ShopPlan:
         settings = {"plugins": {}}
         for file in "shop", "alerts", *["balancer"] * (name in self.balancers):
             _merge(settings, tomllib.loads((EXAMPLE / f"{file}.toml").read_text()))
-        if not self.has_heartbeats:
-            del settings["fail_after"]
         plugins = settings["plugins"]
         for left_out in "vip", "dns", "http":
             plugins.pop(left_out, None)
@@ -94,6 +92,9 @@ class ShopPlan:
         if name in self.balancers:
             plugins["template"]["template"] = str(EXAMPLE / "haproxy.cfg.j2")
             plugins["template"]["target"] = str(folder / "haproxy.cfg")
+        for table in settings, plugins["runner"]["jobs"]["deploy"], plugins.get("template", {}):
+            for key in self.without:
+                table.pop(key, None)
         settings["expected_instances"]["web"] = len(self.names)
         return settings | {
             "node_name": name,
