@@ -4,7 +4,6 @@ Whatever renders the file writes any word of the digest's form, and `Digests` fi
 """
 
 import re
-from hashlib import sha256
 
 BLANK = b"serfd-digest-0000000000000000"
 
@@ -29,6 +28,8 @@ class Digests:
         The digest covers `old` too. Otherwise, if a file went from A to B and back to A, a program
         that still ran A while it loaded B would seem to be up to date.
         """
+        from hashlib import sha256  # loads OpenSSL, 3.7 MiB, which a small plugin does not need
+
         blank = _DIGEST.sub(BLANK, new)
         key = sha256(blank).digest()
         if old is not None and _DIGEST.sub(BLANK, old) == blank and (found := _DIGEST.search(old)):
