@@ -68,11 +68,18 @@ class Podman:
     def _stop_at_once(self, name: str) -> str:
         """Stop a container for certain, even if it is in a restart loop.
 
-        Between two of its runs, the `stop` of Podman 4.3 succeeds, but starts the next run.
+        Between two of its runs, the `stop` of Podman 4.3 starts the next run. It then succeeds, or
+        refuses to clean up the container that it has started.
         """
         started_at = partial(self._run, "inspect", "--format={{.State.StartedAt}}", name)
         while True:
-            before, output = started_at(), self._run("stop", "--time=0", name)
+            before = started_at()
+            try:
+                output = self._run("stop", "--time=0", name)
+            except AssertionError as error:
+                if "refusing to clean up" in str(error):
+                    continue
+                raise
             if started_at(check=False) in (before, ""):
                 return output
 
