@@ -15,7 +15,7 @@ USUAL = Position("n1", Trust.TRUSTED, quorum=2)
     [
         ({}, {}, {}),
         ({"is_booting": True}, {}, {"order": ("n3", "n2", "n1")}),
-        ({}, {"is_held_back": True}, {"settled": {"n2"}}),
+        ({}, {"is_held_back": True}, {"settled": {"n2"}, "has_given_up": True}),
         ({}, {"lacks_unfit_tag": True}, {"lacks_unfit_tag": True}),
         ({"population": 5}, {}, {"population": 5}),
         ({"trust": Trust.JOINING}, {}, {"has_joined": False, "may_begin": False}),

@@ -3,6 +3,7 @@
 import json
 import re
 import tomllib
+from pathlib import Path
 from urllib.parse import parse_qs
 
 import pytest
@@ -167,11 +168,12 @@ def test_a_template_about_one_member_is_posted_for_each(serf_cluster, receiver, 
 # Settings
 
 
-def test_the_tables_of_the_page_are_valid():
-    tables = {}
-    for block in re.findall(r"^```toml\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE):
+def test_the_tables_of_the_pages_are_valid():
+    page = (Path(__file__).parents[2] / "docs/plugins/webhook.md").read_text(encoding="utf-8")
+    tables, names = {}, ("chat", "alertmanager", "alerts", "discord")
+    for block in re.findall(r"^```toml\n(.*?)^```", page + PAGE, re.DOTALL | re.MULTILINE):
         tables |= tomllib.loads(block)["plugins"]
-    assert len(built({name: tables[name] for name in ("chat", "alerts", "discord")})) == 3
+    assert len(built({name: tables[name] for name in names})) == len(names)
 
 
 @pytest.mark.parametrize(
