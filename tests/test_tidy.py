@@ -199,7 +199,7 @@ def test_the_map_names_only_files_classes_and_methods_that_exist() -> None:
     words: set[str] = set()
     homes = defaultdict(list)
     """The modules that define a class, by its name."""
-    for path in (ROOT / "serfd").rglob("*.py"):
+    for path in *(ROOT / "serfd").rglob("*.py"), *(ROOT / "plugins").rglob("*.py"):
         module = path.read_text(encoding="utf-8")
         words.update(re.findall(r"\w+", module))
         for kind in re.findall(r"^class (\w+)", module, re.MULTILINE):

@@ -9,12 +9,17 @@ import pytest
 from tests.sweep.plan_files import REGRESSIONS
 
 
-@pytest.mark.series
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("plan", "setting", "complaints"),
     [
         ("database-blip-during-stable-for", "converge_retry", {"servers"}),
-        ("balancer-keeps-a-dead-server", "verify", {"unreported outage"}),
+        pytest.param(
+            "balancer-keeps-a-dead-server",
+            "verify",
+            {"unreported outage"},
+            marks=pytest.mark.series,
+        ),
     ],
 )
 def test_a_stored_plan_fails_without_the_setting(tmp_path, plan, setting, complaints):
