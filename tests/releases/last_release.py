@@ -21,6 +21,7 @@ MENDED = ["tests/system/podman.py"]
 """Helpers that made the release's tests fail at times. Today's replace them."""
 LISTINGS = {
     "docs/plugins/health.md": re.compile(r"^\| `\w+` .*", re.MULTILINE),
+    "docs/reference/generated-files.md": re.compile(r"^\| `\w+` .*", re.MULTILINE),
     "docs/reference/plugin-api.md": re.compile(r"^### SerfCluster\.\w+$", re.MULTILINE),
 }
 """Pages in which the tests look for every name that the product has, and how an entry looks.
