@@ -5,6 +5,14 @@ Lifeguard (Dadgar, Phillips, Currey 2017): a slow node should first suspect itse
 
 import math
 
+from serfd.timers import Time
+
+LATE_MIN = 0.05
+"""Seconds by which a timer must be late to show that this process is short of CPU time."""
+HOLD_FACTOR = 4
+"""For how many times a timer's delay this node holds back afterwards."""
+HOLD_MAX = 2.0
+"""Seconds for which one late timer makes this node hold back, at most."""
 _TIMEOUT_STEPS = 1000
 """Steps in a second to which timeouts are rounded down, as in memberlist."""
 
@@ -25,6 +33,31 @@ class Awareness:
     def scale(self, interval: float) -> float:
         """Return the interval, longer in bad health."""
         return interval * (self.score + 1)
+
+
+class Lag:
+    """Whether this node's own timers fire late, so that it should send less until it catches up."""
+
+    __slots__ = ("_time", "_until")
+
+    def __init__(self, time: Time) -> None:
+        self._time = time
+        self._until = -math.inf
+
+    def note(self, due: float | None) -> None:
+        """Note that a timer which was `due` at that time fires only now."""
+        now = self._time.now
+        if due is not None and now - due >= LATE_MIN:
+            self._until = max(self._until, now + min(HOLD_FACTOR * (now - due), HOLD_MAX))
+
+    @property
+    def is_late(self) -> bool:
+        """Whether this node holds back."""
+        return self._time.now < self._until
+
+    def stretch(self, pause: float) -> float:
+        """Return the seconds until a message is repeated: `pause`, or more in a late node."""
+        return max(pause, self._until - self._time.now)
 
 
 def suspicion_timeout_min(members: int, interval: float, multiplier: int) -> float:

@@ -40,6 +40,7 @@ from serfd.gossip.heartbeats.recap import Recap
 from serfd.gossip.heartbeats.watcher import Watcher
 from serfd.gossip.join import JoinRun
 from serfd.gossip.leases.votes import Votes
+from serfd.gossip.lifeguard import Lag
 from serfd.gossip.member_table import TOMBSTONES_MAX, MemberTable
 from serfd.gossip.merges import MergeDelegate, Merges
 from serfd.gossip.outbox import Outbox, OutboxOwner
@@ -119,6 +120,7 @@ class Memberlist:
         context.sizes.add("bytes of streams", lambda: self._held.total, HELD_MAX)
         self._acks = acks = AwaitedAcks(context)
         self.symptoms = Symptoms(context)
+        self.lag = Lag(context.time)
         self.table = table = MemberTable(
             self.local,
             reclaim_time=config.dead_node_reclaim_time,
@@ -298,6 +300,7 @@ class Memberlist:
         now = self._context.time.now
         due = self._context.timers.earliest
         self.symptoms.check_delay(due)
+        self.lag.note(due)
         if due is not None and now - due >= TIME_LOST:
             self.contact.woke_up(now - due)
         while (timer := self._context.timers.pop_due(now)) is not None:
