@@ -6,6 +6,7 @@ from typing import Literal, Protocol, TypeAlias
 from msgspec import Struct
 
 from serfd.denials import REMEDY
+from serfd.problem_ids import problem_id
 from serfd.text import cut, escape_line, is_printable
 
 Severity: TypeAlias = Literal["error", "warning"]
@@ -163,19 +164,13 @@ class Causes:
         """For each problem that follows from no other, by its kind and subject."""
         for each in listed:
             if not each.due_to:  # so that no two problems can hide each other
-                name = f"{each.kind} {each.subject}"
+                name = problem_id(each.kind, each.subject)
                 self._is_outage[name] = each.is_outage or self._is_outage.get(name, False)
 
     def explain(self, problem: _Listed) -> bool:
         """Whether a problem's cause is listed. A lesser problem never stands for an outage."""
         is_outage = self._is_outage.get(problem.due_to)
         return is_outage is not None and (is_outage or not problem.is_outage)
-
-
-def due_to_any(missing: Iterable[str]) -> str:
-    """Return the `due_to` of a problem that follows from the absence of these members, if any."""
-    first = min(missing, default=None)
-    return "" if first is None else f"member {first}"
 
 
 def printable(text: str) -> str:

@@ -12,7 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from serfd.hooks import Agent, NodeProblem, ProblemSet, StateFile, Struct
-from serfd.hooks._bundled import is_outdated
+from serfd.hooks._bundled import is_outdated, problem_id
 
 from .jobs import Job
 from .messages import Date
@@ -172,7 +172,7 @@ class Outcomes:
             remedy = "this node may have the old version: correct the cause, and run the job again"
             if job.converge:
                 remedy = "correct the cause; this ends when all have the last version that worked"
-            due_to = "" if name in self._failed_here else f"deploy {name}"
+            due_to = "" if name in self._failed_here else problem_id("deploy", name)
             return NodeProblem(
                 "deploy", outcome.failure, remedy, subject=name, may_pass=False, due_to=due_to
             )

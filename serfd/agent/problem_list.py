@@ -7,7 +7,8 @@ from serfd.effects import Address
 from serfd.events import Status, Trust
 from serfd.formats import unknown_from_members, unknown_in_file
 from serfd.gossip.symptoms import DEAF_PROBES, Symptoms
-from serfd.problems import NodeProblem, due_to_any, urgency, with_printable_text
+from serfd.problem_ids import due_to_any
+from serfd.problems import NodeProblem, urgency, with_printable_text
 from serfd.storage.full_disk import with_full_disk
 from serfd.text import cut, escape_line
 

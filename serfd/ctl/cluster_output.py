@@ -6,6 +6,7 @@ import shlex
 
 from serfd.ctl.output import columns
 from serfd.ctl.service_output import health_rows, services_of, some_names
+from serfd.problem_ids import due_to_any, instance_subject, problem_id
 from serfd.text import escape_line
 
 TYPE_CHECKING = False
@@ -111,12 +112,12 @@ def _problem_rows(
         rows = lesser if heading == "Warning:" else outages
         rows.append((heading, f"{_names(each['members'])}: {each['cause']}"))
         rows.append(("", f"On {where}: {each['remedy']}"))
-        rows += results.pop(f"{each['kind']} {each.get('subject')}", ())
+        rows += results.pop(problem_id(each["kind"], each.get("subject", "")), ())
     for key, heading, meaning in _UNHEARD:
         if status[key]:
             rows = lesser if key == "older" else outages
             rows.append((heading, f"{_names(status[key])}: {_filled(meaning, status[key])}"))
-            rows += [row for name in status[key] for row in results.pop(f"member {name}", ())]
+            rows += [row for name in status[key] for row in results.pop(due_to_any([name]), ())]
     return outages + lesser
 
 
@@ -160,9 +161,9 @@ def _outage_rows(
         check = next((it for it in each["checks"] if (each["member"], it) in checks), None)
         if each["since"] is None and check is None:
             alike.setdefault(each["service"], []).append(each)
-        head = f"instances of {each['service']}" if check is None else f"check {check}"
-        name = f"instance {each['service']}/{each['instance']} on {each['member']}"
-        results.setdefault(head, []).extend(results.pop(name, ()))
+        head = f"instances of {each['service']}" if check is None else problem_id("check", check)
+        subject = instance_subject(each["service"], each["instance"], each["member"])
+        results.setdefault(head, []).extend(results.pop(problem_id("instance", subject), ()))
     for service, (first, *others) in alike.items():
         places = _names([f"{each['instance']} on {each['member']}" for each in others])
         cause = first["cause"] + (f"; also {places}" if others else "")

@@ -14,7 +14,14 @@ from serfd.agent.outages.values import UNMET
 from serfd.agent.view import may_act
 from serfd.agent.view.may_act import Situation
 from serfd.host.plugin_agent import PluginAgent
-from serfd.problems import Causes, due_to_any
+from serfd.problem_ids import (
+    due_to_any,
+    is_due_to_absence,
+    problem_id,
+    resource_of,
+    resource_subject,
+)
+from serfd.problems import Causes
 from serfd.storage.outdated_files import set_aside_after_older_release
 from serfd.toolkit.remembered import Remembered
 
@@ -29,8 +36,12 @@ __all__ = [
     "due_to_any",
     "expect_service",
     "expected_instances",
+    "is_due_to_absence",
     "is_outdated",
     "may_act",
+    "problem_id",
+    "resource_of",
+    "resource_subject",
     "resync_of",
     "situation_of",
     "vanished",

@@ -10,7 +10,8 @@ from msgspec.structs import replace
 from serfd.host.plugin_agent import PluginAgent
 from serfd.ownership.protocol.state import LeaseState
 from serfd.ownership.protocol.values import Phase
-from serfd.problems import NodeProblem, ProblemSlot, due_to_any
+from serfd.problem_ids import due_to_any, resource_subject
+from serfd.problems import NodeProblem, ProblemSlot
 from serfd.wire.ballots import Role
 
 SHARED_SETTINGS = (
@@ -41,7 +42,7 @@ _DIGEST_SIZE = 2
 
 def subject_of(agent: PluginAgent, name: str) -> str:
     """Return the `subject` of the problems about one of a plugin's resources: `owner db`."""
-    return f"{agent.plugin} {name}"
+    return resource_subject(agent.plugin, name)
 
 
 def settings_digest(settings: Mapping[str, object]) -> bytes:

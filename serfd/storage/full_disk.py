@@ -5,6 +5,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from serfd.problem_ids import problem_id
 from serfd.problems import NodeProblem, printable, unwritable
 
 _DISK = "disk"
@@ -51,5 +52,5 @@ def with_full_disk(problems: Sequence[NodeProblem], node: str) -> list[NodeProbl
         subject=printable(node),
         may_pass=all(each.may_pass for each in files),
     )
-    due_to = f"{disk.kind} {disk.subject}"
+    due_to = problem_id(disk.kind, disk.subject)
     return [disk, *(replace(it, due_to=due_to) if it.due_to == _DISK else it for it in problems)]

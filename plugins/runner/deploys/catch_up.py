@@ -10,7 +10,7 @@ from functools import partial
 from typing import NamedTuple, Protocol
 
 from serfd.hooks import Agent, NodeProblem, ProblemSlot, Selection, Status, Timer, Watch
-from serfd.hooks._bundled import may_act, situation_of
+from serfd.hooks._bundled import may_act, problem_id, situation_of
 
 from ..jobs import Job
 from ..messages import Gate, Refused, Start
@@ -274,7 +274,7 @@ class CatchUp:
         return NodeProblem(
             "deploy", target.difference, remedy,
             subject=f"version of {self._service}", may_pass=may_pass,
-            due_to=f"deploy {target.record.job}" if target.record else "",
+            due_to=problem_id("deploy", target.record.job) if target.record else "",
         )  # fmt: skip
 
     def _watch_members(self, *, is_waiting: bool) -> None:

@@ -21,7 +21,7 @@ from serfd.hooks import (
     Status,
     readable,
 )
-from serfd.hooks._bundled import UNMET, Causes, due_to_any, vanished
+from serfd.hooks._bundled import UNMET, Causes, due_to_any, is_due_to_absence, resource_of, vanished
 
 from ..formats.alertmanager import annotations_of
 from ..formats.sentences import NAMED_MAX, PLACES_MAX, plain
@@ -268,8 +268,8 @@ def without_consequences(
 
     def is_no_news(notice: Notice) -> bool:
         # A member that is away for maintenance has no notice, but explains as much.
-        is_due_to_absence = notice.due_to.startswith("member ") and not notice.is_outage
-        return is_due_to_absence or causes.explain(notice)
+        is_excused = is_due_to_absence(notice.due_to) and not notice.is_outage
+        return is_excused or causes.explain(notice)
 
     return {
         key: each._replace(is_due=False) if is_no_news(each.notice) else each
@@ -279,9 +279,8 @@ def without_consequences(
 
 def _unheld_resource(problem: NodeProblem) -> tuple[str, str] | None:
     """Return the plugin and the name of the resource that a problem says runs nowhere."""
-    plugin, space, name = problem.subject.partition(" ")
-    is_unheld = problem.is_outage and problem.kind in ("owner", "quorum") and space
-    return (plugin, name) if is_unheld else None
+    is_unheld = problem.is_outage and problem.kind in ("owner", "quorum")
+    return resource_of(problem.subject) if is_unheld else None
 
 
 def _checked(member: Member, problem: NodeProblem) -> list[str]:

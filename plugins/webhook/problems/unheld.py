@@ -7,6 +7,7 @@ problems, and none does unless a table has `problems`. So this subscription asks
 from collections.abc import Collection, Mapping
 
 from serfd.hooks import Agent, Member, NodeProblem, Status, readable
+from serfd.hooks._bundled import resource_subject
 
 from ..formats.sentences import plain
 from ..notices import RESOURCE, Notice, is_withdrawn
@@ -52,8 +53,9 @@ class UnheldResources:
             members = self._members(names := self._candidates[plugin, name])
             if not (members and all(map(is_withdrawn, members))):
                 cause = f"{plain(plugin)} {plain(name)} has no holder: {plain(why)}"
+                subject = resource_subject(plugin, name)
                 problem = NodeProblem(
-                    "owner", cause, "see serfctl owner", subject=f"{plugin} {name}", is_outage=True
+                    "owner", cause, "see serfctl owner", subject=subject, is_outage=True
                 )
                 found.append(self._findings.of_resource(plugin, name, problem, names))
         if survey.silent or self._agent.uptime < GRACE:  # only an answer ends an alert

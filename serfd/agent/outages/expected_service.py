@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from serfd.agent.outages.presence import REMEMBERED_MAX, Census, Gap
 from serfd.agent.outages.values import UNMET, Outage
+from serfd.problem_ids import due_to_any, problem_id
 from serfd.problems import NodeProblem, printable
 
 NAMED_MAX = 5
@@ -95,8 +96,10 @@ def shortage(
     # The instance of a member that has just failed is down, and also still counts as present.
     if census.present + (down - census.awaited).total() >= expected:
         first = min(broken, key=attrgetter("key"))
-        is_living = first.since is None
-        due_to = f"instance {first.problem.subject}" if is_living else f"member {first.member}"
+        if first.since is None:  # its member runs
+            due_to = problem_id(first.kind, first.problem.subject)
+        else:
+            due_to = due_to_any([first.member])
     return NodeProblem(UNMET, printable(cause), remedy, subject=service, due_to=due_to)
 
 

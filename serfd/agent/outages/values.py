@@ -4,6 +4,7 @@ from typing import Literal, TypeAlias
 
 from msgspec import Struct
 
+from serfd.problem_ids import instance_subject
 from serfd.problems import NodeProblem
 
 OutageKind: TypeAlias = Literal["member", "service", "instance"]
@@ -50,7 +51,7 @@ class Outage(Struct, frozen=True, kw_only=True):
         """The outage as a problem of the same kind, whose `subject` names what is down."""
         subject = self.member or self.service
         if self.kind == "instance":
-            subject = f"{self.service}/{self.instance} on {self.member}"
+            subject = instance_subject(self.service, self.instance, self.member)
         nodes = (self.member,) if self.member else ()
         return NodeProblem(
             self.kind, self.cause, self.remedy, nodes=nodes, subject=subject, is_outage=True

@@ -16,6 +16,7 @@ from serfd.agent.resources.questions import Ask, Survey
 from serfd.agent.resources.reports import HELD, RELEASED, Report
 from serfd.events import Member, Status
 from serfd.net.timer import Timer
+from serfd.problem_ids import resource_subject
 from serfd.problems import NodeProblem, ProblemSet, printable
 
 INTERVAL = 1.0
@@ -203,7 +204,7 @@ def _problem(subject: str) -> NodeProblem:
 
 
 def _subject(report: Report) -> str:
-    return f"{report.plugin} {report.name}"
+    return resource_subject(report.plugin, report.name)
 
 
 def _is_alike(listed: NodeProblem, kept: NodeProblem | None) -> bool:

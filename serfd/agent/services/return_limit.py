@@ -17,6 +17,7 @@ from serfd.agent.services.returns import Returns
 from serfd.agent.services.withdrawals import WHOLE_NODE, Scope, Withdrawal
 from serfd.events import Service
 from serfd.net.timer import Timer
+from serfd.problem_ids import problem_id
 from serfd.problems import NodeProblem, ProblemSet
 
 
@@ -156,7 +157,7 @@ class ReturnLimit:
             subject=name or "member",
             is_outage=True,
             may_pass=False,
-            due_to=f"deploy {withdrawal.job}" if withdrawal.job else "",
+            due_to=problem_id("deploy", withdrawal.job) if withdrawal.job else "",
         )
 
 
