@@ -15,12 +15,15 @@ class FailingHooks:
 
     def __init__(self) -> None:
         self._streaks: dict[str, _Streak] = {}
+        self.has_failures = False
+        """Whether the last call of any hook has failed; if not, a success needs no `note`."""
 
     def note(self, hook: str, *, has_failed: bool, error: str) -> None:
         """Take the outcome of a call; `error` is the plugin's last one."""
         before = self._streaks.pop(hook, None)
         if has_failed:
             self._streaks[hook] = _Streak(1 if before is None else before.length + 1, error)
+        self.has_failures = bool(self._streaks)
 
     @property
     def errors(self) -> dict[str, str]:

@@ -18,7 +18,7 @@ from serfd.errors import ConfigError
 from serfd.host.attribution import Owner
 from serfd.host.building import LoadedPlugin
 from serfd.host.guest_loop import GuestLoop
-from serfd.host.hook_calls import HookCall, HookResult, Outcome, Tally, postponement
+from serfd.host.hook_calls import DONE, HookCall, HookResult, Outcome, Tally, postponement
 from serfd.host.plugin_ports import PluginPorts
 from serfd.host.plugin_tasks import PluginTasks
 from serfd.host.watchdog import BLOCKING_MAX, Interrupted, Watchdog
@@ -31,7 +31,6 @@ T = TypeVar("T")
 
 # Not even sys.exit() in a plugin may end the daemon.
 _ERRORS = (Exception, SystemExit, Interrupted, asyncio.CancelledError, BaseExceptionGroup)
-_DONE = HookResult(Outcome.DONE)
 
 log = logging.getLogger("serfd.hooks.hook_caller")
 
@@ -84,7 +83,7 @@ class HookCaller:
         """Call a hook. If it has not ended yet, the result comes within `limit` seconds."""
         implementation = self._hooks.get(call.hook)
         if implementation is None:
-            return _DONE
+            return DONE
         known = {"agent": self._agent, "settings": self._settings, **call.arguments}
         arguments = {name: known[name] for name in implementation.arguments}
         return self._begin(call, limit, partial(implementation.function, **arguments))
@@ -308,7 +307,7 @@ def _done(call: HookCall, returned: object) -> HookResult:
         case "http_request":
             return HookResult(Outcome.DONE, _http_answer(returned))
         case _:
-            return _DONE
+            return DONE
 
 
 def _answer(returned: object) -> bytes | None:

@@ -102,6 +102,10 @@ class HookResult(NamedTuple):
     """The seconds of a `RetryLater`, with which the hook of an event has failed."""
 
 
+DONE = HookResult(Outcome.DONE)
+"""The result of a call that has succeeded and has no answer."""
+
+
 def postponement(call: HookCall, error: BaseException) -> HookResult | None:
     """Return the result of a call that has raised this, unless it is an error."""
     is_event = call.hook in ("user_event", "events_lost", SERVICE_CHANGED)

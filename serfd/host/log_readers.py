@@ -13,10 +13,7 @@ def is_read(logger: logging.Logger, level: int) -> bool:
     each: logging.Logger | None = logger if logger.isEnabledFor(level) else None
     while each is not None:
         for handler in each.handlers:
-            if not isinstance(handler, LogRing):
-                if handler.level <= level:
-                    return True
-            elif any(least <= level for least, _ in tuple(handler._listeners.values())):
+            if handler.is_heard(level) if isinstance(handler, LogRing) else handler.level <= level:
                 return True
         each = each.parent if each.propagate else None
     return False

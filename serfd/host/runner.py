@@ -25,6 +25,7 @@ from serfd.host.failing_hooks import FailingHooks
 from serfd.host.hold_up import HoldUp
 from serfd.host.hook_caller import HookCaller, Runtime
 from serfd.host.hook_calls import (
+    DONE,
     FAILURES_MAX,
     LEAVING,
     SLICE,
@@ -208,6 +209,8 @@ class PluginRunner:
         self._advances = 0
         """How many events of the last batch that was sent ahead to the plugin's process it has
         begun. The next batch is about twice that size."""
+        self._logs_events = False
+        """Whether anybody read the log of hook calls when the current run of events began."""
         self._starts = FailureStreak(START_FAILURES_MAX)
         self._events = FailureStreak(FAILURES_MAX)
         self._queries = FailureStreak(FAILURES_MAX)
@@ -611,13 +614,14 @@ class PluginRunner:
         Returns False if delivery must wait for a hook or a write to the disk that has not ended.
         """
         until = self.clock.seconds() + SLICE
+        self._logs_events = is_read(_calls_log, logging.DEBUG)
         while self._mailbox:
             if not self._mailbox.is_ready(self._schedule):
                 return False
             if self._resync is not None and not self._resync.is_ready(self._mailbox):
                 return False
             result = self._begin_next()
-            if not self._mailbox:
+            if self._lost_since_empty and not self._mailbox:
                 self._lost_since_empty = 0
             if not isinstance(result, HookResult):
                 _ = result.addCallback(self._delivered)
@@ -632,7 +636,8 @@ class PluginRunner:
         mailbox, caller = self._mailbox, self._caller
         self._handling = delivery = mailbox.take()
         call = call_for(delivery.pending)
-        self._log_call(call)
+        if self._logs_events:
+            self._log_call(call)
         if self._resync is not None:
             self._resync.hook_begins(delivery.pending, is_made_up=False)
         # A durable plugin's event must have left the journal before the next one begins.
@@ -650,13 +655,12 @@ class PluginRunner:
     def _advance(self) -> HookCall:
         """Note that the plugin's process has handled an event; return the next hook call."""
         assert isinstance(self._handling, Delivery)
-        self._event_ended(hook_of(self._handling.pending), done := HookResult(Outcome.DONE))
-        self._record(self._events, done)
-        self._crashes_in_event = self._failures_in_event = 0
-        self._hold_up.ended()
+        self._succeeded(self._handling.pending)
         self._advances += 1
         self._handling = self._ahead.popleft()
-        self._log_call(call := call_for(self._handling.pending))
+        call = call_for(self._handling.pending)
+        if self._logs_events:
+            self._log_call(call)
         return call
 
     def _take_back(self) -> None:
@@ -671,11 +675,25 @@ class PluginRunner:
     def _handled(self, result: HookResult) -> None:
         delivery, self._handling = self._handling, None
         assert isinstance(delivery, Delivery)
-        self._take_back()
-        self._end_delivery(delivery, result)
-        self._event_ended(hook_of(delivery.pending), result)
+        if self._ahead:
+            self._take_back()
+        if result.outcome is Outcome.DONE:
+            delivery.done()
+            self._succeeded(delivery.pending)
+        else:
+            self._end_failed_delivery(delivery, result)
+            self._event_ended(hook_of(delivery.pending), result)
 
-    def _end_delivery(self, delivery: Delivery, result: HookResult) -> None:
+    def _succeeded(self, pending: Pending) -> None:
+        """Note that the hook of a delivered event has succeeded, which ends earlier failures."""
+        self._crashes_in_event = self._failures_in_event = 0
+        self._hold_up.ended()
+        if self._events.length:
+            self._record(self._events, DONE)
+        if self._failing_hooks.has_failures or self._resync is not None:
+            self._event_ended(hook_of(pending), DONE)
+
+    def _end_failed_delivery(self, delivery: Delivery, result: HookResult) -> None:
         if result.retry_in is not None:
             delivery.put_back()
             self._postponed_until = self.clock.seconds() + result.retry_in
@@ -691,7 +709,7 @@ class PluginRunner:
             self._set_aside += 1
             self._metrics.count(f"plugin.lost.{self.plugin.name}")
             _ = Deferred.fromCoroutine(self._put_aside(delivery.pending))
-        elif result.outcome is not Outcome.DONE and not self._has_given_up:
+        elif not self._has_given_up:
             if self._failures_in_event < self.plugin.event_retries:
                 self._failures_in_event += 1
                 delivery.put_back()

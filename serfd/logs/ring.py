@@ -54,6 +54,11 @@ class LogRing(LeanHandler):
             self.release()
         return lambda: self._detach(key)
 
+    def is_heard(self, level: int) -> bool:
+        """Return whether a listener gets the lines of this level."""
+        listeners = self._listeners
+        return bool(listeners) and any(least <= level for least, _ in tuple(listeners.values()))
+
     def emit(self, record: logging.LogRecord) -> None:
         """Keep the record's line and notify the listeners."""
         number, line = record.levelno, line_of(record)
