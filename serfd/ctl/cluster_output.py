@@ -24,6 +24,7 @@ _KINDS = ("service", "member", "instance")
 _CRITICAL = "critical instance(s)"
 _START_IT = "start serfd there; if it is gone for good, serfctl force-leave {}"
 _IF_ALONE = "either all other members are down, or this one is cut off: check its network first"
+_SWITCHED_OFF = "switched off or unreachable, which is no outage"
 _UNHEARD = (
     ("silent", "Silent:", "no answer; run serfctl doctor {}"),
     ("failed", "Failed:", _START_IT),
@@ -65,6 +66,7 @@ def strict_faults(status: Mapping[str, Any]) -> list[str]:
 
 def cluster_text(status: Mapping[str, Any]) -> str:
     """Format the state of the whole cluster."""
+    status = _with_planned_absences(status)
     asked = status["answered"] + len(status["silent"]) + len(status["older"])
     rows = [("Cluster:", f"{_summary(status)}; {status['answered']} of {asked} members answered")]
     if doubt := status.get("doubt"):
@@ -78,10 +80,29 @@ def cluster_text(status: Mapping[str, Any]) -> str:
     rows += _problem_rows(status, results)
     for member, count in status["omitted"].items():
         rows.append(("Not shown:", f"{member}: {count} more; see serfctl status there"))
+    if off := status.get("switched_off"):
+        rows.append(("Maintenance:", f"{_names(off)}: {_SWITCHED_OFF}"))
+        rows += [row for name in off for row in results.pop(due_to_any([name]), ())]
     rows += [("Maintenance:", _maintenance_text(each)) for each in status["maintenance"]]
     rows += [("Deploy:", _deploy_text(each)) for each in status["deploys"]]
     escaped = [(heading, escape_line(text)) for heading, text in rows]
     return columns(escaped + health_rows(status["services"]))
+
+
+def _with_planned_absences(status: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the status in which members that are switched off count as in maintenance.
+
+    The JSON has them as failed and their instances as critical, as the member list does.
+    """
+    off, services = set(status.get("switched_off", ())), {}
+    for name, service in status["services"].items():
+        services[name] = {
+            **service,
+            "critical": [it for it in service["critical"] if it["node"] not in off],
+            "maint": service["maint"] + [it for it in service["critical"] if it["node"] in off],
+        }
+    failed = [name for name in status["failed"] if name not in off]
+    return {**status, "failed": failed, "services": services}
 
 
 def _result_rows(status: Mapping[str, Any]) -> dict[str, list[tuple[str, str]]]:

@@ -15,7 +15,7 @@ from ..notices import MEMBER, Notice
 from ..reports import PROBLEMS, SERVICE_CHANGED, Report
 from ..timing import BACKDATING, LIFETIME, PROBLEM_LIFETIME, TIMEOUT_MAX
 from .own import Format, encode, text_of, timestamp
-from .sentences import lines_of, names_of, plain, tags_of
+from .sentences import failure_of, lines_of, names_of, plain, tags_of
 
 _LABEL_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _OWN_LABELS = ("alertname", "member", "event", "ltime")
@@ -68,7 +68,7 @@ class Alerts(Format):
         """Return the alert about a failed member. Times are seconds since 1970."""
         return {
             "labels": self._labels_of(member.name),
-            "annotations": self._annotations(member.name, member, "has failed"),
+            "annotations": self._annotations(member.name, member, failure_of(member)),
             "startsAt": timestamp(since - BACKDATING),
             "endsAt": timestamp(expires),
         }

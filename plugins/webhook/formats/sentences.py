@@ -17,7 +17,7 @@ from serfd.hooks import (
     is_printable,
 )
 
-from ..notices import INSTANCE, MEMBER, PROBLEM, Notice
+from ..notices import INSTANCE, MEMBER, PROBLEM, Notice, is_withdrawn
 from ..reports import Report
 from .own import text_of
 
@@ -42,7 +42,6 @@ HEALTH_WORDS = {
 _VERBS = {
     "member-join": "has joined",
     "member-leave": "has left",
-    "member-failed": "has failed",
     "member-update": "has changed",
     "member-reap": "has been forgotten",
 }
@@ -113,6 +112,13 @@ def _all_lines(report: Report, quote: Quote) -> list[str]:
     if report.changes:
         return _lines_of_changes(report, quote)
     return [_line(report.event, member, quote) for member in report.what]
+
+
+def failure_of(member: Member) -> str:
+    """Return what has happened to a member with the status `failed`, as words after its name."""
+    if is_withdrawn(member):
+        return "is switched off or unreachable during maintenance"
+    return "has failed"
 
 
 def tags_of(member: Member) -> str:
@@ -225,7 +231,7 @@ def _state(change: ServiceChange, output: str, quote: Quote) -> str:
     if change.before is None:
         state = f"new and {state}"
     if change.after.member.status is Status.FAILED:
-        return f"{state}: its member has failed"
+        return f"{state}: its member {failure_of(change.after.member)}"
     return f"{state}: {quote(output)}" if output else state
 
 
@@ -235,7 +241,8 @@ def _place(instance: Instance) -> str:
 
 
 def _line(event: str, member: Member, quote: Quote) -> str:
-    line = f"{quote(member.name)} ({member.address}) {_VERBS[event]}"
+    verb = failure_of(member) if event == "member-failed" else _VERBS[event]
+    line = f"{quote(member.name)} ({member.address}) {verb}"
     details = [tags_of(member)]
     if event in ("member-join", "member-update"):
         details.append(_services_of(member))

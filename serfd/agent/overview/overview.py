@@ -77,9 +77,15 @@ class Overview:
             status = replace(status, problems=[it for it in status.problems if it not in unmet])
         # A member that has left for a reboot has not failed before it is overdue.
         excused = {it.name for it in members if it.status is Status.LEFT}
-        excused -= {it.member for it in outages}
-        failed = [it.name for it in agent.outages.missing_members() if it.name not in excused]
-        status = replace(status, failed=failed, outages=outages, doubt=agent.outages.doubt)
+        down, doubt = {it.member for it in outages}, agent.outages.doubt
+        missing = [it.name for it in agent.outages.missing_members()]
+        status = replace(
+            status,
+            failed=[name for name in missing if name in down or name not in excused],
+            switched_off=[] if doubt else [name for name in missing if name not in down],
+            outages=outages,
+            doubt=doubt,
+        )
         return replace(status, problems=_with_listed_causes(status))
 
 

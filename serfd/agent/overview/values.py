@@ -77,3 +77,6 @@ class ClusterStatus(Struct, frozen=True):
     """Why that node cannot tell what is down, so that `outages` is empty; empty if it can."""
     expected_instances: dict[str, int] = {}
     """By service, how many instances that node expects, or a member that reports too few."""
+    switched_off: list[str] = []
+    """Members that have gone away during their maintenance, and do not count as down. They are
+    among `failed` too, unless they have left for a reboot. Empty while there is a `doubt`."""
