@@ -2,6 +2,7 @@
 
 import logging
 import os
+from collections import deque
 from contextlib import contextmanager, nullcontext
 from resource import RLIMIT_FSIZE, getrlimit, setrlimit
 
@@ -18,8 +19,9 @@ from tests.sweep.mishaps import CLOCK, DISK
 
 TICK = 1e-6
 """Seconds that an iteration of the reactor takes: a real clock does not stand still."""
-CALLS_MAX = 20_000
-"""Timers of one daemon after which a run fails."""
+CALLS_MAX, CALLS_PERIOD = 20_000, 120.0
+"""A run fails if a daemon sets so many timers within so many seconds. A total for the run would not
+do: five leases of one second that lack a quorum rightly set some 90 timers a second."""
 IN_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 """Where runs keep their files."""
 
@@ -59,7 +61,7 @@ class TickingReactor(VirtualReactor):
     def __init__(self, fleet, name, rate=1.0, calls_max=CALLS_MAX):
         super().__init__(fleet)
         self._fleet, self._name = fleet, name
-        self._count, self._calls_max = 0, calls_max
+        self._set_at = deque(maxlen=calls_max)
         self.rate = Rate(rate, fleet.now)
 
     def seconds(self):
@@ -69,8 +71,9 @@ class TickingReactor(VirtualReactor):
         self._fleet.after(self.rate.simulated(call.getTime()) - self._fleet.now, self._call, call)
 
     def callLater(self, delay, *call, **kwargs):
-        self._count += 1
-        if self._count == self._calls_max:
+        self._set_at.append(now := self._fleet.now)
+        if len(self._set_at) == self._set_at.maxlen and now - self._set_at[0] < CALLS_PERIOD:
+            self._set_at.clear()
             self._fleet.after(0, self._fleet.record.fail_on, f"a daemon spins, calling {call}")
         return super().callLater(max(delay, TICK), *call, **kwargs)
 
