@@ -6,7 +6,7 @@ from typing import Literal, Protocol, TypeAlias
 from msgspec import Struct
 
 from serfd.denials import REMEDY
-from serfd.problem_ids import problem_id
+from serfd.problem_ids import problem_id, resource_of
 from serfd.text import cut, escape_line, is_printable
 
 Severity: TypeAlias = Literal["error", "warning"]
@@ -171,6 +171,12 @@ class Causes:
         """Whether a problem's cause is listed. A lesser problem never stands for an outage."""
         is_outage = self._is_outage.get(problem.due_to)
         return is_outage is not None and (is_outage or not problem.is_outage)
+
+
+def unheld_resource(problem: NodeProblem) -> tuple[str, str] | None:
+    """Return the plugin and the name of the resource that a problem says runs nowhere."""
+    is_unheld = problem.is_outage and problem.kind in ("owner", "quorum")
+    return resource_of(problem.subject) if is_unheld else None
 
 
 def printable(text: str) -> str:

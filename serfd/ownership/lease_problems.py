@@ -7,6 +7,7 @@ from hashlib import sha256
 
 from msgspec.structs import replace
 
+from serfd.events import health_in
 from serfd.host.plugin_agent import PluginAgent
 from serfd.ownership.protocol.state import LeaseState
 from serfd.ownership.protocol.values import Phase
@@ -68,6 +69,8 @@ class LeaseProblems:
         self._unheld_since = self._unwitnessed_since = self._scarce_since = math.inf
         self._reunited_at = -math.inf
         """When enough voters for a quorum came back to life; infinite while too few are alive."""
+        self._last_candidates: Collection[str] = ()
+        """The candidates at the last moment when there were any."""
         self.outage = ""
         """Why the resource has no holder, once that is a problem."""
         self.is_drained = False
@@ -92,6 +95,7 @@ class LeaseProblems:
 
     def _update_outage(self, now: float, state: LeaseState) -> float:
         unheard_until = self._unheard_until(now, state)
+        self._last_candidates = state.known.view.order or self._last_candidates
         # A follower has no candidate while its leader has no holder, which the leader reports.
         is_waiting = bool(self.leader) and not state.known.view.order
         if is_waiting or not (_lacks_holder(state) or self._is_held_by_stranger(state)):
@@ -107,7 +111,7 @@ class LeaseProblems:
         is_restarting = bool(state.rivals) and state.known.terms.awaits_restart
         outage_at = self._unheld_since + RESTART_MAX if is_restarting else due
         is_outage = now >= outage_at and not state.known.view.is_taken_out
-        self._set(self._outage, replace(self._why_unheld(state), is_outage=is_outage))
+        self._set(self._outage, self._why_unheld(state, is_outage=is_outage))
         return outage_at if now < outage_at else math.inf
 
     def _unheard_until(self, now: float, state: LeaseState) -> float:
@@ -198,10 +202,17 @@ class LeaseProblems:
             self._agent.logger.warning("%s", problem.cause)
         slot.set(problem and replace(problem, subject=subject_of(self._agent, self._name)))
 
-    def _why_unheld(self, state: LeaseState) -> NodeProblem:
+    def _why_unheld(self, state: LeaseState, *, is_outage: bool) -> NodeProblem:
+        """Return the problem of a resource without a holder.
+
+        It follows from failed members only if their failure alone explains it. Otherwise a member
+        that failed yesterday would hide what a shutdown or a firewall has done today.
+        """
         view, quorum, me = state.known.view, state.known.terms.quorum, state.known.name
         answering = sorted(vote.voter for vote in state.known.answering)
-        kind = "owner"
+        # Nobody is alerted to the absence of a member that is in maintenance.
+        down = {it.name for it in self._agent.missing_members() if health_in(it.tags) != "maint"}
+        kind, at_fault = "owner", set()
         if self._is_held_by_stranger(state):
             why = f"a voter has granted it to {state.holder}, which is no candidate"
             remedy = "resources that have a witness in common need different names"
@@ -213,31 +224,44 @@ class LeaseProblems:
             verb = "answers" if len(answering) == 1 else "answer"
             why = f"its quorum is {quorum}, and of its voters only {', '.join(answering)} {verb}"
             remedy = "start the other voters, or check that UDP reaches them: run serfctl doctor"
+            failed = down.intersection(view.voters)
+            if max(len(view.voters), state.known.terms.members) - len(failed) < quorum:
+                at_fault = failed
         elif self.leader and not state.rivals:
             why = f"it follows {self.leader}, and {view.order[0]} has not started it"
             remedy = f"check that {view.order[0]} has its table, and see serfctl status there"
         elif not view.order and not self.is_drained:
             why = "no living member has its tags"
             remedy = "check the members' tags, health and maintenance: serfctl members shows them"
+            if down.issuperset(self._last_candidates):
+                at_fault = set(self._last_candidates)
+            if unwell := [name for name in view.voters if name in view.unwell]:
+                remedy = (
+                    f"only the tag `health` excludes {', '.join(unwell)}: fix the failing checks "
+                    "there, or end the maintenance"
+                )
         elif not state.rivals and (unwilling := _unwilling(state, is_drained=self.is_drained)):
             why = f"no candidate takes it; drained or stopping: {', '.join(unwilling)}"
             remedy = "end the maintenance of one of them: serfctl maint -disable"
         elif state.rivals and state.known.terms.awaits_restart:
             why = f"{state.rivals[0]} may be restarting, or still be starting or stopping it"
             remedy = (
-                "start serfd there; the wait ends after `wait_for_restart` or `timeout`, or if "
-                "the host is gone for good, with serfctl force-leave "
+                f"start serfd on {state.rivals[0]}, or wait until `wait_for_restart` or `timeout` "
+                "has passed; if the host is gone for good, serfctl force-leave "
                 f"{shlex.quote(state.rivals[0])}"
             )
+            at_fault = down.intersection(state.rivals[:1])
         elif state.rivals:
             why = f"{state.rivals[0]} may still be starting or stopping it"
             remedy = f"look at the log of {state.rivals[0]}; the wait ends after `timeout`"
+            at_fault = down.intersection(state.rivals[:1])
         else:
             why = "a voter that does not answer may hold it, or no candidate takes it"
             remedy = f"check that {', '.join(view.voters)} are running and have the same table"
         self.outage = why
         cause = f"{self._agent.plugin} {self._name} has no holder: {why}"
-        return NodeProblem(kind, cause, remedy)
+        due_to = due_to_any(at_fault) if is_outage else ""
+        return NodeProblem(kind, cause, remedy, is_outage=is_outage, due_to=due_to)
 
     def _differing_settings(self, state: LeaseState) -> NodeProblem | None:
         known, own = state.known, state.known.terms.digest

@@ -12,12 +12,12 @@ from zlib import crc32
 from msgspec import Struct
 from msgspec.structs import replace
 
-from serfd.agent.problem_feed.values import delay_of
+from serfd.agent.problem_feed.values import PASSING_TIME, delay_of
 from serfd.agent.problem_list import ProblemList
 from serfd.agent.view.may_act import may_be_cut_off
 from serfd.events import Trust
 from serfd.net.timer import Timer
-from serfd.problems import NodeProblem, ProblemSlot
+from serfd.problems import NodeProblem, ProblemSlot, unheld_resource
 from serfd.text import cut
 
 if TYPE_CHECKING:  # a plugin's own process needs no core
@@ -88,6 +88,8 @@ class Beacon:
         self._signs = signs
         self._known: dict[tuple[str, str], _Known] = {}
         """This node's problems at the last reading, by kind and subject."""
+        self._last_causes: dict[tuple[str, str], tuple[str, float]] = {}
+        """By plugin and name, the last `due_to` of a resource's outage, and when it was read."""
         self._listeners: Counter[str] = Counter()
         self._timer = Timer(agent.reactor, self._look)
         self._no_room = ProblemSlot(agent.report_problem)
@@ -154,10 +156,28 @@ class Beacon:
         self._trust = trust
         return trust is not Trust.ISOLATED and (may_be_cut_off(trust) or may_be_cut_off(before))
 
+    def _with_last_causes(self, problems: Sequence[NodeProblem], now: float) -> list[NodeProblem]:
+        """Return the problems, in which a resource's outage keeps its cause for `PASSING_TIME`.
+
+        n2 and n3 fail, and `db` loses its quorum. When n2 returns, `db` is down until n1 has
+        started it. Without its cause, that recovery would reach a chat as a new outage.
+        """
+        causes = {key: it for key, it in self._last_causes.items() if now < it[1] + PASSING_TIME}
+        self._last_causes, result = causes, []
+        for problem in problems:
+            due_to, resource = problem.due_to, unheld_resource(problem)
+            if resource and due_to:
+                causes[resource] = due_to, now
+            elif resource and resource in causes:
+                due_to, _ = causes[resource]
+            result.append(replace(problem, due_to=due_to))
+        return result
+
     def _read(self, problems: Sequence[NodeProblem]) -> None:
         """Match the problems with those of the last reading, so that each keeps its age."""
         now, before = self._agent.reactor.seconds(), self._known
         self._known = {}
+        problems = self._with_last_causes(problems, now)
         is_returning = self._is_returning()
         unnamed = {key: each.problem for key, each in before.items() if not each.has_subject}
         subjects = {(each.kind, each.cause): each.subject for each in unnamed.values()}
