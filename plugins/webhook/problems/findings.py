@@ -24,7 +24,7 @@ from serfd.hooks import (
 from serfd.hooks._bundled import UNMET, Causes, due_to_any, is_due_to_absence, resource_of, vanished
 
 from ..formats.alertmanager import annotations_of
-from ..formats.sentences import NAMED_MAX, PLACES_MAX, plain
+from ..formats.sentences import NAMED_MAX, PLACES_MAX, failure_of, plain
 from ..notices import (
     INSTANCE,
     MEMBER,
@@ -165,13 +165,13 @@ class Findings:
         return Finding(notice, not (outage.is_pending or notice.due_to))
 
     def _of_member(self, member: Member) -> Finding:
-        cause, remedy = f"{plain(member.name)} has failed", "see serfctl status -all"
+        cause, remedy = f"{plain(member.name)} {failure_of(member)}", "see serfctl status -all"
         notice = self._notice(
             MEMBER, NodeProblem("member", cause, remedy, subject=member.name, is_outage=True),
             [member.name], {"member": member.name},
         )  # fmt: skip
         if self._as_alerts:
-            notice.details = annotations_of(member.name, member, "has failed")
+            notice.details = annotations_of(member.name, member, failure_of(member))
         elif self._agent.member(member.name) is not None:
             self._note_event(notice)
         return Finding(notice)
