@@ -9,6 +9,7 @@ import logging
 import sys
 from collections.abc import Sequence
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from importlib.util import spec_from_file_location
 from types import CodeType, ModuleType
 from typing import NamedTuple
 
@@ -38,6 +39,10 @@ class Source(NamedTuple):
         module.__file__ = self.file
         if self.folder:
             module.__package__, module.__path__ = module.__name__, [self.folder]
+            # For `importlib.resources`, and for relative imports from Python 3.15 on.
+            module.__spec__ = spec_from_file_location(
+                module.__name__, self.file, submodule_search_locations=module.__path__
+            )
 
 
 _sources: dict[str, Source] = {}

@@ -150,3 +150,12 @@ def test_a_large_file_counts_by_its_time_and_a_large_folder_is_logged(
     assert f"a reload misses changes of {folder}/late.txt" in caplog.text
     os.utime(folder / "body.txt", (1, 1))
     assert is_replaced(plugins, held)
+
+
+def test_a_folder_imports_its_modules_and_reads_its_files_as_a_package_does(plugins, folder):
+    write(folder / "words.py", "WORD = 'hello'")
+    code = "from importlib.resources import files\nfrom .words import WORD\n"
+    code += "BODY = files(__package__).joinpath('body.txt').read_text()\n"
+    plugins.write_module("__init__", code + CODE, to=folder)
+    [loaded] = plugins.load("a")
+    assert (loaded.module.WORD, loaded.module.BODY) == ("hello", "old")
