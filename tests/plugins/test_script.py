@@ -21,6 +21,7 @@ from serfd.host.host import PluginHost
 from serfd.host.loader import load
 from serfd.metrics import Metrics
 from serfd.subprocesses.process import ProcessResult
+from tests.host.hosting import outcome as outcome_of
 from tests.one_node import OneNode
 from tests.plugins.values import bundled
 
@@ -63,6 +64,9 @@ class FakeAgent(Agent):
 
     def take_changed(self, notify):
         return ()
+
+    def set_starting(self, plugin, *, is_starting):
+        pass
 
     def subscribe(self, listener):
         self.listener = listener
@@ -110,7 +114,7 @@ class Running:
         config = Config(event_handlers=list(handlers), plugins=plugins)
         self.plugins = load(config, self.agent)
         self.host.attach(self.plugins)
-        self.host.start()
+        assert outcome_of(self.host.start()) == [None]
 
     def reload(self, *handlers: str, **settings: Any) -> None:
         plugins = {"script": settings} if settings else {}
