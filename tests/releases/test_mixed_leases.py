@@ -1,15 +1,31 @@
 """Many leases on real daemons of today, the last release, and 0.4.0, which reads no bundles."""
 
+import re
+
 import pytest
 
 from tests.releases.sources import LAST, ROOT, code_of
-from tests.system.processes import agents, all_see, until, until_is
+from tests.system.processes import agents, all_see, until_is
 
 __all__ = ["agents"]
 
 pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
 RESOURCES = [f"r{number}" for number in range(8)]
+
+
+def holders(log):
+    """Return the member that runs each resource. Fails if two have ever run one together.
+
+    All programs append to one file, so the order of its lines is the order of the events.
+    """
+    found = {}
+    for what, resource, name, _ in map(str.split, log.splitlines()):
+        if what == "gained":
+            assert found.setdefault(resource, name) == name, f"two have run {resource}:\n{log}"
+        elif found.get(resource) == name:
+            del found[resource]
+    return found
 
 
 @pytest.mark.parametrize("release", ["0.4.0", LAST])
@@ -22,11 +38,15 @@ def test_a_voter_that_is_rolled_back_renews_all_leases_and_takes_them_over(
     def start(name, code):
         things = {
             each: {
-                "gained": f"echo {each} {name} >> {log}", "quorum": "majority of 3",
-                "prefer": ["n1", "n2", "n3"], "allowance": "0s", "timeout": "2s",
+                "gained": f"echo gained {each} {name} $(date +%T.%3N) >> {log}",
+                "lost": f"echo lost {each} {name} $(date +%T.%3N) >> {log}",
+                "quorum": "majority of 3",
+                "prefer": ["n1", "n2", "n3"],
+                "allowance": "0s",
+                "timeout": "2s",
             }
             for each in RESOURCES
-        }  # fmt: skip
+        }
         config = {"state_dir": str(tmp_path / name), "plugins": {"owner": {"things": things}}}
         agent = agents.prepare("serfd", name, config=config, env={"PYTHONPATH": str(code)})
         if (before := running.get(name)) is not None:
@@ -39,22 +59,29 @@ def test_a_voter_that_is_rolled_back_renews_all_leases_and_takes_them_over(
         for other in running.keys() - {name}:
             agent.join(running[other])
 
-    def starts():
-        return sorted(log.read_text().splitlines())
+    def kill(name):
+        running.pop(name).kill()
+        with log.open("a") as lines:
+            lines.writelines(f"killed {each} {name} -\n" for each in RESOURCES)
 
-    def starts_on(name):
-        return [f"{each} {name}" for each in RESOURCES]
+    def starts():
+        return log.read_text().count("gained")
+
+    def wait_until_all_run_on(name):
+        until_is("the holders", lambda: holders(log.read_text()), dict.fromkeys(RESOURCES, name))
 
     for name in "n1", "n2", "n3":
         start(name, ROOT)
-    # If n1 stalls for seconds while the cluster starts, n2 rightly holds before it.
-    until("n1 holds all", lambda: set(starts()).issuperset(starts_on("n1")))
-    log.write_text("")
+    wait_until_all_run_on("n1")
+    before = starts()
     start("n2", old)
     # From now on, n1 needs a vote of n2 for each lease.
-    running.pop("n3").kill()
+    kill("n3")
     all_see([running["n1"]], n3="failed")
-    assert starts() == []
+    assert starts() == before
     start("n3", ROOT)
-    running.pop("n1").kill()
-    until_is("the starts", starts, starts_on("n2"))
+    kill("n1")
+    # n3 lets n2 go first for only a step of 0.25 s. If n2 is later, n3 wins and then hands over.
+    wait_until_all_run_on("n2")
+    takeover = log.read_text().rpartition("killed")[2]
+    assert sorted(re.findall(r"gained (\w+) n2", takeover)) == RESOURCES
