@@ -312,15 +312,26 @@ def test_a_mixed_flood_does_not_stop_the_cluster(target):
 
 
 def test_the_number_of_forged_members_is_limited(agents):
-    alone = agents.start("serfd", "alone")
+    # Reading this state takes a second of CPU time, for which a busy machine can need more than the
+    # default of `tcp_timeout`. The agent would then hang up, and merge nothing.
+    alone = agents.start("serfd", "alone", config={"gossip": {"tcp_timeout": f"{LIMIT:g}s"}})
     # These members never answer: port 9 of their addresses is closed.
     forged = (
         NodeState(f"n{n}", b"\x7f" + n.to_bytes(3, "big"), 9, b"", 1, 0, b"\1\5\2\2\5\5")
         for n in range(MEMBERS_MAX + 10_000)
     )
     before = alone.rss()
-    stream(alone.port, encode_push_pull(forged, b"", join=True))
-    until_is("the number of members", lambda: alone.stats()["serf"]["members"], str(MEMBERS_MAX))
+    with connection(alone.port, patience=LIMIT) as tcp:
+        tcp.sendall(encode_push_pull(forged, b"", join=True))
+        assert tcp.recv(1), "the agent has hung up before it had read the state"
+
+    def members():
+        return int(alone.stats()["serf"]["members"])
+
+    # The merge takes many times as long, so only a pause in it counts as a failure.
+    while (merged := members()) < MEMBERS_MAX:
+        until(f"there are more than {merged} members", lambda: members() > merged)
+    assert members() == MEMBERS_MAX
     assert alone.rss() - before < GROWTH_MAX
     assert alone.stats()["serf"]["internal_errors"] == "0"
     alone.signal(signal.SIGTERM)
