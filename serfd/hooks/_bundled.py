@@ -18,10 +18,9 @@ from serfd.problem_ids import (
     due_to_any,
     is_due_to_absence,
     problem_id,
-    resource_of,
     resource_subject,
 )
-from serfd.problems import Causes
+from serfd.problems import Causes, unheld_resource
 from serfd.storage.outdated_files import set_aside_after_older_release
 from serfd.toolkit.remembered import Remembered
 
@@ -40,10 +39,10 @@ __all__ = [
     "is_outdated",
     "may_act",
     "problem_id",
-    "resource_of",
     "resource_subject",
     "resync_of",
     "situation_of",
+    "unheld_resource",
     "vanished",
 ]
 

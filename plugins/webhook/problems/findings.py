@@ -21,7 +21,14 @@ from serfd.hooks import (
     Status,
     readable,
 )
-from serfd.hooks._bundled import UNMET, Causes, due_to_any, is_due_to_absence, resource_of, vanished
+from serfd.hooks._bundled import (
+    UNMET,
+    Causes,
+    due_to_any,
+    is_due_to_absence,
+    unheld_resource,
+    vanished,
+)
 
 from ..formats.alertmanager import annotations_of
 from ..formats.sentences import NAMED_MAX, PLACES_MAX, failure_of, plain
@@ -112,14 +119,15 @@ class Findings:
         unheld: dict[tuple[str, str], dict[str, NodeProblem]] = defaultdict(dict)
         for each in problems:
             problem = each.problem
-            if resource := _unheld_resource(problem):
+            if resource := unheld_resource(problem):
                 unheld[resource][each.member] = problem
             elif not self._is_covered(each):
                 alike[problem.kind, problem.subject, problem.is_outage][each.member] = each
-        found = [
-            self.of_resource(plugin, name, next(iter(members.values())), members)
-            for (plugin, name), members in unheld.items()
-        ]
+        found = []
+        for (plugin, name), reports in unheld.items():
+            # A member that has just restarted, or runs an older release, does not know the cause.
+            best = max(reports.values(), key=lambda each: bool(each.due_to))
+            found.append(self.of_resource(plugin, name, best, reports))
         for (kind, subject, is_outage), members in alike.items():
             # An expectation is about the cluster, so it is one notice whichever members have it.
             if kind != UNMET:
@@ -275,12 +283,6 @@ def without_consequences(
         key: each._replace(is_due=False) if is_no_news(each.notice) else each
         for key, each in found.items()
     }
-
-
-def _unheld_resource(problem: NodeProblem) -> tuple[str, str] | None:
-    """Return the plugin and the name of the resource that a problem says runs nowhere."""
-    is_unheld = problem.is_outage and problem.kind in ("owner", "quorum")
-    return resource_of(problem.subject) if is_unheld else None
 
 
 def _checked(member: Member, problem: NodeProblem) -> list[str]:
