@@ -50,7 +50,10 @@ def declared_fields(instance: InstanceFields) -> dict[str, Any]:
 
 @cache
 def later_fields(kind: type[InstanceFields]) -> type[Struct]:
-    """Return a struct with the fields that `ServiceSettings` or `Service` gained after 0.5.0."""
+    """Return a struct with the fields of `ServiceSettings` or `Service` that older releases lack.
+
+    serfd stores and sends these *later fields* apart, so that those releases can read the rest.
+    """
     fields = [
         (it.name, it.type, it.default if it.default is not msgspec.NODEFAULT else _made_by(it))
         for it in msgspec.structs.fields(kind)
@@ -66,7 +69,7 @@ def later_defaults(kind: type[InstanceFields]) -> Mapping[str, Any]:
 
 
 def later_values(instance: InstanceFields) -> dict[str, Any]:
-    """Return an instance's fields that are newer than 0.5.0 and differ from their defaults."""
+    """Return those of an instance's `later_fields` that differ from their defaults."""
     return {
         name: value
         for name, default in later_defaults(type(instance)).items()
