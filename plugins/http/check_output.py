@@ -8,6 +8,7 @@ from math import inf
 import msgspec
 
 from serfd.hooks import Agent, HttpAnswer, Status, Struct
+from serfd.hooks._bundled import TIMEOUT, answer_time
 
 from .access import Right
 from .encoding import answer_json
@@ -15,7 +16,6 @@ from .router import Call, Refused, Route
 
 REQUESTS_MAX, PERIOD = 20, 10.0
 """Requests in so many seconds: each is gossiped to the whole cluster."""
-TIMEOUT = 2.0
 
 
 class UnwellChecks(Struct):
@@ -57,7 +57,8 @@ class CheckOutput:
         if now < self._asked_at[0] + PERIOD:
             raise Refused(429, f"limit reached: {REQUESTS_MAX} such requests in {PERIOD:g} s")
         self._asked_at.append(now)
-        queries = [agent.query(*each, nodes=[name], timeout=TIMEOUT) for each in questions.items()]
+        timeout = answer_time(agent, [name], TIMEOUT)
+        queries = [agent.query(*each, nodes=[name], timeout=timeout) for each in questions.items()]
         answers = [answer for query in queries async for answer in query]
         if not answers:
             raise Refused(504, f"{name!r} has not answered")

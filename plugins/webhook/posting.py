@@ -23,6 +23,7 @@ from serfd.hooks import (
 
 from .formats.own import Format
 from .formats.sentences import NAMED_MAX
+from .questions import check_output
 from .reports import Report, new_id
 from .timing import CONNECT_TIME, RETRY
 
@@ -223,8 +224,7 @@ class Poster:
         Each output is fetched from the member that runs the instance.
         """
         unwell = [it.after for it in report.changes if it.after and it.after.health != "passing"]
-        timeout = min(1.0, self._agent.hook_timeout / 4)
-        asked = {it.key: self._agent.check_output(it, timeout=timeout) for it in unwell[:NAMED_MAX]}
+        asked = {it.key: check_output(self._agent, it) for it in unwell[:NAMED_MAX]}
         return report._replace(outputs={key: await output for key, output in asked.items()})
 
     def _note(self, reply: HttpReply) -> None:

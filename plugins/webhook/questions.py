@@ -11,7 +11,8 @@ from typing import NamedTuple, TypeAlias
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from serfd.hooks import Agent, BoundedMap, Encoding, NoAnswer, Topic
+from serfd.hooks import Agent, BoundedMap, Encoding, Instance, NoAnswer, Topic
+from serfd.hooks._bundled import LAN_ANSWER_TIME, answer_time, request
 
 DIGEST_SIZE = 12
 DIGESTS_MAX = 20
@@ -57,6 +58,12 @@ def hashed(text: bytes) -> bytes:
     return sha256(text).digest()[:DIGEST_SIZE]
 
 
+def check_output(agent: Agent, instance: Instance) -> "Deferred[str]":
+    """Ask an instance's member why it is unwell; a hook keeps most of its time for the post."""
+    timeout = answer_time(agent, [instance.member.name], 2 * LAN_ANSWER_TIME)
+    return agent.check_output(instance, timeout=min(timeout, agent.hook_timeout / 4))
+
+
 def _digests(payload: bytes) -> Sequence[bytes]:
     starts = range(0, min(len(payload), DIGESTS_MAX * DIGEST_SIZE), DIGEST_SIZE)
     return [payload[start : start + DIGEST_SIZE] for start in starts]
@@ -93,13 +100,15 @@ class Questions:
         self, member: str, digests: Sequence[bytes], answered: Answered,
         *, timeout: float, times: int,
     ) -> None:  # fmt: skip
-        """Ask a member whether it posts these things, at most `times` times in `timeout` seconds.
+        """Ask a member whether it posts these things, `times` times in `timeout` seconds on a LAN.
 
         If the member stays silent, `answered` is not called.
         """
         for start in range(0, len(digests), DIGESTS_MAX):
             some = digests[start : start + DIGESTS_MAX]
-            asked = self._agent.ask(member, _TOPIC, some, timeout=timeout, interval=timeout / times)
+            asked = request(
+                self._agent, member, _TOPIC, some, timeout=timeout, interval=timeout / times
+            )
             self._open.add(question := asked.addCallback(partial(_pass_on, answered, member, some)))
             _ = question.addCallback(lambda _, ended: self._open.discard(ended), question)
 

@@ -8,8 +8,6 @@ RETRY = Backoff(first=1.0, longest=60.0)
 """The pauses between failed attempts to post; they grow with each failure."""
 CONNECT_TIME = 2.0
 """A member that only tests its connection to the receiver gives up after this long."""
-REACH_ANSWER_TIME = 1.5 * CONNECT_TIME
-"""A reporter waits this long for another member to make that test, and to answer."""
 RETURN_TIME = 5.0
 """A node whose network has returned meets the other members again within this time."""
 
@@ -19,14 +17,10 @@ INTERVAL = 2.0
 """A member waits this long after an event before it asks the member ranked first whether that one
 has posted it, and between repetitions of the question."""
 ANSWER_TIME = 10.0
-"""A node waits this long for the answer to such a question."""
-CLAIM_TIME = 0.5
-"""A member that is about to post waits this long to hear whether another is posting already."""
+"""The answer to such a question counts for this long, also after the next question was sent."""
 STEP_PAUSE = 0.02
 """The pause between two batches of searches, in which the reactor can do other work. A search may
 take a step this much too early."""
-UPTIME_ANSWER_TIME = 0.1
-"""A member that has returned is asked again after this time for how long it has been running."""
 LAG = 30.0
 """Another member may learn of a member's change up to this long before this node."""
 AGE_MAX = 1e6

@@ -10,9 +10,10 @@ from collections.abc import Callable, Sequence
 from types import NoneType
 
 from serfd.hooks import Agent, Topic
+from serfd.hooks._bundled import answer_time
 
 from .posting import Poster
-from .timing import REACH_ANSWER_TIME
+from .timing import CONNECT_TIME
 
 _REACHES = Topic("reaches", NoneType, bool)
 """Asks a member whether it can connect to the receiver now, and was not refused lately."""
@@ -32,7 +33,7 @@ class Yielding:
         """Return the first of these members that reaches the receiver; empty if this node does."""
         if not members or await self._gets_through():
             return ""
-        ask, timeout = self._agent.ask, REACH_ANSWER_TIME
+        ask, timeout = self._agent.ask, CONNECT_TIME + answer_time(self._agent, members)
         questions = [(name, ask(name, _REACHES, None, timeout=timeout)) for name in members]
         for name, question in questions:
             if await question is True:

@@ -309,10 +309,19 @@ class Agent(RunningNode):
 
     def ask_member(
         self, plugin: str, question: Question,
-        answered: Answered | None = None, timeout: float | None = None,
+        answered: Answered | None = None, timeout: float | None = None, *, is_paced: bool = False,
     ) -> None:  # fmt: skip
         """Send a question to a plugin on one member, without the retries that `asking.ask` adds."""
-        self._driver.tell(self._node.ask_member, plugin, question, answered, timeout)
+        ask = self._node.ask_member
+        self._driver.tell(ask, plugin, question, answered, timeout, is_paced=is_paced)
+
+    def allowance(self, members: Sequence[str]) -> float:
+        """Return the seconds by which the slowest member may answer later than on a LAN."""
+        return max(map(self._layer.memberlist.pacing.allowance, members), default=0.0)
+
+    def pause_before_repeating(self, member: str, on_lan: float) -> float:
+        """Return the seconds until a request is sent again, if a LAN would allow `on_lan`."""
+        return self._layer.memberlist.pacing.pause(member, on_lan)
 
     def answer_member(self, question: Question, answer: bytes) -> None:
         """Send `answer` to the member whose plugin has asked `question`."""

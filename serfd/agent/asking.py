@@ -1,7 +1,8 @@
 """Asks one member a typed question, and answers the questions of others.
 
 The core sends a question once (`serfd.gossip.questions`). This module adds what every user of it
-needs: encoding, repetition, a deadline, and the reason why there is no answer.
+needs: encoding, repetition, a deadline, and the reason why there is no answer. serfd and its
+bundled plugins use `request`, whose times follow the link; `ask` keeps the times that it is given.
 """
 
 import logging
@@ -82,8 +83,12 @@ class Carrier(Protocol):
     def reactor(self) -> Any: ...
 
     def ask_member(
-        self, plugin: str, question: Question, answered: Answered, timeout: float
+        self, plugin: str, question: Question, answered: Answered, timeout: float, *, is_paced: bool
     ) -> None: ...
+
+    def allowance(self, members: Sequence[str]) -> float: ...
+
+    def pause_before_repeating(self, member: str, on_lan: float) -> float: ...
 
     def answer_member(self, question: Question, answer: bytes) -> None: ...
 
@@ -96,17 +101,33 @@ class Carrier(Protocol):
 
 def ask(
     carrier: Carrier, member: str, topic: Topic[Q, A], question: Q,
-    *, timeout: float = TIMEOUT, interval: float = INTERVAL, with_tags: bool = False,
+    *, timeout: float = TIMEOUT, interval: float = INTERVAL,
 ) -> Deferred[A | NoAnswer]:  # fmt: skip
-    """Repeat a question until the member answers or `timeout` is over. Cancelling ends that.
-
-    `with_tags` sends this node's latest tags ahead, so that the member need not wait for gossip.
-    """
+    """Repeat a question until the member answers or `timeout` is over. Cancelling ends that."""
     for name, seconds in (("timeout", timeout), ("interval", interval)):
         if not 0 < seconds < inf:
             raise ValueError(f"{name} is {seconds:g} s, expected more than 0")
+    sent = Question(member, topic.question.encode(question))
+    return _Asking(carrier, topic, sent, timeout=timeout, interval=interval, is_paced=False).result
+
+
+def request(
+    carrier: Carrier,
+    member: str,
+    topic: Topic[Q, A],
+    question: Q,
+    *,
+    timeout: float = TIMEOUT,
+    interval: float = INTERVAL,
+    with_tags: bool = False,
+) -> Deferred[A | NoAnswer]:
+    """Like `ask`, but `timeout` and `interval` are those of a LAN, and `Pacing` stretches them.
+
+    The member must answer at once, because each answer measures the round trip. `with_tags` sends
+    this node's latest tags ahead, so that the member need not wait for gossip.
+    """
     sent = Question(member, topic.question.encode(question), with_alive=with_tags)
-    return _Asking(carrier, topic, sent, timeout=timeout, interval=interval).result
+    return _Asking(carrier, topic, sent, timeout=timeout, interval=interval, is_paced=True).result
 
 
 def answer(
@@ -149,34 +170,57 @@ def send_answer(
 
 
 class _Asking(Generic[A]):
-    """Repeats one question for `ask`, until any of its copies is answered or the time is up."""
+    """Repeats one question, until any of its copies is answered or the time is up."""
 
     def __init__(
         self, carrier: Carrier, topic: Topic[Any, A], question: Question,
-        *, timeout: float, interval: float,
+        *, timeout: float, interval: float, is_paced: bool,
     ) -> None:  # fmt: skip
         self._carrier = carrier
         self._topic = topic
         self._question = question
         self._interval = interval
         self._timeout = timeout
+        self._is_paced = is_paced
         self._timer: IDelayedCall
         self.result: Deferred[A | NoAnswer] = Deferred(lambda _: self._timer.cancel())
-        self._send(0)
+        self._send(0, 0)
 
-    def _send(self, repeats: int, intervals: int = 0) -> None:
-        """Send the question, and set the timer for its next repetition or for giving up.
+    def _send(self, repeats: int, intervals: float) -> None:
+        """Send the question, and plan its next repetition.
 
         It has been sent `repeats` times so far, first at `intervals` times the interval ago.
         """
-        gap = 1 if repeats < QUICK_REPEATS else QUICK_REPEATS
+        carrier, interval = self._carrier, self._interval
+        pause = interval if repeats < QUICK_REPEATS else QUICK_REPEATS * interval
+        if self._is_paced:
+            pause = carrier.pause_before_repeating(self._question.member, pause)
+        self._wait(intervals * interval, repeats + 1, intervals + pause / interval)
+        carrier.ask_member(
+            self._topic.name, self._question, self._answered, self._timeout, is_paced=self._is_paced
+        )
+
+    def _wait(self, elapsed: float, repeats: int, intervals: float) -> None:
+        """Set the timer for the repetition that is due after `intervals`, or for the deadline."""
+        deadline, due = self._deadline(), intervals * self._interval
         later = self._carrier.reactor.callLater
-        if (intervals + gap) * self._interval < self._timeout:
-            self._timer = later(gap * self._interval, self._send, repeats + 1, intervals + gap)
+        if due < deadline:
+            self._timer = later(max(0.0, due - elapsed), self._send, repeats, intervals)
         else:
-            left = self._timeout - intervals * self._interval
-            self._timer = later(left, self.result.callback, NoAnswer.SILENT)
-        self._carrier.ask_member(self._topic.name, self._question, self._answered, self._timeout)
+            left = max(0.0, deadline - elapsed)
+            self._timer = later(left, self._expire, deadline, repeats, intervals)
+
+    def _expire(self, deadline: float, repeats: int, intervals: float) -> None:
+        """Give up, unless a measurement has shown meanwhile that the link has become slower."""
+        if self._deadline() > deadline:
+            self._wait(deadline, repeats, intervals)
+        else:
+            self.result.callback(NoAnswer.SILENT)
+
+    def _deadline(self) -> float:
+        """Return the seconds after the first copy at which the member counts as silent."""
+        members = (self._question.member,)
+        return self._timeout + (self._carrier.allowance(members) if self._is_paced else 0.0)
 
     def _answered(self, question: Question, payload: bytes | None) -> None:
         if self.result.called:

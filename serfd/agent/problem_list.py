@@ -188,6 +188,7 @@ class ProblemList:
             )
             remedy = "remove instances, shorten their tags and meta, or split the cluster"
             yield NodeProblem("catalog", cause, remedy, "error")
+        yield from filter(None, [self._node.layer.services.fetch_problem()])
         instances, older = self._node.layer.services.withheld()
         if older:
             cause = (

@@ -21,7 +21,9 @@ from serfd.net.wakeup import Wakeup
 from serfd.problems import ProblemSlot, Report
 
 ANSWER_TIME = (asking.QUICK_REPEATS + 1) * asking.INTERVAL
-"""Seconds after which a member counts as silent: the time for a question and its quick repeats."""
+"""Seconds after which a member on a LAN counts as silent: a question and its quick repeats."""
+REACH_TIME = 3 * ANSWER_TIME
+"""Seconds that a member on a LAN gets to answer the first question of an operator's command."""
 PART_SIZE = 1000
 """Bytes of an answer that travel in one packet."""
 ANSWER_SIZE_MAX = 1 << 20
@@ -80,8 +82,8 @@ class LongTopic(Generic[Q, A]):
         self._problem = ProblemSlot(agent.report_problem)
         self._listen()
 
-    async def ask(self, member: str, question: Q) -> A | NoAnswer:
-        """Return one member's answer."""
+    async def ask(self, member: str, question: Q, *, timeout: float = ANSWER_TIME) -> A | NoAnswer:
+        """Return one member's answer. Each part gets `timeout` seconds, or more on a slow link."""
         if member == self._agent.name:
             return self._reply(member, question)
         serial, content = self._agent.random.getrandbits(48), b""
@@ -89,7 +91,7 @@ class LongTopic(Generic[Q, A]):
             serial |= KNOWS_NEW_KEYS
         while True:
             sent = replace(question, serial=serial, offset=len(content))
-            part = await self._ask_part(member, sent)
+            part = await self._ask_part(member, sent, timeout)
             if isinstance(part, NoAnswer):
                 return part
             content += part.content
@@ -146,8 +148,8 @@ class LongTopic(Generic[Q, A]):
     def _listen(self) -> None:
         asking.answer(self._agent, self._topic, self._part_for)
 
-    def _ask_part(self, member: str, question: Q) -> Deferred[_Part | NoAnswer]:
-        return asking.ask(self._agent, member, self._topic, question, timeout=ANSWER_TIME)
+    def _ask_part(self, member: str, question: Q, timeout: float) -> Deferred[_Part | NoAnswer]:
+        return asking.request(self._agent, member, self._topic, question, timeout=timeout)
 
     def _part_for(self, member: str, question: Any) -> _Part | NoAnswer:
         reader, offset = (member, question.serial), question.offset

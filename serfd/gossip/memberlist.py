@@ -44,6 +44,7 @@ from serfd.gossip.lifeguard import Lag
 from serfd.gossip.member_table import TOMBSTONES_MAX, MemberTable
 from serfd.gossip.merges import MergeDelegate, Merges
 from serfd.gossip.outbox import Outbox, OutboxOwner
+from serfd.gossip.pacing import Pacing
 from serfd.gossip.peer import Peer, State
 from serfd.gossip.prober import ProbeDelegate, Prober
 from serfd.gossip.questions import Questions
@@ -128,6 +129,7 @@ class Memberlist:
             upgraded=delegate.member_upgraded,
         )
         context.sizes.add("tombstones", table.tombstones, TOMBSTONES_MAX)
+        self.pacing = Pacing(context, config, table, self.lag)
         self.outbox = Outbox(
             context,
             config,
@@ -158,6 +160,7 @@ class Memberlist:
             config,
             table,
             acks=acks,
+            pacing=self.pacing,
             sender=self._sender,
             streams=self._exchanges,
             delegate=delegate,
@@ -183,6 +186,7 @@ class Memberlist:
             config,
             table,
             acks=acks,
+            pacing=self.pacing,
             allow_list=allow_list,
             outbox=self.outbox,
             prober=self._prober,
@@ -222,7 +226,7 @@ class Memberlist:
             message_max=self.outbox.message_max,
         )
         self.questions = Questions(
-            context, table, acks=acks, prober=self._prober, sender=self._sender
+            context, table, acks=acks, pacing=self.pacing, prober=self._prober, sender=self._sender
         )
         losses = Losses(context, table, config.probe_interval)
         self._recap = Recap(context, table, outbox=self.outbox, sender=self._sender)
@@ -385,6 +389,11 @@ class Memberlist:
         self._delegate.member_left(self.local)
         self.outbox.await_broadcast(handle)
 
+    def measure_round_trip(self, peer: Peer) -> None:
+        """Ping a member, only so that `pacing` learns the round trip."""
+        self.pacing.sent(seq := self._acks.new_seq(), peer)
+        self._prober.ping(seq, peer.name, peer.address)
+
     def fetch(self, to: Address, fetch: Fetch, timeout: float) -> None:
         """Send a request on a stream; the peer's delegate answers it in `answer_fetch`."""
         self._exchanges.fetch(to, fetch, timeout)
@@ -520,6 +529,7 @@ class Memberlist:
                 self.contact.pinged_by(ping.source_node, source)
 
     def _acked(self, ack: Ack, source: Address) -> None:
+        self.pacing.acked(ack)
         try:
             self._acks.received(ack)
         except WireError as error:  # The answer in its payload is invalid.

@@ -43,8 +43,8 @@ class Peer:
     """One entry of the member table. Only the table changes its state."""
 
     __slots__ = (
-        "_address", "_address_of", "addr", "changed_at", "incarnation", "is_known", "meta", "name",
-        "port", "state", "told_by", "versions",
+        "_address", "_address_of", "addr", "changed_at", "has_refuted", "incarnation", "is_known",
+        "meta", "name", "port", "round_trip", "state", "told_by", "versions",
     )  # fmt: skip
 
     def __init__(self, name: str, addr: bytes, port: int, meta: bytes, versions: bytes) -> None:
@@ -64,6 +64,10 @@ class Peer:
         """
         self.told_by: Address | None = None
         """Where the last rumour that it is alive came from."""
+        self.round_trip = 0.0
+        """Seconds of the last round trip to it that `Pacing` has measured; 0 if there is none."""
+        self.has_refuted = False
+        """Whether it has refuted a suspicion since that measurement."""
         self._address: Address | None = None
         self._address_of = addr
         """The `addr` from which `_address` was made."""

@@ -14,6 +14,7 @@ from serfd.gossip.deadlines import AckOverdue, Due, GossipContext, ProbeOverdue,
 from serfd.gossip.dropped_input import DroppedInput
 from serfd.gossip.lifeguard import Awareness
 from serfd.gossip.member_table import MemberTable
+from serfd.gossip.pacing import Pacing
 from serfd.gossip.peer import ADDRESS_SIZES, Peer, State, socket_address
 from serfd.gossip.probe import Probe, RelayedPing
 from serfd.gossip.sender import Sender, takes_crc
@@ -65,6 +66,7 @@ class Prober:
         table: MemberTable,
         *,
         acks: AwaitedAcks,
+        pacing: Pacing,
         sender: Sender,
         streams: StreamPinger,
         delegate: ProbeDelegate,
@@ -81,6 +83,7 @@ class Prober:
         self._config = config
         self._table = table
         self._local = table.local
+        self._pacing = pacing
         self._sender = sender
         self._streams = streams
         self._delegate = delegate
@@ -128,6 +131,7 @@ class Prober:
             return
         interval = self.awareness.scale(self._config.probe_interval)
         self._probe = probe = Probe(peer, self._probed.open(peer), now, interval)
+        self._pacing.sent(probe.seq, peer, is_probe=True)
         if self.awareness.score:
             self._context.metrics.count("memberlist.degraded.probe")
         if peer.state is State.SUSPECT:

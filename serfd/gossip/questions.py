@@ -16,6 +16,7 @@ from serfd.errors import WireError
 from serfd.gossip.acks import AwaitedAcks
 from serfd.gossip.deadlines import GossipContext
 from serfd.gossip.member_table import MemberTable
+from serfd.gossip.pacing import Pacing
 from serfd.gossip.prober import Prober
 from serfd.gossip.sender import Sender
 from serfd.wire.gomsgpack import as_bytes
@@ -68,11 +69,13 @@ class Questions:
         table: MemberTable,
         *,
         acks: AwaitedAcks,
+        pacing: Pacing,
         prober: Prober,
         sender: Sender,
     ) -> None:
         self._context = context
         self._table = table
+        self._pacing = pacing
         self._prober = prober
         self._sender = sender
         self._questioners: dict[bytes, Questioner] = {}
@@ -96,19 +99,30 @@ class Questions:
         (self._starting.add if is_starting else self._starting.discard)(as_bytes(plugin))
 
     def ask(
-        self, plugin: str, question: Question, answered: Answered | None, timeout: float | None
+        self,
+        plugin: str,
+        question: Question,
+        answered: Answered | None,
+        timeout: float | None,
+        *,
+        is_paced: bool = False,
     ) -> None:
         """Send a question, unless its member is unknown. One to this node needs no network.
 
-        After `timeout` seconds, if given, the question may be forgotten.
+        After `timeout` seconds, if given, the question may be forgotten. One that `is_paced`
+        measures the round trip, and is remembered for as long as `Pacing` may extend its deadline.
         """
         if (peer := self._table.get(question.member)) is None:
             return
         topic, me = as_bytes(plugin), self._table.local
+        if is_paced and timeout is not None:
+            timeout += self._pacing.allowance_max
         seq = self._open.open(_Open(topic, question, answered), timeout)
         if peer.name == me.name:
             self._deliver(topic, Question(me.name, question.payload, seq))
             return
+        if is_paced:
+            self._pacing.sent(seq, peer)
         field = _VERSION + msgpack.encode((topic, question.payload))
         parts = [encode(self._prober.ping_message(seq, peer.name)._replace(question=field))]
         if question.with_alive and not self._table.leaving:

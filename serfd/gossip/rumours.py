@@ -35,6 +35,7 @@ from serfd.gossip.incarnations import LEAP_MAX
 from serfd.gossip.lifeguard import Suspicion, suspicion_timeout_min
 from serfd.gossip.member_table import MEMBERS_MAX, MemberTable
 from serfd.gossip.outbox import Outbox
+from serfd.gossip.pacing import Pacing
 from serfd.gossip.peer import Peer, State, socket_address
 from serfd.gossip.prober import Prober
 from serfd.gossip.state_requests import StateRequests
@@ -88,6 +89,7 @@ class Rumours:
         table: MemberTable,
         *,
         acks: AwaitedAcks,
+        pacing: Pacing,
         allow_list: AllowList,
         outbox: Outbox,
         prober: Prober,
@@ -104,6 +106,7 @@ class Rumours:
         self._local = table.local
         self._allow_list = allow_list
         self._outbox = outbox
+        self._pacing = pacing
         self._prober = prober
         self._requests = requests
         self._contact = contact
@@ -260,6 +263,7 @@ class Rumours:
                 peer.told_by = source
                 if peer.name in self._suspicions:
                     self._forget_suspicion(peer.name)
+                    self._pacing.refuted(peer)
                 self.spread(rumour)
                 self._context.metrics.count("memberlist.msg.alive")
                 if joined:

@@ -4,15 +4,19 @@ A name moves to `serfd.hooks` when a guide teaches it. Everything here must also
 with `own_process`, where `agent._agent` forwards to the daemon and only values travel.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from twisted.internet.defer import Deferred
+
 from serfd.agent import history
+from serfd.agent.asking import INTERVAL, TIMEOUT, A, NoAnswer, Q, Topic
 from serfd.agent.outages.rules import vanished
 from serfd.agent.outages.values import UNMET
 from serfd.agent.view import may_act
 from serfd.agent.view.may_act import Situation
+from serfd.gossip.pacing import LAN_ANSWER_TIME
 from serfd.host.plugin_agent import PluginAgent
 from serfd.problem_ids import (
     due_to_any,
@@ -28,10 +32,13 @@ if TYPE_CHECKING:
     from serfd.host.resync.resync import Resync
 
 __all__ = [
+    "LAN_ANSWER_TIME",
+    "TIMEOUT",
     "UNMET",
     "Causes",
     "Remembered",
     "Situation",
+    "answer_time",
     "due_to_any",
     "expect_service",
     "expected_instances",
@@ -40,11 +47,35 @@ __all__ = [
     "may_act",
     "problem_id",
     "resource_subject",
+    "request",
     "resync_of",
     "situation_of",
     "unheld_resource",
     "vanished",
 ]
+
+
+def request(
+    agent: PluginAgent,
+    member: str,
+    topic: Topic[Q, A],
+    question: Q,
+    *,
+    timeout: float = TIMEOUT,
+    interval: float = INTERVAL,
+) -> "Deferred[A | NoAnswer]":
+    """Like `agent.ask`, but `timeout` and `interval` are a LAN's, and grow with the round trip.
+
+    The member must answer at once. If it takes its time, pass `answer_time` to `agent.ask`.
+    """
+    return agent._topics.request(member, topic, question, timeout=timeout, interval=interval)
+
+
+def answer_time(
+    agent: PluginAgent, members: Iterable[str], on_lan: float = LAN_ANSWER_TIME
+) -> float:
+    """Return the seconds to wait for these members' answers, if a LAN would need `on_lan`."""
+    return on_lan + agent._agent.allowance(tuple(members))
 
 
 def situation_of(agent: PluginAgent) -> Situation:

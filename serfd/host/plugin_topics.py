@@ -49,6 +49,21 @@ class PluginTopics:
         own = self._own(topic)
         return asking.ask(self._carrier, member, own, question, timeout=timeout, interval=interval)
 
+    def request(
+        self,
+        member: str,
+        topic: Topic[Q, A],
+        question: Q,
+        *,
+        timeout: float = asking.TIMEOUT,
+        interval: float = asking.INTERVAL,
+    ) -> Deferred[A | NoAnswer]:
+        """See `asking.request`."""
+        own = self._own(topic)
+        return asking.request(
+            self._carrier, member, own, question, timeout=timeout, interval=interval
+        )
+
     def answer(self, topic: Topic[Q, A], reply: Reply[Q, A]) -> End:
         """See `PluginAgent.answer`."""
         own = self._own(topic)

@@ -225,7 +225,7 @@ class OneCaller:
             return self.holder
         found = None
         for voter in [name for name in voters if name not in self._lease.view.failed]:
-            answer = await self._agent.ask(voter, self._who_holds, question=True)
+            answer = await self._agent._topics.request(voter, self._who_holds, question=True)
             if isinstance(answer, str):
                 if answer:
                     return answer
@@ -240,7 +240,7 @@ class OneCaller:
             # A takeover ends within seconds, but a forced drain must not wait for a lost quorum.
             is_stuck = is_optional or holder is None or bool(self._lease.outage)
             return _Answer(f"{self._name} has no holder", is_stuck=is_stuck)
-        answer = await agent.ask(holder, self._applied, question)
+        answer = await agent._topics.request(holder, self._applied, question)
         if isinstance(answer, NoAnswer):
             return _Answer(f"{holder}, which holds {self._name}, does not answer")
         if is_optional and not (answer.why or answer.session):

@@ -180,7 +180,8 @@ class Scores:
         return self._agent.ask(member, self._topic, ask, timeout=timeout, interval=ASK_INTERVAL)
 
     def _ask_for_score(self, comparison: _Comparison, member: str) -> None:
-        asked = self._ask(member, _Ask(comparison.number), timeout=ANSWER_TIME)
+        timeout = ANSWER_TIME + self._agent._agent.allowance((member,))
+        asked = self._ask(member, _Ask(comparison.number), timeout=timeout)
         comparison.questions[member] = asked
         _ = asked.addCallback(partial(self._answered, comparison, member))
 

@@ -30,7 +30,7 @@ class Due(Enum):
     MISSING_EVENT = auto()
     """User events are held back for an earlier one that does not arrive."""
     FETCH = auto()
-    """Ask a member for definitions of services."""
+    """Ask a member for definitions of services, or stop waiting for its answer."""
     SERVICES = auto()
     """Give members the services that were fetched."""
     DEFINITIONS = auto()

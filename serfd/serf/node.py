@@ -321,11 +321,11 @@ class Node(NodeView):
 
     def ask_member(
         self, now: float, plugin: str, question: Question,
-        answered: Answered | None = None, timeout: float | None = None,
+        answered: Answered | None = None, timeout: float | None = None, *, is_paced: bool = False,
     ) -> Command[None]:  # fmt: skip
         """Send a question to a plugin of one member, once; await the answer for `timeout` s."""
         self._time.now = now
-        self._memberlist.questions.ask(plugin, question, answered, timeout)
+        self._memberlist.questions.ask(plugin, question, answered, timeout, is_paced=is_paced)
         return self._finished("ask a member")
 
     def answer_member(self, now: float, question: Question, answer: bytes) -> Command[None]:

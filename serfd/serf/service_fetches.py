@@ -2,7 +2,10 @@
 
 from collections.abc import Iterable, Mapping
 from functools import partial
+from math import inf
 from typing import Protocol
+
+from msgspec import Struct
 
 from serfd.config.settings import GossipConfig
 from serfd.effects import Address
@@ -17,7 +20,9 @@ from serfd.timers import Timers
 from serfd.wire.service_transfers import NO_BASE, decode_answer, encode_request
 
 FETCHES_MAX = 3
-"""Fetches that a node makes at the same time."""
+"""Fetches that a node waits for at the same time."""
+LATE_MAX = 16
+"""Overdue fetches that are open. From this number on, a new one is closed when it is overdue."""
 BATCH = 32
 """Digests in one fetch; its answer is decoded in one iteration of the reactor."""
 ACKS_FREE = 24
@@ -55,8 +60,21 @@ class _Want:
         return next(iter(self.owners.values()))
 
 
+class _Try(Struct, eq=False):
+    """One fetch."""
+
+    source: Peer
+    batch: dict[bytes, _Want]
+    bases: Mapping[bytes, bytes]
+    overdue_at: float
+    """When the next try would follow on a LAN."""
+
+
 class ServiceFetches:
-    """Asks for wanted definitions until they arrive or no member has them any longer."""
+    """Asks for wanted definitions until they arrive or no member has them any longer.
+
+    A try that is overdue makes room for the next one, but stays open until `tcp_timeout`.
+    """
 
     def __init__(
         self,
@@ -72,14 +90,19 @@ class ServiceFetches:
         self._wants: dict[bytes, _Want] = {}
         self._next_tries: Timers[bytes] = Timers()
         """When to ask for each digest; those being asked for are missing."""
-        self._running = 0
+        self._running: Timers[_Try] = Timers()
+        """When each try that is waited for becomes overdue."""
+        self._late: set[_Try] = set()
         self._sources = FetchSources(context, memberlist.table)
         interval = config.gossip_interval
         self._while_spreading = Backoff(first=interval / 10, longest=min(interval / 2, PAUSE_MAX))
         """The pauses of the first tries, in which other members may get the definitions."""
         self._when_overdue = Backoff(first=interval, longest=PAUSE_MAX)
         self._fruitless = Bucket(FRUITLESS_RATE, FRUITLESS_RATE)
-        context.sizes.add("fetches", lambda: self._running, FETCHES_MAX)
+        self._allowed_at = -inf
+        """When `FRUITLESS_RATE` allows the next fetch."""
+        context.sizes.add("fetches", self._running, FETCHES_MAX)
+        context.sizes.add("late fetches", self._late, LATE_MAX + 2 * FETCHES_MAX)
         context.sizes.add("wanted definitions", self._wants, lambda: len(memberlist.table))
 
     def want(self, digest: bytes, owner: Peer) -> None:
@@ -124,59 +147,104 @@ class ServiceFetches:
         return digest in self._wants and self._wants[digest].is_denied
 
     def due(self) -> None:
-        """Start a fetch. Its first digest decides who is asked; the others ride along."""
-        batch: dict[bytes, _Want] = {}
-        while len(batch) < BATCH and (digest := self._next_tries.pop_due(self._context.time.now)):
-            batch[digest] = self._wants[digest]
-        if batch:
-            first, config = next(iter(batch.values())), self._config
-            source = self._sources.choose(first.owner, first.tries).address
-            timeout = min(config.tcp_timeout, config.probe_interval * (1 + first.tries))
-            self._running += 1
-            bases = {
-                digest: self._listener.base_of(want.owner.name) or (NO_BASE, b"")
-                for digest, want in batch.items()
-            }
-            request = encode_request({digest: base for digest, (base, _) in bases.items()})
-            fetch = Fetch(request, partial(self._over, source, batch, dict(bases.values())))
-            self._memberlist.fetch(source, fetch, timeout)
+        """Stop waiting for the tries that are overdue, and start a fetch if one is due."""
+        now = self._context.time.now
+        while (tried := self._running.pop_due(now)) is not None:
+            if (overdue_at := self._overdue_at(tried)) > now:  # the link has become slower
+                self._running.set(tried, overdue_at)
+            else:
+                self._late.add(tried)
+                self._sources.failed(tried.source.address)
+                self._conclude(tried, None, is_acked=False)
+        if self._next_start() <= now:
+            self._start()
         self._schedule()
 
-    def _schedule(self) -> None:
-        due, now = self._next_tries.earliest, self._context.time.now
-        if due is not None and self._running < FETCHES_MAX:
-            allowed = now + self._fruitless.missing(now) / FRUITLESS_RATE
-            self._context.timers.set(Due.FETCH, max(now, due, allowed))
+    def _next_start(self) -> float:
+        due = self._next_tries.earliest
+        if due is None or len(self._running) >= FETCHES_MAX:
+            return inf
+        return max(due, self._allowed_at)
 
-    def _over(
-        self, source: Address, batch: dict[bytes, _Want], bases: Mapping[bytes, bytes], fetch: Fetch
-    ) -> None:
-        self._running -= 1
-        found, wanted = self._read(source, fetch, bases), len(self._wants)
-        for position, (digest, want) in enumerate(batch.items()):
+    def _schedule(self) -> None:
+        overdue_at = self._running.earliest
+        due = min(self._next_start(), inf if overdue_at is None else overdue_at)
+        if due < inf:
+            self._context.timers.set(Due.FETCH, max(self._context.time.now, due))
+
+    def _start(self) -> None:
+        """Start a fetch. Its first digest decides who is asked; the others ride along."""
+        now, config = self._context.time.now, self._config
+        batch: dict[bytes, _Want] = {}
+        while len(batch) < BATCH and (digest := self._next_tries.pop_due(now)):
+            batch[digest] = self._wants[digest]
+        first = next(iter(batch.values()))
+        source = self._sources.choose(first.owner, first.tries)
+        if first.tries and source is first.owner:
+            # A large cluster turns to the owner late, and few of its members have probed that one.
+            self._memberlist.measure_round_trip(source)
+        bases = {
+            digest: self._listener.base_of(want.owner.name) or (NO_BASE, b"")
+            for digest, want in batch.items()
+        }
+        on_lan = min(config.tcp_timeout, config.probe_interval * (1 + first.tries))
+        tried = _Try(source, batch, dict(bases.values()), now + on_lan)
+        self._running.set(tried, overdue_at := self._overdue_at(tried))
+        timeout = overdue_at - now
+        if len(self._late) < LATE_MAX:
+            timeout = max(timeout, config.tcp_timeout)
+        request = encode_request({digest: base for digest, (base, _) in bases.items()})
+        self._memberlist.fetch(source.address, Fetch(request, partial(self._over, tried)), timeout)
+
+    def allowance(self, member: str) -> float:
+        """Return the seconds by which a fetch from a member may take longer than on a LAN."""
+        return 2 * self._memberlist.pacing.allowance(member)  # TCP connects, and then asks
+
+    def _overdue_at(self, tried: _Try) -> float:
+        return tried.overdue_at + self.allowance(tried.source.name)
+
+    def _over(self, tried: _Try, fetch: Fetch) -> None:
+        found = self._read(tried.source.address, fetch, tried.bases)
+        if tried in self._late:
+            self._late.remove(tried)
+            for digest, definitions in (found or {}).items():
+                if digest in tried.batch and (want := self._wants.get(digest)) is not None:
+                    self._take(digest, want, definitions)
+                    self._listener.try_over(want.owners)
+        else:
+            self._running.cancel(tried)
+            self._conclude(tried, found, is_acked=fetch.is_acked)
+        self._schedule()
+
+    def _conclude(self, tried: _Try, found: dict[bytes, bytes] | None, *, is_acked: bool) -> None:
+        """Take what a try has brought in time, and plan the next try for the rest."""
+        now, wanted = self._context.time.now, len(self._wants)
+        for position, (digest, want) in enumerate(tried.batch.items()):
             if self._wants.get(digest) is not want:
                 continue
             # An answer that is full may lack definitions that the member has.
             is_refused = found is not None and digest not in found and not (found and position)
-            want.is_denied |= is_refused or fetch.is_acked
+            want.is_denied |= is_refused or is_acked
             if found and digest in found:
-                if self._listener.definitions_arrived(digest, found[digest], want.owner.name):
-                    del self._wants[digest]
-                else:
-                    self._next_tries.set(digest, self._context.time.now + PAUSE_MAX)
+                self._take(digest, want, found[digest])
             elif position:  # It only rode along, so this was not its own try.
-                self._next_tries.set(digest, self._context.time.now)
-            elif (
-                fetch.is_acked and want.acks < ACKS_FREE and self._sources.spares_owner(want.tries)
-            ):
+                self._next_tries.set(digest, now)
+            elif is_acked and want.acks < ACKS_FREE and self._sources.spares_owner(want.tries):
                 want.acks += 1
-                self._next_tries.set(digest, self._context.time.now)
+                self._next_tries.set(digest, now)
             else:
                 self._missed(digest, want)
             self._listener.try_over(want.owners)
         if len(self._wants) == wanted:
-            self._fruitless.charge(self._context.time.now, 1)
-        self._schedule()
+            self._fruitless.charge(now, 1)
+            self._allowed_at = now + self._fruitless.missing(now) / FRUITLESS_RATE
+
+    def _take(self, digest: bytes, want: _Want, definitions: bytes) -> None:
+        if self._listener.definitions_arrived(digest, definitions, want.owner.name):
+            del self._wants[digest]
+            self._next_tries.cancel(digest)
+        else:
+            self._next_tries.set(digest, self._context.time.now + PAUSE_MAX)
 
     def _read(
         self, source: Address, fetch: Fetch, bases: Mapping[bytes, bytes]

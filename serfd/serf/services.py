@@ -17,7 +17,7 @@ from serfd.serf.deadlines import Due, SerfContext
 from serfd.serf.members import Members, Record, tags_of
 from serfd.serf.membership import Membership
 from serfd.serf.own_tags import OwnTags
-from serfd.serf.service_fetches import ServiceFetches
+from serfd.serf.service_fetches import PAUSE_MAX, ServiceFetches
 from serfd.serf.service_store import MEMORY_MAX, ServiceStore
 from serfd.serf.trust import TrustRule
 from serfd.text import shown
@@ -34,8 +34,8 @@ from serfd.wire.service_transfers import decode_request, encode_answer
 SLICE = 32
 """The most members whose records get their fetched services in one iteration of the reactor."""
 WAIT_MAX = 5.0
-"""Seconds that this node waits for a member's service definitions before it goes on without
-them."""
+"""Seconds that this node waits for the service definitions of a member on a LAN before it goes on
+without them."""
 
 _TAG_BYTES = SERVICES_TAG.encode()
 
@@ -77,6 +77,8 @@ class Services:
         self._deadlines: Timers[str] = Timers()
         """For each member in `lacking`, when this node stops waiting for its service
         definitions."""
+        self._wanted_since: dict[str, float] = {}
+        """For each member in `lacking`, when that wait began."""
         self._previous: dict[str, tuple[Service, ...]] = {}
         """For each member in `lacking`, its instances as they were before it announced new ones."""
         self._to_review: dict[str, None] = {}
@@ -151,6 +153,22 @@ class Services:
             cause = f"the tags leave no room to announce {', '.join(names)} of the instances"
             yield NodeProblem("catalog", cause, "shorten the tags by 32 bytes", may_pass=False)
 
+    def fetch_problem(self) -> NodeProblem | None:
+        """Return a problem if a member's definitions have been lacking for `PAUSE_MAX` seconds."""
+        since = self._context.time.now - PAUSE_MAX
+        names = sorted(name for name, began in self._wanted_since.items() if began <= since)
+        if not names or self._store.is_full:  # a full catalog is a problem of its own
+            return None
+        more = f" and {len(names) - 1} more members" if names[1:] else ""
+        return NodeProblem(
+            "catalog",
+            f"the services of {shown(names[0])}{more} cannot be fetched over TCP, "
+            "so they are missing or outdated here",
+            "run serfctl doctor: a firewall may block TCP, or a small MTU its large segments",
+            nodes=(self._memberlist.local.name, names[0]),
+            subject="definitions",
+        )
+
     # Changes of members.
 
     def follow(self, record: Record) -> None:
@@ -187,8 +205,7 @@ class Services:
             # The member may have removed an instance that was withdrawn, so that one stays so.
             self._previous[name] = record.services
             if lacked is None:
-                self._deadlines.set(name, self._context.time.now + WAIT_MAX)
-                self._set_timer()
+                self._begin_wait(name)
         if name not in self._deadlines:
             self._do_without(record, announced)
 
@@ -199,13 +216,13 @@ class Services:
         """
         for name in self.fetches.start_over():
             self._trust_rule.services_lacking(name, has_previous=name in self._shown)
-            self._deadlines.set(name, self._context.time.now + WAIT_MAX)
-        self._set_timer()
+            self._begin_wait(name)
 
     def give_up(self, name: str) -> None:
         """Stop fetching a member's definitions, and stop waiting for them."""
         self._cancel(name)
         self._deadlines.cancel(name)
+        self._wanted_since.pop(name, None)
         self._previous.pop(name, None)
         self._trust_rule.services_settled(name)
 
@@ -250,7 +267,13 @@ class Services:
 
     def overdue(self) -> None:
         """Warn of each member whose service definitions are overdue, and schedule its `review`."""
-        while (name := self._deadlines.pop_due(self._context.time.now)) is not None:
+        now = self._context.time.now
+        while (name := self._deadlines.pop_due(now)) is not None:
+            if (
+                deadline := self._wanted_since[name] + WAIT_MAX + self.fetches.allowance(name)
+            ) > now:
+                self._deadlines.set(name, deadline)
+                continue
             record = self._members.get(name)
             assert record is not None
             line = "Cannot fetch the services of %s from any member; is TCP to %s open?"
@@ -274,6 +297,12 @@ class Services:
                 self._membership.services_arrived(record, before)
         if self._to_review:
             self._context.timers.set(Due.SERVICES, self._context.time.now + SLICE_GAP)
+
+    def _begin_wait(self, name: str) -> None:
+        """Wait for a member's definitions; `overdue` extends the wait if its link is slow."""
+        now = self._wanted_since[name] = self._context.time.now
+        self._deadlines.set(name, now + WAIT_MAX)
+        self._set_timer()
 
     def _set_timer(self) -> None:
         if (due := self._deadlines.earliest) is not None:

@@ -6,7 +6,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from serfd.agent import surveys
-from serfd.agent.surveys import ANSWER_TIME, A, Q
+from serfd.agent.surveys import A, Q
 from serfd.host.plugin_agent import PluginAgent
 
 
@@ -28,5 +28,5 @@ class LongTopic(surveys.LongTopic[Q, A]):
     def _listen(self) -> None:
         self._plugin.answer(self._topic, self._part_for)
 
-    def _ask_part(self, member: str, question: Q) -> "Deferred[Any]":
-        return self._plugin.ask(member, self._topic, question, timeout=ANSWER_TIME)
+    def _ask_part(self, member: str, question: Q, timeout: float) -> "Deferred[Any]":
+        return self._plugin._topics.request(member, self._topic, question, timeout=timeout)

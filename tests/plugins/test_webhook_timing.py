@@ -1,8 +1,8 @@
 """How the webhook's times must relate. Each may change, as long as these hold."""
 
 from plugins.webhook import timing as t
-from plugins.webhook.events.false_alarms import ASKED_MAX
 from plugins.webhook.peers import CLAIM_QUESTIONS
+from serfd.hooks._bundled import LAN_ANSWER_TIME
 
 
 def test_several_rounds_look_while_new_problems_are_gathered():
@@ -28,13 +28,9 @@ def test_the_alert_of_an_event_and_its_end_outlast_some_lost_posts():
 
 
 def test_a_silent_reporter_is_replaced_long_before_its_alerts_expire():
-    replaced = t.ROUND_INTERVAL + (CLAIM_QUESTIONS + 1) * t.CLAIM_TIME
+    replaced = t.ROUND_INTERVAL + (CLAIM_QUESTIONS + 1) * LAN_ANSWER_TIME
     assert t.PROBLEM_REPEAT_INTERVAL + 2 * replaced < t.PROBLEM_LIFETIME
 
 
 def test_a_step_that_is_taken_early_hardly_shortens_a_claim():
-    assert 10 * t.STEP_PAUSE <= t.CLAIM_TIME < t.INTERVAL < t.ANSWER_TIME
-
-
-def test_a_silent_member_that_has_returned_holds_up_a_post_no_longer_than_a_claim():
-    assert ASKED_MAX * t.UPTIME_ANSWER_TIME <= t.CLAIM_TIME
+    assert 10 * t.STEP_PAUSE <= LAN_ANSWER_TIME < t.INTERVAL < t.ANSWER_TIME

@@ -20,6 +20,7 @@ from serfd.hooks import (
     Timer,
     Topic,
 )
+from serfd.hooks._bundled import request
 
 from ..messages import Gate, Refused
 from ..timing import EXCHANGE_INTERVAL
@@ -96,7 +97,7 @@ class Exchange:
 
     async def fetch(self, member: str, service: str) -> NoAnswer | None:
         """Merge a member's records of a service into the ledger; return why not, or None."""
-        index = await self._agent.ask(member, _INDEX, service)
+        index = await request(self._agent, member, _INDEX, service)
         if isinstance(index, NoAnswer):
             return index
         own = self._digests(service)
@@ -159,7 +160,7 @@ class Exchange:
     async def _read(self, member: str, digest: bytes) -> bytes | None:
         content = b""
         while len(content) < RECORD_SIZE_MAX:
-            page = await self._agent.ask(member, _PAGE, (digest, len(content)))
+            page = await request(self._agent, member, _PAGE, (digest, len(content)))
             if isinstance(page, NoAnswer):
                 break
             content += page

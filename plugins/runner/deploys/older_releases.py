@@ -7,6 +7,7 @@ import msgspec
 from msgspec.structs import replace
 
 from serfd.hooks import Agent, CommandError, Topic
+from serfd.hooks._bundled import answer_time
 
 from ..messages import RUN, Gate, Start
 from ..timing import OLD_ANSWER_TIME
@@ -48,8 +49,9 @@ class OldMembers:
         exists, and skipped elsewhere.
         """
         request, found = self._gate.seal(Start(job=self._job, args={"": ""})), set()
+        timeout = answer_time(self._agent, members, OLD_ANSWER_TIME)
         try:
-            answers = self._agent.query(RUN, request, nodes=list(members), timeout=OLD_ANSWER_TIME)
+            answers = self._agent.query(RUN, request, nodes=list(members), timeout=timeout)
             async for answer in answers:
                 if "error" in msgspec.json.decode(answer.payload, type=dict):
                     found.add(answer.sender)

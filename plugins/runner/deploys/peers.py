@@ -17,6 +17,7 @@ from math import inf
 from typing import Final
 
 from serfd.hooks import Agent, NoAnswer, Status, Struct, Topic
+from serfd.hooks._bundled import request
 
 from .exchange import Exchange
 from .older_releases import PENDING
@@ -206,9 +207,9 @@ class Peers:
     async def _ask(self, member: str) -> Position | None:
         agent, before = self._agent, self._known.get(member)
         question = self._service, self.deploy
-        answer = await agent.ask(member, POSITION, question)
+        answer = await request(agent, member, POSITION, question)
         if answer is NoAnswer.ABSENT:  # it runs 0.7.0, or as below
-            older = await agent.ask(member, STANDING, question)
+            older = await request(agent, member, STANDING, question)
             if isinstance(older, Standing):
                 answer = Position(standing=older, is_repairing=older is Standing.REPAIRING)
             else:
@@ -216,7 +217,7 @@ class Peers:
         if answer is NoAnswer.SILENT:
             return None
         if isinstance(answer, NoAnswer):  # it runs 0.6.0, or lacks the job, or is starting
-            is_pending = await agent.ask(member, PENDING, self._service) is True
+            is_pending = await request(agent, member, PENDING, self._service) is True
             return Position(standing=Standing.WAITING if is_pending else Standing.CURRENT)
         self._known[member] = answer
         # Its records have the entries that `failed_on` needs if a member dies at work or after it.

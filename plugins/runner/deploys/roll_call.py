@@ -6,12 +6,11 @@ restarted sends none, and only a question tells these apart.
 
 from collections.abc import Callable, Collection
 from enum import Enum, auto
-from functools import partial
 from typing import Final, Literal
 
 from serfd.hooks import Agent, Encoding, NoAnswer, Topic
+from serfd.hooks._bundled import LAN_ANSWER_TIME, request
 
-from ..timing import ANSWER_TIME, ASK_INTERVAL
 from .steps import DeployState
 
 
@@ -66,11 +65,10 @@ class RollCall:
 
     async def ask(self, run: str, job: str, members: Collection[str]) -> dict[str, DeployState]:
         """Return the state of each member that answers in time."""
-        ask = partial(
-            self._agent.ask, topic=_TOPIC, question=(1, run, job),
-            timeout=ANSWER_TIME, interval=ASK_INTERVAL,
-        )  # fmt: skip
-        asked = {member: ask(member) for member in members}
+        asked = {
+            member: request(self._agent, member, _TOPIC, (1, run, job), timeout=LAN_ANSWER_TIME)
+            for member in members
+        }
         answers = {member: await answer for member, answer in asked.items()}
         return {
             member: _UNANSWERED[answer] if isinstance(answer, NoAnswer) else answer

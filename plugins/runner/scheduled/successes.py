@@ -8,6 +8,7 @@ from itertools import count
 from typing import Final
 
 from serfd.hooks import Agent, NoAnswer, Status, Timer, Topic
+from serfd.hooks._bundled import request
 
 from ..jobs import Job
 from ..outcomes import Outcomes
@@ -52,7 +53,7 @@ class Successes:
         self._outcomes.clock_reads(self._now())
         number = next(self._rounds)
         asked = [
-            (name, member, self._agent.ask(member, _TOPIC, name))
+            (name, member, request(self._agent, member, _TOPIC, name))
             for name in self._troubled()
             for member in self._members_to_ask(name, number)
         ]

@@ -9,12 +9,13 @@ and has been running all the time was never down.
 from collections.abc import Sequence
 
 from serfd.hooks import Agent, Backlog, Status, Wakeup
+from serfd.hooks._bundled import answer_time
 
-from ..timing import RETURN_TIME, UPTIME_ANSWER_TIME
+from ..timing import RETURN_TIME
 from .ledger import Entry
 
 ASKED_MAX = 5
-"""How often a member that has returned is asked for how long it has been running."""
+"""How often in one `answer_time` a member that has returned is asked for its uptime."""
 
 
 class FalseAlarms:
@@ -48,7 +49,8 @@ class FalseAlarms:
         for _ in range(ASKED_MAX):
             if silent := [name for name, time in since.items() if time is None]:
                 self._backlog.ask(silent)
-                await self._answers.until(lambda: None not in since.values(), UPTIME_ANSWER_TIME)
+                pause = answer_time(agent, silent) / ASKED_MAX
+                await self._answers.until(lambda: None not in since.values(), pause)
         self._running_since = {}
         return [
             each

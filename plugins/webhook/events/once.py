@@ -29,12 +29,12 @@ from serfd.hooks import (
     Timer,
     UserEvent,
 )
-from serfd.hooks._bundled import may_act, situation_of
+from serfd.hooks._bundled import LAN_ANSWER_TIME, may_act, situation_of
 
 from ..peers import UNAWARE_MAX, Peers
 from ..posting import Poster, Yielded
 from ..reports import SERVICE_CHANGED, Report, Subject, new_id
-from ..timing import CLAIM_TIME, LAG, RETURN_TIME
+from ..timing import LAG, RETURN_TIME
 from .false_alarms import FalseAlarms
 from .ledger import BEFORE_START, ENTRIES_MAX, Entry, Ledger, Stage, digest_of, time_of
 from .reporters import Reporters
@@ -110,11 +110,11 @@ class Once:
         if event != SERVICE_CHANGED:  # those wait for each other's reporter, to be one post
             self._reached = max(self._reached, last)
         # The first answers take a round trip; others take too long for a hook.
-        patience = min(2 * CLAIM_TIME, self._agent.hook_timeout / 4)
+        patience = min(2 * LAN_ANSWER_TIME, self._agent.hook_timeout / 4)
         if not await self.reporters.changes.until(
             lambda: not any(map(self._is_undecided, entries)), patience
         ):
-            raise RetryLater(CLAIM_TIME)
+            raise RetryLater(LAN_ANSWER_TIME)
         self._reached = max(self._reached, last)
         if any(each.stage is Stage.OWN for each in entries):
             if self._posting.locked:

@@ -18,11 +18,12 @@ from itertools import count, islice
 from msgspec import field
 
 from serfd.hooks import Agent, Backlog, Member, Struct, Timer, Wakeup
+from serfd.hooks._bundled import LAN_ANSWER_TIME, answer_time
 
 from ..peers import CLAIM_QUESTIONS, NEXT_MAX, QUESTIONS_RATE, UNAWARE_MAX, Peers
 from ..questions import Answer, State
 from ..reports import SERVICE_CHANGED
-from ..timing import AGE_MAX, ANSWER_TIME, CLAIM_TIME, INTERVAL, STEP_PAUSE
+from ..timing import AGE_MAX, ANSWER_TIME, INTERVAL, STEP_PAUSE
 from .ledger import ENTRIES_MAX, Entry, Ledger, Stage, digest_of, key_of
 from .older_releases import OlderReleases
 
@@ -176,7 +177,7 @@ class Reporters:
         self.changes.wake()
         for (member, stage), digests in questions.items():
             if stage is Stage.CLAIMING:
-                timeout, times = CLAIM_TIME, CLAIM_QUESTIONS
+                timeout, times = LAN_ANSWER_TIME, CLAIM_QUESTIONS
             else:
                 timeout, times = ANSWER_TIME, 1
             self._questions.ask(member, digests, self._answered, timeout=timeout, times=times)
@@ -225,7 +226,7 @@ class Reporters:
         inquiry.asked = dict.fromkeys(others, False)
         if inquiry.asked:
             entry.stage = Stage.CLAIMING
-            self._plan(inquiry, CLAIM_TIME)
+            self._plan(inquiry, answer_time(self._agent, inquiry.asked))
         else:
             self._decide(inquiry, Stage.OWN)
 

@@ -11,11 +11,12 @@ from functools import partial
 from types import NoneType
 
 from serfd.hooks import Agent, Topic, Wakeup
+from serfd.hooks._bundled import LAN_ANSWER_TIME, answer_time
 
 from ..peers import CLAIM_QUESTIONS, NEXT_MAX, QUESTIONS_RATE, UNAWARE_MAX, Peers
 from ..posting import Poster
 from ..questions import Answer, State, hashed
-from ..timing import ANSWER_TIME, CLAIM_TIME
+from ..timing import ANSWER_TIME
 
 _KEY = b"alerts"
 """The key that orders the members. All releases since 0.5.0 use the same."""
@@ -155,6 +156,7 @@ class _Search:
     """Asks other members about the duty, for one decision of this node."""
 
     def __init__(self, agent: Agent, peers: Peers) -> None:
+        self._agent = agent
         self._peers = peers
         self._states: dict[str, State] = {}
         """The members' answers, in the order of their arrival."""
@@ -169,7 +171,10 @@ class _Search:
             first, silences = waiting[0], silences + 1
             # While the first member is silent, one of the next may have taken its place.
             self._ask(waiting[: min(silences, NEXT_MAX)], timeout=ANSWER_TIME, times=1)
-            is_answered = await self._answers.until(partial(self._is_settled, first), CLAIM_TIME)
+            patience = answer_time(self._agent, [first], CLAIM_QUESTIONS * LAN_ANSWER_TIME)
+            is_answered = await self._answers.until(
+                partial(self._is_settled, first), patience / CLAIM_QUESTIONS
+            )
             if not is_answered and silences == CLAIM_QUESTIONS:
                 self.silent.add(first)
             if not self._is_awaited(first):
@@ -177,14 +182,15 @@ class _Search:
         return self._able()
 
     async def is_any_posting(self, members: Sequence[str]) -> bool:
-        """Return whether one of these members says within `CLAIM_TIME` that it is posting."""
+        """Return whether one of these members says within `answer_time` that it is posting."""
 
         def is_any_posting() -> bool:
             return State.POSTING in map(self._states.get, members)
 
-        self._ask(members, timeout=CLAIM_TIME, times=CLAIM_QUESTIONS)
+        self._ask(members, timeout=LAN_ANSWER_TIME, times=CLAIM_QUESTIONS)
         await self._answers.until(
-            lambda: is_any_posting() or self._states.keys() >= set(members), CLAIM_TIME
+            lambda: is_any_posting() or self._states.keys() >= set(members),
+            answer_time(self._agent, members),
         )
         return is_any_posting()
 

@@ -42,6 +42,7 @@ from ..notices import (
     is_withdrawn,
     severity_of,
 )
+from ..questions import check_output
 from .subscriptions import DRAINED_MEMBER, subscriptions_of
 
 _NAMES = {"member": MEMBER, "service": SERVICE, "instance": INSTANCE}
@@ -149,7 +150,7 @@ class Findings:
         """Add the output of their checks to the first few notices about instances."""
         some = [each for each in notices if each.name == INSTANCE and not each.is_muted]
         instances = [(each, self._instance_of(each)) for each in some[:NAMED_MAX]]
-        asked = [(each, self._agent.check_output(it)) for each, it in instances if it is not None]
+        asked = [(each, check_output(self._agent, it)) for each, it in instances if it is not None]
         for notice, question in asked:
             if output := await question:
                 notice.details["output"] = plain(output)

@@ -13,6 +13,7 @@ from serfd.agent.services.registry import Registry
 from serfd.agent.services.withdrawals import WHOLE_NODE, Scope
 from serfd.agent.view.catalog import Catalog
 from serfd.events import Instance
+from serfd.gossip.questions import Question
 from serfd.wire import drain_messages as wire
 from serfd.wire.drain_messages import Counted
 
@@ -46,12 +47,17 @@ class DrainContext:
 
     def ask(
         self, member: str, message: wire.Message,
-        *, timeout: float = asking.TIMEOUT, interval: float = asking.INTERVAL,
+        *, interval: float = asking.INTERVAL,
     ) -> Deferred[wire.Message | NoAnswer | None]:  # fmt: skip
         """Ask a member, and send it this node's tags, so that nobody waits for gossip."""
-        return asking.ask(
-            self.parts, member, DRAINS, message, timeout=timeout, interval=interval, with_tags=True
+        return asking.request(
+            self.parts, member, DRAINS, message, interval=interval, with_tags=True
         )
+
+    def tell(self, member: str, message: wire.Message) -> None:
+        """Send a member one packet, with this node's tags, and ignore its answer."""
+        sent = Question(member, DRAINS.question.encode(message), with_alive=True)
+        self.parts.ask_member(DRAINS.name, sent, lambda *_: None, 0.0, is_paced=False)
 
     def count(self, service: str, *, without: int | None = None) -> Counted:
         """Count this node's healthy instances of a service: those that stay and those claimed.

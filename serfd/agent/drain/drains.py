@@ -10,7 +10,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from serfd.agent.asking import INTERVAL, NoAnswer
+from serfd.agent.asking import NoAnswer
 from serfd.agent.drain.context import DrainContext
 from serfd.agent.drain.target import DrainTarget
 from serfd.agent.drain.values import DrainState, ShowProgress
@@ -79,7 +79,7 @@ class Drains:
 
     def _tell(self, member: str, progress: Progress) -> None:
         """Send a draining member a reader's progress, once: a copy could overtake later news."""
-        _ = self._context.ask(member, progress, timeout=INTERVAL)
+        self._context.tell(member, progress)
 
     def _new_wait(
         self, target: DrainTarget, timeout: float, delay: float, progress: ShowProgress | None

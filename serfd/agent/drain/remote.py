@@ -11,17 +11,13 @@ from serfd.agent.asking import NoAnswer
 from serfd.agent.drain.order_messages import Ask, MaintenanceOrder, Reply
 from serfd.agent.drain.orders import Orders
 from serfd.agent.drain.values import ERROR_CODES, DrainState, ShowProgress
-from serfd.agent.surveys import Asker, LongTopic
+from serfd.agent.surveys import REACH_TIME, Asker, LongTopic
 from serfd.errors import CommandError, DrainIncomplete
 from serfd.events import Member, Status
 from serfd.text import nearest
 
 POLL_INTERVAL = 0.2
 """Seconds between an answer about an order's progress and the next question."""
-TICKET_ROUNDS = 3
-"""How often a silent member is asked for a ticket; each time takes over a second."""
-SILENT_ROUNDS_MAX = 8
-"""Questions in a row that a member may leave unanswered during its wait."""
 ORDER_SIZE_MAX = 1024
 """Bytes of an order, which must fit into a packet."""
 
@@ -70,31 +66,29 @@ def _check_alive(agent: _Agent, name: str) -> None:
 
 
 async def _ticket(agent: _Agent, member: str, order: MaintenanceOrder) -> int:
-    for _ in range(TICKET_ROUNDS):
-        match await agent.maintenance_topic.ask(member, Ask()):
-            case Reply(ticket=ticket) as reply:
-                _raise_error(member, reply)
-                if order.enable and order.until_gone and not reply.knows_until_gone:
-                    raise CommandError(
-                        f"{member} runs serfd 0.5.0, which cannot end maintenance with an instance"
-                    )
-                return ticket
-            case NoAnswer.ABSENT | NoAnswer.TOO_OLD:
-                raise CommandError(f"{member} runs Serf or an older serfd: use serfctl maint there")
-            case NoAnswer.SILENT:
-                pass
-    raise CommandError(f"{member} does not answer, and nothing has changed: run serfctl doctor")
+    reply = await agent.maintenance_topic.ask(member, Ask(), timeout=REACH_TIME)
+    if reply is NoAnswer.SILENT:
+        raise CommandError(f"{member} does not answer, and nothing has changed: run serfctl doctor")
+    if isinstance(reply, NoAnswer):
+        raise CommandError(f"{member} runs Serf or an older serfd: use serfctl maint there")
+    _raise_error(member, reply)
+    if order.enable and order.until_gone and not reply.knows_until_gone:
+        raise CommandError(
+            f"{member} runs serfd 0.5.0, which cannot end maintenance with an instance"
+        )
+    return reply.ticket
 
 
 async def _follow(
     agent: _Agent, member: str, ask: Ask, progress: ShowProgress | None
 ) -> DrainState:
     """Repeat the order, which begins only once, until its state is final."""
-    shown, silent_rounds = None, 0
-    while silent_rounds < SILENT_ROUNDS_MAX:
+    shown, heard_at = None, agent.reactor.seconds()
+    # The member is draining already, so a silence gets more patience than the first question.
+    while agent.reactor.seconds() < heard_at + 3 * REACH_TIME:
         reply = await agent.maintenance_topic.ask(member, ask)
-        silent_rounds = silent_rounds + 1 if isinstance(reply, NoAnswer) else 0
         if isinstance(reply, Reply):
+            heard_at = agent.reactor.seconds()
             _raise_error(member, reply)
             if (state := reply.state) is not None and state != shown:
                 shown = state

@@ -4,7 +4,7 @@ docs/spec/leases.md has the messages. A daemon without resources never loads thi
 sends an empty answer.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Annotated, NamedTuple
 
 from msgspec import Meta, Struct
@@ -12,7 +12,7 @@ from msgspec.structs import astuple
 
 from serfd.agent.asking import Encoding, NoAnswer, pack, unpack
 from serfd.agent.resources.reports import Report
-from serfd.agent.surveys import Asker, LongTopic
+from serfd.agent.surveys import REACH_TIME, Asker, LongTopic
 
 
 class Ask(Struct, frozen=True, array_like=True):
@@ -54,8 +54,16 @@ class ResourceQuestions:
 
     async def survey(self, members: Iterable[str], ask: Ask) -> Survey:
         """Ask members for their reports."""
+        return self._sorted(await self._topic.survey(members, ask))
+
+    async def reach(self, member: str) -> Survey:
+        """Ask one member for all its reports, with more patience than a survey has."""
+        return self._sorted({member: await self._topic.ask(member, Ask(), timeout=REACH_TIME)})
+
+    @staticmethod
+    def _sorted(answers: Mapping[str, list[Report] | NoAnswer]) -> Survey:
         result = Survey({}, [], [])
-        for member, answer in (await self._topic.survey(members, ask)).items():
+        for member, answer in answers.items():
             match answer:
                 case NoAnswer.SILENT:
                     result.silent.append(member)

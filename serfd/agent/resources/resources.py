@@ -46,8 +46,6 @@ MOVES_MAX = 64
 """Moves to this node that it remembers, so that each makes it take a resource only once."""
 CHOICE = 3.0
 """Seconds for which a move goes on after its last question, if the operator's node is gone."""
-FIRST_ROUNDS = 3
-"""How often a move tries to reach its target before it begins; each takes over a second."""
 POLL_INTERVAL = 0.05
 """Seconds between two questions while a resource is being handed over."""
 IDLE_QUESTIONS_MAX = 100
@@ -306,10 +304,7 @@ class Resources:
             raise CommandError(f"there is no member {to!r}{_hint(to, self._living())}")
         if member.status is not Status.ALIVE:
             raise CommandError(f"{to} is not alive: its status is {member.status.name.lower()}")
-        for _ in range(FIRST_ROUNDS):
-            if not (found := await self._questions.survey([to], Ask())).silent:
-                break
-        else:
+        if (found := await self._questions.reach(to)).silent:
             raise CommandError(f"{to} does not answer over UDP: run serfctl doctor")
         if found.older:
             raise CommandError(

@@ -1,0 +1,95 @@
+"""`Pacing`: how long a request to a member may take, and how soon it is sent again.
+
+Both follow the profile and the round trips that this node has measured. Coordinates cannot serve
+here: they ignore an ack that is later than `probe_timeout`, and follow a change only over minutes.
+docs/spec/questions.md has the rules.
+"""
+
+from serfd.bounded import BoundedMap
+from serfd.config.settings import PROFILES, GossipConfig
+from serfd.gossip.deadlines import GossipContext
+from serfd.gossip.lifeguard import Lag
+from serfd.gossip.member_table import MemberTable
+from serfd.gossip.peer import Peer
+from serfd.wire.swim_messages import Ack
+
+LAN_ANSWER_TIME: float = PROFILES["lan"].probe_timeout
+"""Seconds in which a member on a LAN answers."""
+MEASURED_MAX = 4.0
+"""Seconds of the longest round trip that is measured. A later ack rather shows that one of the two
+members was suspended."""
+TIMED_MAX = 4096
+"""Pings whose round trips are being measured; beyond that, the oldest is forgotten."""
+
+
+class Pacing:
+    """Measures round trips to members, also by acks that nobody waits for any longer."""
+
+    def __init__(
+        self, context: GossipContext, config: GossipConfig, table: MemberTable, lag: Lag
+    ) -> None:
+        self._time = context.time
+        self._config = config
+        self._table = table
+        self._lag = lag
+        self._timed: BoundedMap[int, tuple[Peer, float, bool]] = context.sizes.mapping(
+            "timed pings", TIMED_MAX
+        )
+        """By sequence number: to whom each ping was sent, when, and whether it is a probe."""
+        self._of_last_probe = 0.0
+        """Seconds of the last round trip of a probe. If this node's own link is slow, it holds for
+        every member, and a large cluster has many that are not probed for minutes."""
+        self.allowance_max = max(config.probe_timeout, 2 * MEASURED_MAX) - LAN_ANSWER_TIME
+        """The most seconds that `allowance` returns."""
+
+    def allowance(self, name: str) -> float:
+        """Return the seconds by which a request to a member may take longer than on a LAN."""
+        return (
+            max(LAN_ANSWER_TIME, self._config.probe_timeout, 2 * self.round_trip(name))
+            - LAN_ANSWER_TIME
+        )
+
+    def pause(self, name: str, on_lan: float) -> float:
+        """Return the seconds until a request is sent again, if a LAN would allow `on_lan`.
+
+        A slow link gets at most four copies in a round trip, and a node that is late sends fewer.
+        """
+        return self._lag.stretch(max(on_lan, self.round_trip(name) / 4))
+
+    def round_trip(self, name: str) -> float:
+        """Return the seconds that a round trip to a member is expected to take; 0 if unknown."""
+        peer = self._table.get(name)
+        if peer is None or peer is self._table.local or not peer.is_present:
+            return 0.0
+        return max(peer.round_trip, self._of_last_probe)
+
+    def sent(self, seq: int, peer: Peer, *, is_probe: bool = False) -> None:
+        """Measure the round trip of a ping that its receiver acks at once."""
+        now, timed = self._time.now, self._timed
+        while timed and next(iter(timed.values()))[1] < now - MEASURED_MAX:
+            timed.popitem(last=False)
+        timed[seq] = peer, now, is_probe
+
+    def acked(self, ack: Ack) -> None:
+        """An ack has arrived, in time or not."""
+        if (timed := self._timed.get(ack.seq)) is None:
+            return
+        peer, sent_at, is_probe = timed
+        seconds, config = self._time.now - sent_at, self._config
+        # The direct ping was lost, and another member has relayed this ack, which drops a payload.
+        is_relayed = not ack.payload and config.probe_timeout <= seconds < config.probe_interval
+        if seconds <= MEASURED_MAX and not is_relayed:
+            del self._timed[ack.seq]
+            peer.round_trip, peer.has_refuted = seconds, False
+            if is_probe:
+                self._of_last_probe = seconds
+
+    def refuted(self, peer: Peer) -> None:
+        """A member has refuted a suspicion.
+
+        One that does so again and again runs, but its acks take longer than a probe. All members
+        learn that by gossip, long before each has probed it. A restart is one refutation.
+        """
+        if peer.has_refuted:
+            peer.round_trip = max(peer.round_trip, min(self._config.probe_interval, MEASURED_MAX))
+        peer.has_refuted = True

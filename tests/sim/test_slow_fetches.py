@@ -1,0 +1,52 @@
+"""Definitions of services arrive over slow links, and a node says so if they do not."""
+
+import pytest
+from msgspec.structs import replace
+
+from serfd.serf.service_fetches import PAUSE_MAX
+from serfd.serf.services import WAIT_MAX
+from tests.sim.clusters import make, seeds
+from tests.sim.test_services import API, WEB, publish, seen, spread
+
+STARTING = replace(API, health="critical")
+
+
+@pytest.mark.parametrize("profile", ["lan", "wan"])
+@pytest.mark.parametrize("size", [3, pytest.param(40, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("seed", seeds(1, 2, 3))
+def test_an_instance_stays_healthy_when_another_starts_as_the_link_slows(profile, size, seed):
+    cluster = make(size, seed, profile)
+    spread(cluster, "n0", WEB, limit=10)
+    others = [each.key for each in cluster.running][1:]
+
+    def has_arrived():
+        views = [seen(cluster, "n0", by) for by in others]
+        assert all(WEB in each for each in views)
+        return all(STARTING in each for each in views)
+
+    with cluster.slow("n0", 1.0):
+        publish(cluster, "n0", WEB, STARTING)
+        cluster.run_until(has_arrived, 20)
+
+
+def test_on_a_lan_a_member_that_cannot_be_fetched_from_is_waited_for_no_longer():
+    cluster = make(3, 1)
+    spread(cluster, "n0", WEB)
+    with cluster.network.without_streams("n0"):
+        publish(cluster, "n0", WEB, STARTING)
+        took = cluster.run_until(lambda: WEB not in seen(cluster, "n0", "n1"), 20, every=0.01)
+    assert took == pytest.approx(WAIT_MAX, abs=0.1)
+
+
+def test_definitions_that_are_lacking_for_long_are_a_problem_until_they_arrive():
+    cluster = make(3, 1)
+    services = cluster.processes["n1"].node.layer.services
+    with cluster.network.without_streams("n0"):
+        publish(cluster, "n0", WEB)
+        cluster.pass_time(PAUSE_MAX - 1)
+        assert services.fetch_problem() is None
+        cluster.pass_time(2)
+        assert "cannot be fetched over TCP" in services.fetch_problem().cause
+        assert services.fetch_problem().nodes == ("n1", "n0")
+    cluster.run_until(lambda: seen(cluster, "n0", "n1") == (WEB,), 2 * PAUSE_MAX)
+    assert services.fetch_problem() is None
