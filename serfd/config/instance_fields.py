@@ -52,7 +52,7 @@ def declared_fields(instance: InstanceFields) -> dict[str, Any]:
 def later_fields(kind: type[InstanceFields]) -> type[Struct]:
     """Return a struct with the fields of `ServiceSettings` or `Service` that older releases lack.
 
-    serfd stores and sends these *later fields* apart, so that those releases can read the rest.
+    serfd stores and sends these fields apart, so that those releases can read the rest.
     """
     fields = [
         (it.name, it.type, it.default if it.default is not msgspec.NODEFAULT else _made_by(it))
