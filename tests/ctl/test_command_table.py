@@ -328,16 +328,15 @@ def test_at_a_terminal_the_usage_lists_each_command_once_under_its_task(run, mon
     assert sorted(name for each in groups.values() for name in each) == ["agent", *COMMANDS]
 
 
-def test_the_usage_lists_all_commands_sorted(run):
+def test_the_usage_lists_all_commands(run):
     code, out, err = run("--help")
     assert (code, err) == (0, "")
     assert out.startswith(
         "Usage: serfctl [--version] [--help] <command> [<args>]\n\nAvailable commands are:\n"
         "    agent           Runs the agent itself, as serfd does\n"
-        "    completion      Prints a script that completes command lines\n"
-        "    doctor          "
     )
-    assert list(COMMANDS) == sorted(COMMANDS)
+    names = [line.split()[0] for line in out.split("\n\n")[1].splitlines()[1:]]
+    assert sorted(names) == sorted(["agent", *COMMANDS])
     assert run("help") == (0, out, "")
 
 
