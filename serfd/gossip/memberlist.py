@@ -34,6 +34,7 @@ from serfd.gossip.dropped_input import DroppedInput
 from serfd.gossip.examiner import Examiner
 from serfd.gossip.exchange import Exchange, Fetch
 from serfd.gossip.exchanges import ExchangeDelegate, Exchanges
+from serfd.gossip.flood import LOSSY_FOR
 from serfd.gossip.heartbeats.heartbeats import Heartbeats
 from serfd.gossip.heartbeats.losses import Losses
 from serfd.gossip.heartbeats.recap import Recap
@@ -411,6 +412,11 @@ class Memberlist:
         self._dropped.add(what, source, why)
 
     # What it knows.
+
+    @property
+    def is_lossy(self) -> bool:
+        """Whether a probe's direct ping has gone unanswered recently."""
+        return self._context.time.now < self._prober.missed_at + LOSSY_FOR
 
     @property
     def health_score(self) -> int:
