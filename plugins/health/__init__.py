@@ -158,5 +158,5 @@ class Plugin:
         for name, each in warned.items():
             if each.latest is Health.WARNING:  # otherwise the note is that of another status
                 cause = f"check {name!r} warns: {each.note or 'no output'}"
-                problem = NodeProblem("check", cause, "repair what it checks", subject=name)
-                self._warnings.set(name, problem)
+                remedy = "fix the fault that the check reports, before it becomes critical"
+                self._warnings.set(name, NodeProblem("check", cause, remedy, subject=name))

@@ -30,7 +30,10 @@ class Flapping:
                 f"check {self._name!r} is flapping: it has failed {FALLS} times within "
                 f"{FALLS_TIME / 60:g} minutes, last with: {note or 'no output'}"
             )
-            remedy = "see serfctl history; repair what it checks, or raise failures and successes"
+            remedy = (
+                "each failure makes its service or member unhealthy: find the fault with serfctl "
+                "history, or raise the check's `failures` and `successes`"
+            )
             self._problem.set(NodeProblem("flapping", cause, remedy, subject=self._name))
             self._end.set(left)
 

@@ -211,8 +211,8 @@ class Rounds:
     def _list_problem(self, name: str) -> None:
         finding, problem = self.verdicts[name].latest, None
         if finding.health is Health.CRITICAL:
-            cause, remedy = _described(name, finding), "repair what it checks"
-            is_outage = self.is_outage(name)
+            cause, is_outage = _described(name, finding), self.is_outage(name)
+            remedy = "its service or member is unhealthy until you fix the fault that it reports"
             problem = NodeProblem("check", cause, remedy, subject=name, is_outage=is_outage)
         self._problems.set(name, problem)
 

@@ -22,12 +22,12 @@ OUTAGES_SHOWN = 20
 _AUTHORS = {"operator": "an operator", "deploy": "a deploy", "shutdown": "a shutdown"}
 _KINDS = ("service", "member", "instance")
 _CRITICAL = "critical instance(s)"
-_START_IT = "start serfd there; if it is gone for good, serfctl force-leave {}"
+_START_IT = "check the host and start serfd on it; if it is gone for good, serfctl force-leave {}"
 _IF_ALONE = "either all other members are down, or this one is cut off: check its network first"
 _SWITCHED_OFF = "switched off or unreachable, which is no outage"
 _UNHEARD = (
     ("silent", "Silent:", "no answer; run serfctl doctor {}"),
-    ("failed", "Failed:", _START_IT),
+    ("failed", "Failed:", f"out of service; {_START_IT}"),
     ("older", "Older:", "Serf or an older serfd, which only answers serfctl status there"),
 )
 

@@ -162,13 +162,13 @@ class LeaseProblems:
             return due
         names = ", ".join(sorted(vote.voter for vote in answering))
         cause = (
-            f"{self._agent.plugin} {self._name}: no voter can be spared: its quorum is "
+            f"{self._agent.plugin} {self._name} will stop if one more voter fails: its quorum is "
             f"{terms.quorum}, and only {names} answer"
         )
         missing = [each.name for each in self._agent.missing_members()]
         if len(known.view.voters) >= terms.members:  # else one may have left for a reboot
             missing = [name for name in missing if name in known.view.voters]
-        remedy = "stop none of them until another voter is back"
+        remedy = "bring another voter back, and until then stop or restart none of these"
         problem = NodeProblem("quorum", cause, remedy, due_to=due_to_any(missing))
         self._set(self._spare, problem if self._unwitnessed_since == math.inf else None)
         return math.inf

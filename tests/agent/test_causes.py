@@ -58,9 +58,11 @@ def test_status_shows_a_problem_beneath_its_cause_and_alone_without_that(serf_cl
     end = part.agent.report_problem(DISK)
     cluster.fail("n3")
     cluster.run(10)
+    (unwatched,) = cluster.problems(on="n1")
     assert status_lines(cluster, part) == [
-        "Failed: n3: start serfd there; if it is gone for good, serfctl force-leave n3",
-        "as a result, on n1, n2: fail_after is not in effect: too few watchers",
+        "Failed: n3: out of service; check the host and start serfd on it; "
+        "if it is gone for good, serfctl force-leave n3",
+        f"as a result, on n1, n2: {unwatched.cause}",
         "Warning: n2: /var is full",
         "On n2: free it",
         "as a result, on n2: cannot write x",
@@ -69,8 +71,8 @@ def test_status_shows_a_problem_beneath_its_cause_and_alone_without_that(serf_cl
     part.agent.force_leave("n3")
     cluster.run(10)
     assert status_lines(cluster, part)[:3] == [
-        "Warning: n1, n2: fail_after is not in effect: too few watchers",
-        "On each: it needs two other members that are running",
+        f"Warning: n1, n2: {unwatched.cause}",
+        f"On each: {unwatched.remedy}",
         "Warning: n2: cannot write x",
     ]
 

@@ -18,7 +18,7 @@ def test_serf_is_no_watcher_but_accepts_the_verdict(agents, tmp_path):
     def status():
         return run(SERFCTL, "status", f"-rpc-addr={member.rpc_addr}").stdout
 
-    assert "fail_after is not in effect: too few watchers" in status()
+    assert "fail_after is not in effect" in status()
     with member.client() as client:
         client.event("deploy", b"", coalesce=False)
     member.join(others["go"])

@@ -80,7 +80,7 @@ def test_a_balancer_is_replaced_by_a_host_with_another_name(hosts: Hosts) -> Non
     old.run(documented(PAGE, "sh", "serfctl leave").replace("systemctl disable serfd", ""))
     other.run("ip address | grep 10.9.0.100")
     witness.run("curl --fail http://10.9.0.100/")
-    other.until("serfctl status | grep 'no voter can be spared'")
+    other.until("serfctl status | grep 'if one more voter fails'")
 
     # The same machine, without its state, stands for the new host.
     new = old

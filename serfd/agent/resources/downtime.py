@@ -198,8 +198,8 @@ def _still_down(
 
 
 def _problem(subject: str) -> NodeProblem:
-    cause = printable(f"{subject} is down: no member has started it yet")
-    remedy = "serfctl owner shows which member tries, and why that fails"
+    cause = printable(f"{subject} is down: it runs nowhere until a candidate's start succeeds")
+    remedy = "run serfctl owner to see which member is starting it, and fix the error shown there"
     return NodeProblem("owner", cause, remedy, subject=subject, is_outage=True)
 
 

@@ -232,7 +232,7 @@ def test_a_drain_and_the_holder_warn_while_no_voter_can_be_spared(operated):
     )
     site.cluster.run(10)
     assert problems(site.cluster, "n1") == [
-        "lamp lamp: no voter can be spared: its quorum is 2, and only n1, n2 answer"
+        "lamp lamp will stop if one more voter fails: its quorum is 2, and only n1, n2 answer"
     ]
     site.cluster.restart("n3")
     site.cluster.update_tags("n3", role="lamp")

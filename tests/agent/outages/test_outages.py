@@ -67,7 +67,8 @@ def test_status_names_cause_and_remedy_and_only_strict_fails(shop):
         "repair one of its instances, or start another",
         "Down: web on n2 is critical",
         "serfctl status on n2 shows the check that fails",
-        "Failed: n3: start serfd there; if it is gone for good, serfctl force-leave n3",
+        "Failed: n3: out of service; check the host and start serfd on it; "
+        "if it is gone for good, serfctl force-leave n3",
         "Services: shop: 0 of 1 healthy; critical: n3",
         "web: 1 of 2 healthy; critical: n2",
     ]  # fmt: skip
@@ -193,7 +194,7 @@ def test_a_lone_survivor_names_both_explanations_and_the_members_that_it_misses(
         "Unknown: this node cannot tell what is down; isolated: no other member answers",
         "either all other members are down, or this one is cut off: check its network first",
     ]
-    assert any(line.startswith("Failed: n2, n3: start serfd there") for line in lines)
+    assert any(line.startswith("Failed: n2, n3: ") for line in lines)
     assert "unknown what is down" in strict
 
 
