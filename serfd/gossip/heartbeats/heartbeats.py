@@ -123,6 +123,12 @@ class Heartbeats:
             return ""
         return "this node keeps failing and coming back" if self.is_flapping else "too few watchers"
 
+    @property
+    def warning(self) -> str:
+        """The `fallback` and its risk in words for an operator, while there is one."""
+        why = self.fallback if self.is_flapping else "fewer than two other members watch this node"
+        return f"fail_after is not in effect: {why}, so its crash would be noticed late"
+
     def due(self) -> None:
         """Send the heartbeats, and replace watchers and reserves that are gone."""
         self._context.timers.set(Due.HEARTBEAT, self._context.time.now + INTERVAL * self.fail_after)
@@ -141,7 +147,7 @@ class Heartbeats:
         if (fallback := self.fallback) != self._logged:
             self._logged = fallback
             if fallback:
-                self._context.log.warning("fail_after is not in effect: %s", fallback)
+                self._context.log.warning("%s", self.warning)
             else:
                 self._context.log.info("fail_after is in effect")
 
