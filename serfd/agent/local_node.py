@@ -18,7 +18,7 @@ from twisted.python.failure import Failure
 
 from serfd.agent.agent import Agent
 from serfd.agent.own_address import CHECK_INTERVAL, advertised_address, as_gossiped, bind_address
-from serfd.config.settings import Config
+from serfd.config.settings import Config, GossipConfig
 from serfd.config.value_checks import decode_key
 from serfd.effects import Address
 from serfd.errors import CommandError, ConfigError, UnavailableError
@@ -73,10 +73,14 @@ class LocalNode:
             self._key_file = KeyringFile("", self._in_thread, reactor)
         self._config = config
         self._bound = bound = bind_address(config)
+        size = config.gossip.packet_size_max
+        # The default says nothing about the network, so TCP then follows the interface's MTU.
+        self._tcp_packet_max = None if size == GossipConfig().packet_size_max else size
         snapshot: SnapshotFile | None = None
         with ExitStack() as opened:
             if not only_check:
-                self._tcp, self._udp = map(opened.enter_context, bind_gossip(*self.bound))
+                sockets = bind_gossip(*self.bound, self._tcp_packet_max)
+                self._tcp, self._udp = map(opened.enter_context, sockets)
                 bound.port = self._tcp.getsockname()[1]
             self._advertised = advertised_address(config, bound, only_check=only_check)
             if config.snapshot_path and not only_check:
@@ -98,6 +102,7 @@ class LocalNode:
             save_keyring=self._key_file.save,
             stop=stop,
             snapshot=snapshot,
+            packet_size_max=self._tcp_packet_max,
         )
         self.agent = Agent(
             config, self.core, self.driver, reactor, port=bound.port, shut_down=shut_down
@@ -197,7 +202,7 @@ class LocalNode:
         new_bound = bound.current(self._config)
         new_advertised = advertised.current(self._config)
         if new_bound != bound.host:
-            sockets = bind_gossip(new_bound, bound.port)
+            sockets = bind_gossip(new_bound, bound.port, self._tcp_packet_max)
             self._close()
             bound.host, (self._tcp, self._udp) = new_bound, sockets
             self.driver.send_from(self._listen())

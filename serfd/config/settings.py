@@ -74,6 +74,10 @@ def _check_positive(settings: Struct, *durations: str) -> None:
             raise ValueError(f"{name} must be longer than 0")
 
 
+PACKET_SIZE_MIN = 512
+"""The lowest value of `gossip.packet_size_max`."""
+
+
 class GossipConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Failure detection and gossip. The defaults are memberlist's for a LAN (spec/gossip 9)."""
 
@@ -117,8 +121,10 @@ class GossipConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     tcp_timeout: Seconds = Seconds(10.0)
     """Time limit for connecting to a peer, and for each exchange with it."""
 
-    packet_size_max: Annotated[int, Meta(ge=512, le=65000)] = 1400
-    """Bytes of a gossip datagram at most, including all envelopes."""
+    packet_size_max: Annotated[int, Meta(ge=PACKET_SIZE_MIN, le=65000)] = 1400
+    """Bytes of a gossip datagram at most, including all envelopes. Any value but the default also
+    keeps the packets of gossip's TCP connections that small, in both directions. Lower it on all
+    members if a tunnel drops larger packets: to its MTU minus 28, or minus 48 with IPv6."""
 
     dead_node_reclaim_time: Seconds = Seconds(0.0)
     """A new address may take a failed member's name after this long, if the old address does not

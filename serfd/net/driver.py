@@ -89,6 +89,7 @@ class Driver:
         save_keyring: KeyringSaver = lambda keys: succeed(None),
         stop: Callable[[str], None] = lambda reason: None,
         snapshot: SnapshotFile | None = None,
+        packet_size_max: int | None = None,
         strict: bool = False,
     ) -> None:
         """Create a driver that does nothing until `start`.
@@ -99,6 +100,8 @@ class Driver:
             save_keyring: replaces the keyring file; fires with the error, or with None.
             stop: stops the process; its argument is the reason.
             snapshot: the snapshot file, if there is one.
+            packet_size_max: limits the packets of the connections that the node opens; see
+                `serfd.net.sockets.limit_segments`.
             strict: raise internal errors after logging them; for tests.
         """
         self._save_keyring = save_keyring
@@ -106,6 +109,7 @@ class Driver:
         self._snapshot = snapshot
         self._node = node
         self._reactor = reactor
+        self._packet_size_max = packet_size_max
         self._strict = strict
         self._state = _State.NEW
         self._stopped_because = ""
@@ -457,9 +461,10 @@ class Driver:
         def failed(why: str) -> None:
             self.stream_closed(stream, why)
 
+        factory = ConnectFactory(link, to, failed, self._packet_size_max)
         try:
             self._connectors[stream] = self._reactor.connectTCP(
-                to.host, to.port, ConnectFactory(link, to, failed), timeout=CONNECT_TIMEOUT
+                to.host, to.port, factory, timeout=CONNECT_TIMEOUT
             )
         except (OSError, ValueError) as error:
             # The address is malformed; it may be from a damaged snapshot.

@@ -19,17 +19,23 @@ BACKLOG = 512
 ANYWHERE = "0.0.0.0"
 """All addresses of this host, including IPv6 if the system supports it, as in real agents."""
 _TRIES = 10
+_TCP_HEADER_EXTRA = 20 - 8
+"""Bytes by which TCP's header is longer than UDP's. The system deducts TCP's options itself."""
 
 
-def bind_gossip(host: str, port: int) -> tuple[socket.socket, socket.socket]:
+def bind_gossip(
+    host: str, port: int, packet_size_max: int | None = None
+) -> tuple[socket.socket, socket.socket]:
     """Return a TCP and a UDP socket on the same port; port 0 selects one that is free for both.
 
-    Raises ConfigError, which names the address, if it is not available.
+    Accepted connections keep to `packet_size_max`; see `limit_segments`. Raises ConfigError, which
+    names the address, if it is not available.
     """
     tries = 1 if port else _TRIES
     while True:
         tries -= 1
         tcp = _bind("bind", host, port, socket.SOCK_STREAM)
+        limit_segments(tcp, packet_size_max)
         try:
             udp = _bind("bind", host, tcp.getsockname()[1], socket.SOCK_DGRAM)
         except ConfigError:
@@ -42,6 +48,18 @@ def bind_gossip(host: str, port: int) -> tuple[socket.socket, socket.socket]:
             udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, size)
             size //= 2
         return tcp, udp
+
+
+def limit_segments(tcp: socket.socket, packet_size_max: int | None) -> None:
+    """Keep a socket's IP packets as small as those of datagrams with `packet_size_max` bytes.
+
+    The socket must not be connected yet: the handshake announces the limit, so that the peer keeps
+    to it too. With None, or if the system refuses the limit, the system chooses the size.
+    """
+    if packet_size_max is not None and hasattr(socket, "TCP_MAXSEG"):
+        segment_max = packet_size_max - _TCP_HEADER_EXTRA
+        with suppress(OSError):
+            tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, segment_max)
 
 
 class RpcSocket:

@@ -4,6 +4,7 @@ import os
 import select
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Protocol
 
@@ -18,7 +19,7 @@ from twisted.python.failure import Failure
 
 from serfd.address import unmap_host
 from serfd.effects import Address, StreamId
-from serfd.net.sockets import BoundSocket
+from serfd.net.sockets import BoundSocket, limit_segments
 
 PACKET_MAX = 65_536
 """Bytes read of a datagram. Twisted would cut at 8,192, and a cut packet cannot be opened."""
@@ -163,11 +164,26 @@ class ConnectFactory(ClientFactory):
 
     noisy = False
 
-    def __init__(self, link: StreamProtocol, to: Address, failed: Callable[[str], None]) -> None:
-        """`failed` is called with the reason, worded as by real agents, if connecting fails."""
+    def __init__(
+        self,
+        link: StreamProtocol,
+        to: Address,
+        failed: Callable[[str], None],
+        packet_size_max: int | None = None,
+    ) -> None:
+        """`failed` is called with the reason, worded as by real agents, if connecting fails.
+
+        The connection keeps to `packet_size_max`; see `limit_segments`.
+        """
         self._link = link
         self._to = to
         self._failed = failed
+        self._packet_size_max = packet_size_max
+
+    def startedConnecting(self, connector: Any) -> None:
+        # Twisted has made the socket, and connects it in the reactor's next iteration.
+        with suppress(AttributeError):  # it could make none, and will report that
+            limit_segments(connector.transport.getHandle(), self._packet_size_max)
 
     def buildProtocol(self, addr: IAddress | None) -> StreamProtocol:
         return self._link

@@ -10,6 +10,8 @@ import pytest
 from twisted.internet.protocol import DatagramProtocol
 
 from serfd.effects import Address, StreamId
+from serfd.errors import ConfigError
+from serfd.net.sockets import bind_gossip
 from serfd.net.transport import (
     DATAGRAMS_PER_TURN,
     AcceptFactory,
@@ -229,3 +231,38 @@ def test_a_datagram_is_not_sent_to_a_name(reactor):
         port.write(b"name", ("localhost", number))
     port.write(b"address", ("127.0.0.1", number))
     assert bound.recv(9) == b"address"
+
+
+@pytest.mark.parametrize("host", [HOST, "::1"])
+@pytest.mark.parametrize("limited", ["caller", "listener"])
+def test_one_end_limits_the_segments_of_both(reactor, run_until, recorder, host, limited):
+    try:
+        server, udp = bind_gossip(host, 0, 1200 if limited == "listener" else None)
+    except ConfigError:
+        pytest.skip("this machine has no IPv6")
+    with server, udp:
+        to, link = Address(*server.getsockname()[:2]), StreamProtocol(recorder, 7)
+        size = 1200 if limited == "caller" else None
+        reactor.connectTCP(*to, ConnectFactory(link, to, pytest.fail, size))
+        run_until(lambda: link.connected)
+        with server.accept()[0] as peer:
+            for end in (peer, link.transport.getHandle()):
+                # The system reports the payload, which is shorter by 12 bytes of timestamps.
+                assert end.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) in (1188, 1176)
+    run_until(lambda: recorder.closed)
+
+
+@pytest.mark.parametrize("has_option", [True, False])
+def test_a_limit_that_the_system_cannot_set_is_left_out(
+    reactor, run_until, recorder, monkeypatch, has_option
+):
+    if not has_option:
+        monkeypatch.delattr(socket, "TCP_MAXSEG")
+    server, udp = bind_gossip(HOST, 0, 65_000)  # Linux takes at most 32,767
+    with server, udp:
+        to, link = Address(*server.getsockname()), StreamProtocol(recorder, 7)
+        reactor.connectTCP(*to, ConnectFactory(link, to, pytest.fail, 65_000))
+        run_until(lambda: link.connected)
+        server.accept()[0].close()
+    run_until(lambda: recorder.closed)
+    assert recorder.closed == [(7, None)]
