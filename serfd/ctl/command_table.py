@@ -119,6 +119,7 @@ COMMANDS = {
             "Tests the network between the agent and other members",
             arguments="[MEMBER]",
             about="Tests the seeds and up to four members, MEMBER among them, within 10 s.\n"
+            "A link with delay or loss takes longer, and gets a warning with its figures.\n"
             "Exits with 1 if it finds an error.",
             example="serfctl doctor web3",
             options=(_FORMAT, *AGENT_OPTIONS),

@@ -47,6 +47,11 @@ second after an examination that has found nothing."""
 ROUTINE_INTERVAL, TROUBLE_INTERVAL = 600.0, 30.0
 """Seconds between two examinations that the node begins by itself: the first normally, the second
 after a finding or a new symptom."""
+SYMPTOM_INTERVAL_MAX = 240.0
+"""Seconds up to which the interval doubles while symptoms go on and examinations find nothing."""
+_UNLISTED = ("unreachable", "loss", "delay")
+"""Kinds of findings that are not listed as problems. Gossip reports their effects by itself, and a
+listed finding would be tested again and again, over a link that may be congested."""
 
 _log = logging.getLogger("serfd.agent")
 
@@ -64,6 +69,9 @@ class Doctor:
         self._running = 0
         self._examined_at = -math.inf
         self._situation = (0, 0)
+        self._symptom_interval = TROUBLE_INTERVAL
+        self._small_sizes: dict[str, int] = {}
+        """The largest packet for each member of the last examination that lost larger ones."""
 
     def start(self) -> None:
         """Plan tests of this node's network: once it has met other members, then periodically."""
@@ -87,7 +95,7 @@ class Doctor:
         try:
             await deferLater(agent.reactor, 0)  # the caller is not ready for progress yet
             tests = [self._test_seed(*seed, seeds, progress) for seed in self._join.seeds()]
-            results = await _all([self._visit(visits, progress), *tests])
+            results = await _all([self._visit(visits, progress, is_thorough=True), *tests])
         finally:
             self._running -= 1
         self._keep(results[0])
@@ -125,10 +133,13 @@ class Doctor:
             problems.examined = []
             return False
         situation = problems.symptoms.count, others
-        is_calm = situation == self._situation and not problems.examined
+        interval = ROUTINE_INTERVAL if situation == self._situation else self._symptom_interval
         waited = agent.reactor.seconds() - self._examined_at
-        if waited < (ROUTINE_INTERVAL if is_calm else TROUBLE_INTERVAL):
+        if waited < (TROUBLE_INTERVAL if problems.examined else interval):
             return False
+        doubled = 2 * self._symptom_interval
+        goes_on = waited < doubled and not problems.examined
+        self._symptom_interval = min(doubled, SYMPTOM_INTERVAL_MAX) if goes_on else TROUBLE_INTERVAL
         self._situation, self._examined_at = situation, agent.reactor.seconds()
         return True
 
@@ -141,8 +152,8 @@ class Doctor:
         self._keep(found)
 
     def _own(self, found: Iterable[NodeProblem]) -> list[NodeProblem]:
-        """Return the findings that concern this node, except those of members that are down."""
-        return [it for it in found if self._agent.name in it.nodes and it.kind != "unreachable"]
+        """Return the findings that belong in this node's list of problems."""
+        return [it for it in found if self._agent.name in it.nodes and it.kind not in _UNLISTED]
 
     def _keep(self, found: Iterable[NodeProblem]) -> None:
         problems = self._agent.problem_list
@@ -169,10 +180,26 @@ class Doctor:
         return [Visit(agent, it.name, _address(it)) for it in sorted(chosen, key=lambda m: m.name)]
 
     async def _visit(
-        self, visits: list[Visit], progress: Callable[[str], None] = lambda _: None
+        self,
+        visits: list[Visit],
+        progress: Callable[[str], None] = lambda _: None,
+        *,
+        is_thorough: bool = False,
     ) -> list[NodeProblem]:
-        await _all(each.as_member(self._gossip.packet_size_max, progress) for each in visits)
-        problems = self._agent.problem_list
+        size_max, problems = self._gossip.packet_size_max, self._agent.problem_list
+        sizes = {} if is_thorough else self._small_sizes
+        is_own = any(each.kind == "mtu" for each in problems.examined)
+        own_size = min(sizes.values(), default=0) if is_own else 0
+        await _all(
+            it.as_member(
+                size_max,
+                progress,
+                measures_loss=is_thorough,
+                last_size=sizes.get(it.name, own_size),
+            )
+            for it in visits
+        )
+        self._small_sizes = {it.name: it.size for it in visits if it.size and it.size < size_max}
         if problems.on_loopback() or problems.on_shared_address():
             return []  # that explains whatever has failed
         name, port = self._agent.name, problems.bound.port
@@ -216,7 +243,9 @@ class Doctor:
         if problem := loopback_problem(problems.bound, problems.advertised, (a.host for a in new)):
             found.append(structs.replace(problem, nodes=(agent.name,)))
         is_alone = agent.status_counts()[Status.ALIVE] < 2
-        for visit in (each for each in visits if not each.tcp_out):
+        unsure = (each.address for each in visits if each.tcp_out is None)
+        seeds.untested.extend(f"seed {each}: TCP, since most packets are lost" for each in unsure)
+        for visit in (each for each in visits if each.tcp_out is False):
             problem = stream_problem(f"the seed {visit.address}", visit.tcp_error)
             nodes = [agent.name] if is_alone else []
             if not is_alone or problem.kind == "unreachable":

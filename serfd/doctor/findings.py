@@ -10,13 +10,15 @@ from typing import NamedTuple
 from msgspec import structs
 
 from serfd.agent.problem_list import loopback_problem, shared_address_problem, stream_problem
-from serfd.config.settings import GossipConfig
-from serfd.doctor.visit import SIZE_MIN, Visit
+from serfd.config.settings import PACKET_SIZE_MIN, GossipConfig
+from serfd.doctor.visit import LOSS_MAX, SIZE_MIN, Visit
 from serfd.effects import Address
 from serfd.problems import NodeProblem
 
 CLOCK_DIFFERENCE_MAX = 2.0
 """The most seconds by which the clocks of two members may differ without a finding."""
+TUNNEL_PACKET_SIZE = 1200
+"""Bytes of a datagram that fit through any tunnel that carries IPv6, whose least MTU is 1280."""
 
 
 class Here(NamedTuple):
@@ -40,12 +42,13 @@ def findings(here: Here, visits: Sequence[Visit]) -> Iterator[NodeProblem]:
     """Yield what the visits to members have shown."""
     for visit in visits:
         problem = loopback_problem(visit.address, visit.address, [here.advertised.host])
-        if problem is None and not visit.tcp_out and _leads_here(here, visit.address):
+        if problem is None and visit.tcp_out is False and _leads_here(here, visit.address):
             problem = shared_address_problem([visit.name], visit.address)
         if problem is not None:
             yield _placed(problem, visit.name, visit.name)
             visits = [each for each in visits if each is not visit]
-    tests: list[_Test] = [_answers, _advertised, _udp, _tcp_in, _size, _clock, _settings]
+    tests: list[_Test] = [_answers, _advertised, _udp, _tcp_in, _size, _tcp_size]
+    tests += [_loss, _delay, _clock, _settings]
     for test in tests:
         results = {visit.name: test(here, visit) for visit in visits}
         faults = {name: it for name, it in results.items() if isinstance(it, NodeProblem)}
@@ -73,13 +76,17 @@ def untested(visits: Sequence[Visit]) -> Iterator[str]:
         elif visit.facts is None:
             gap = "TCP and large packets from there, clock and settings (Serf, or serfd to 0.2.0)"
         elif visit.tcp_in is None or visit.udp_in is None:
-            gap = "the call back (busy, or this node is not listed there at its address)"
+            gap = (
+                "the call back (busy, heavy loss, or this node is not listed there at its address)"
+            )
         else:
             gap = ""
         if gap:
             gaps.setdefault(gap, []).append(visit.name)
         if visit.size is None:
             gaps.setdefault("packet size, for lack of UDP", []).append(visit.name)
+        elif visit.tcp_out and visit.tcp_large is None:
+            gaps.setdefault("large messages over TCP", []).append(visit.name)
     return (f"{', '.join(names)}: {gap}" for gap, names in gaps.items())
 
 
@@ -93,8 +100,8 @@ def _placed(fault: NodeProblem, them: str, *nodes: str) -> NodeProblem:
 
 
 def _answers(here: Here, visit: Visit) -> NodeProblem | bool:
-    if visit.tcp_out:
-        return True
+    if visit.tcp_out is not False:
+        return bool(visit.tcp_out)
     problem = stream_problem(_THEM, visit.tcp_error)
     if problem.kind != "unreachable":
         return problem
@@ -154,9 +161,44 @@ def _size(here: Here, visit: Visit) -> NodeProblem | bool:
         "mtu",
         f"packets of over {visit.size or SIZE_MIN} bytes are lost between {here.name} and {_THEM}, "
         f"and gossip sends up to {wanted}",
-        "correct the MTU and let IP fragments pass, or lower gossip.packet_size_max on all members",
+        _shrink(visit.size or 0),
         "error",
     )
+
+
+def _tcp_size(here: Here, visit: Visit) -> NodeProblem | bool:
+    if visit.tcp_large is not False:
+        return bool(visit.tcp_large and visit.facts)
+    cause = (
+        f"large messages over TCP hang between {here.name} and {_THEM}, although small ones pass"
+    )
+    is_lower = here.gossip.packet_size_max > TUNNEL_PACKET_SIZE
+    return NodeProblem("mtu", cause, _shrink(TUNNEL_PACKET_SIZE if is_lower else 0), "error")
+
+
+def _loss(here: Here, visit: Visit) -> NodeProblem | bool:
+    if not visit.udp_echo:
+        return False
+    loss = 1 - visit.echoes / visit.pings
+    if loss <= LOSS_MAX:
+        return loss <= LOSS_MAX / 2  # a member just below the limit does not clear this node
+    cause = (
+        f"packets are lost between {here.name} and {_THEM}: {100 * loss:.0f} % of {visit.pings} "
+        f"pings got no answer, and a round trip takes {_duration(visit.round_trip)}"
+    )
+    return NodeProblem("loss", cause, "look for a congested or faulty link, or an overloaded host")
+
+
+def _delay(here: Here, visit: Visit) -> NodeProblem | bool:
+    limit = here.gossip.probe_timeout
+    if not visit.udp_echo or visit.round_trip <= limit:
+        return visit.udp_echo and visit.round_trip <= limit / 2
+    cause = (
+        f"a round trip between {here.name} and {_THEM} takes {_duration(visit.round_trip)}, "
+        f"longer than the {_duration(limit)} of gossip.probe_timeout"
+    )
+    remedy = 'look for a congested link; if the delay is normal, use profile = "wan" on all members'
+    return NodeProblem("delay", cause, remedy)
 
 
 def _clock(here: Here, visit: Visit) -> NodeProblem | bool:
@@ -179,6 +221,16 @@ def _settings(here: Here, visit: Visit) -> NodeProblem | bool:
     cause = f"the gossip settings of {here.name} differ from those of {_THEM}: "
     remedy = "use the same profile and [gossip] table on all members"
     return NodeProblem("settings", cause + ", ".join(different), remedy)
+
+
+def _shrink(size: int) -> str:
+    """Return the remedy for a small MTU. `size`: the bytes of a datagram that passes, or 0."""
+    lower = "lower gossip.packet_size_max" + (f" to {size}" if size >= PACKET_SIZE_MIN else "")
+    return f"correct the MTU and let IP fragments pass, or {lower} on all members and restart"
+
+
+def _duration(seconds: float) -> str:
+    return f"{seconds:.1f} s" if seconds >= 1 else f"{max(1, round(1000 * seconds))} ms"
 
 
 def _open(protocol: str, port: int) -> str:

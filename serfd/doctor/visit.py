@@ -1,4 +1,8 @@
-"""`Visit`: the tests with one member or seed, and their results. It takes at most 8 s."""
+"""`Visit`: the tests with one member or seed, and their results.
+
+Silence has three causes: a block, loss and delay. So a test that gets no answer fails only if
+control pings that were sent beside it have come back, and its waits follow the round trip.
+"""
 
 import math
 from collections.abc import Callable, Iterable
@@ -9,10 +13,24 @@ from twisted.internet.task import deferLater
 
 from serfd.agent.agent import Agent
 from serfd.effects import Address
-from serfd.gossip.examiner import Facts, Heard, TestPing, Way
+from serfd.gossip.examiner import Facts, Heard, Listener, TestPing, Way
 
 TICK = 0.1
 """Time is counted in ticks, so that a stall of this process does not look like silence."""
+FIRST_ANSWER_WAIT = 2.5
+"""Seconds after the first ping over UDP until a peer from which nothing has come is given up."""
+UDP_GAP, TCP_GAP = 1, 3
+"""Ticks between two tries. The second keeps calls back below the rate that a member allows."""
+UDP_GRACE, TCP_GRACE = 0.5, 2.0
+"""Seconds that an answer may take beyond its round trips. TCP repeats a lost SYN after 1 s."""
+TRIES, LOSSY_TRIES = 8, 32
+"""How often a test is tried, and how many tries follow if a control ping has been lost."""
+CONTROLS_MIN = 1 / 3
+"""The share of the control pings that must come back for the failure of a test to mean anything."""
+LOSS_MAX = 0.14
+"""The share of pings that may stay unanswered without a finding: 7 % of loss in each direction."""
+LOSS_ROUNDS = 3
+"""The most series of 300 pings. That many tell 5 % of loss in each direction from 10 %."""
 CALLS_MIN = 3
 """Calls back that must have been promised before their absence means anything."""
 SIZE_MIN = 384
@@ -28,67 +46,238 @@ class _Moment(NamedTuple):
 
 
 class Visit:
-    """Each ping is repeated so often that packet loss does not fail a test. None: not tested."""
+    """Tests the network between this node and one peer. A result of None means: not known."""
 
     def __init__(self, agent: Agent, name: str, address: Address) -> None:
         """`name` is empty for a seed."""
         self._agent = agent
         self.name = name
         self.address = address
-        self.tcp_out = False
+        self.tcp_out: bool | None = None
         self.tcp_error = "i/o timeout"
-        self.udp_echo = False
-        """Whether a packet got there, and the answer back to its source."""
+        self.tcp_large: bool | None = None
+        """Whether a message of more than one segment passed."""
         self.udp_in: bool | None = None
         self.tcp_in: bool | None = None
         """Whether the member reached this node's advertised address."""
+        self.pings = 0
+        """The small pings over UDP that were sent to measure loss and round trip."""
+        self.round_trip = math.inf
+        """Seconds of the fastest round trip."""
         self.size: int | None = None
         """The largest packet that passed; 0 if less than `SIZE_MIN`."""
         self.facts: Facts | None = None
         self.clock_ahead = 0.0
         self.clock_error = math.inf
         self._calls = self._errors = 0
+        self._echoed: set[int] = set()
+        """The numbers of the answered `pings`. It is a set since an ack may arrive twice."""
+
+    @property
+    def echoes(self) -> int:
+        """How many of the `pings` have been answered."""
+        return len(self._echoed)
+
+    @property
+    def udp_echo(self) -> bool:
+        """Whether a packet got there, and the answer back to its source."""
+        return self.echoes > 0
 
     async def as_seed(self) -> None:
         """Test what a join needs."""
-        await self._repeat(
-            partial(self._connect, Way.TCP), lambda: self.tcp_out or self._errors > 2, 4, 5, 30
-        )
+        connect = partial(self._connect, Way.TCP)
 
-    async def as_member(self, size_max: int, progress: Callable[[str], None]) -> None:
-        """Test everything."""
+        def is_done() -> bool:
+            return bool(self.tcp_out) or self._errors > 2
+
+        def connect_and_ping() -> None:
+            connect()
+            self._ping(10)
+
+        # No UDP at first: the seed may be a member whose call back is under way.
+        await self._repeat(connect, is_done, times=1, wait=0.5)
+        await self._repeat(connect_and_ping, is_done, times=3, gap=5, wait=FIRST_ANSWER_WAIT - 1)
+        if not self.udp_echo or await self._try(connect, is_done, over_tcp=True) is not None:
+            self.tcp_out = bool(self.tcp_out)
+
+    async def as_member(
+        self, size_max: int, progress: Callable[[str], None], *, measures_loss: bool, last_size: int
+    ) -> None:
+        """Test everything.
+
+        Args:
+            size_max: the bytes of the largest packet that has to pass.
+            progress: called with a line of text as each test begins.
+            measures_loss: whether to send up to a thousand small pings for that.
+            last_size: a smaller `size` that an earlier visit has found, or 0. If it still holds,
+                three packets replace a search with about seventy.
+        """
         # The call back comes first: a packet from here would open a stateful firewall for it.
         progress(f"{self.name}: TCP, and a call back")
-        await self._repeat(partial(self._connect, Way.QUESTION), self._is_answered, 6, 3, 30)
+        ask = partial(self._connect, Way.QUESTION)
+        await self._repeat(ask, self._is_answered, times=6, gap=TCP_GAP, wait=0.5)
+        was_shut = self._calls >= CALLS_MIN and not self.udp_in
+        progress(f"{self.name}: UDP")
+        wait = FIRST_ANSWER_WAIT - 19 * TICK
+        await self._repeat(partial(self._ping, 4), lambda: self.udp_echo, times=20, wait=wait)
+        if not (self.udp_echo or self.tcp_out):
+            self.tcp_out = False
+            return
+        if measures_loss and self.udp_echo:
+            progress(f"{self.name}: loss")
+            await self._measure_loss()
+        progress(f"{self.name}: both directions")
+        await self._test_directions()
+        if was_shut and self.echoes == self.pings:
+            self.udp_in = False  # whatever has come since, through the firewall that pings opened
+        if self.udp_echo:
+            progress(f"{self.name}: packets of {size_max} bytes")
+            await self._find_size(size_max, last_size)
+        if self.tcp_out and self.size == size_max:
+            progress(f"{self.name}: a large message over TCP")
+            await self._test_large_message()
+
+    async def _measure_loss(self) -> None:
+        """Send pings until none is lost, or until the loss is clearly above or below `LOSS_MAX`."""
+        await self._ping_series(4, times=8)
+        for _ in range(LOSS_ROUNDS if self.echoes < self.pings else 0):
+            await self._ping_series(20, times=15)
+            excess = self.pings - self.echoes - LOSS_MAX * self.pings
+            if abs(excess) > 3 * math.sqrt(LOSS_MAX * self.pings):  # three standard deviations
+                return
+
+    async def _ping_series(self, per_tick: int, *, times: int) -> None:
+        total, wait = self.pings + per_tick * times, self._wait(over_tcp=False)
+        send = partial(self._ping, per_tick)
+        await self._repeat(send, lambda: self.echoes == total, times=times, wait=wait)
+
+    async def _test_directions(self) -> None:
+        """Go on with the tests that have not passed, now that the round trip is known."""
+
+        def send() -> None:
+            if not self._is_answered():
+                self._connect(Way.QUESTION)
+            if self.facts is None and not self.udp_in:
+                self._send(Way.UDP_ADVERTISED, partial(self._heard, self._now()))
+
+        def has_passed() -> bool:
+            is_connected = self.tcp_out if self.facts is None else self.tcp_in
+            return bool(is_connected and (self.udp_in or not self.udp_echo))
+
+        if await self._try(send, has_passed, over_tcp=True) is None:
+            return
+        if not self.tcp_in:  # a call back proves that the question has arrived
+            self.tcp_out = bool(self.tcp_out)
         if self._calls >= CALLS_MIN:
             self.udp_in, self.tcp_in = bool(self.udp_in), bool(self.tcp_in)
-        progress(f"{self.name}: UDP")
-        await self._repeat(
-            self._ping, lambda: self.udp_echo and bool(self.facts or self.udp_in), 8, 1, 15
-        )
-        if self.udp_echo:
-            if self.facts is None:
-                self.udp_in = bool(self.udp_in)
-            progress(f"{self.name}: packets of {size_max} bytes")
-            await self._find_size(size_max)
+        elif self.facts is None and self.udp_echo:
+            self.udp_in = bool(self.udp_in)
+
+    async def _find_size(self, size_max: int, last_size: int) -> None:
+        passed = {0}
+
+        def note(size: int, _: object) -> None:
+            passed.add(size)
+
+        def send(sizes: Iterable[int]) -> None:
+            for size in sizes:
+                if size > max(passed):
+                    test_ping = TestPing(Way.UDP, self.address, size=size)
+                    self._agent.send_test_ping(test_ping, partial(note, size))
+
+        def has_passed() -> bool:
+            return size_max in passed
+
+        wait = self._wait(over_tcp=False)
+        if last_size:
+            await self._repeat(partial(send, [last_size, size_max]), has_passed, times=2, wait=wait)
+            if max(passed):
+                self.size = max(passed)
+                return
+        if await self._try(partial(send, [size_max]), has_passed, over_tcp=False) is None:
+            return
+        span, times = size_max - SIZE_MIN, 2 if self.echoes == self.pings else TRIES
+        for _ in range(SIZE_ROUNDS):
+            low, step = max(SIZE_MIN, *passed), math.ceil(span / SIZES_PER_ROUND)
+            sizes = [*range(low, min(low + span, size_max), step), size_max]
+            await self._repeat(partial(send, sizes), has_passed, times=times, wait=wait)
+            span = step
+        self.size = max(passed)
+
+    async def _test_large_message(self) -> None:
+        def heard(what: Heard | Facts | str) -> None:
+            if what is Heard.STREAM_ACK:
+                self.tcp_large = True
+
+        send = partial(self._send, Way.TCP_LARGE, heard)
+        self.tcp_large = await self._try(send, lambda: bool(self.tcp_large), over_tcp=True)
+
+    async def _try(
+        self, send: Callable[[], None], has_passed: Callable[[], bool], *, over_tcp: bool
+    ) -> bool | None:
+        """Repeat a test, each time beside a control ping, and return whether it has passed.
+
+        Return None if so many control pings are lost that loss may explain the failure.
+        """
+        controls: list[bool] = []  # whether each has been answered
+
+        def heard(index: int, what: Heard | Facts | str) -> None:
+            controls[index] |= not isinstance(what, str)
+
+        def send_with_control() -> None:
+            send()
+            controls.append(False)
+            self._send(Way.UDP if self.udp_echo else Way.TCP, partial(heard, len(controls) - 1))
+
+        gap, wait = TCP_GAP if over_tcp else UDP_GAP, self._wait(over_tcp=over_tcp)
+        for times in (TRIES, LOSSY_TRIES):
+            await self._repeat(send_with_control, has_passed, times=times, gap=gap, wait=wait)
+            if has_passed():
+                return True
+            if all(controls):
+                break
+        return False if sum(controls) >= CONTROLS_MIN * len(controls) else None
 
     async def _repeat(
-        self, send: Callable[[], None], is_done: Callable[[], bool], times: int, gap: int, end: int
+        self,
+        send: Callable[[], None],
+        is_done: Callable[[], bool],
+        *,
+        times: int,
+        gap: int = UDP_GAP,
+        wait: float,
     ) -> None:
-        """Send up to `times` times, `gap` ticks apart, and wait until tick `end` at most."""
-        for tick in range(end):
+        """Send `times` times, `gap` ticks apart, and then wait `wait` seconds; or until done."""
+        sending = range(0, times * gap, gap)
+        for tick in range(sending[-1] + round(wait / TICK)):
             if is_done():
                 return
-            if tick in range(0, times * gap, gap):
+            if tick in sending:
                 send()
             await deferLater(self._agent.reactor, TICK)
 
+    def _wait(self, *, over_tcp: bool) -> float:
+        """Return the seconds that the answer to a ping may take."""
+        round_trip = min(self.round_trip, FIRST_ANSWER_WAIT)  # a longer one includes a stall
+        return 2 * round_trip + TCP_GRACE if over_tcp else round_trip + UDP_GRACE
+
     def _is_answered(self) -> bool:
-        return self.tcp_out if self.facts is None else bool(self.udp_in and self.tcp_in)
+        return bool(self.tcp_out if self.facts is None else self.udp_in and self.tcp_in)
+
+    def _send(self, way: Way, listener: Listener) -> None:
+        self._agent.send_test_ping(TestPing(way, self.address, self.name), listener)
+
+    def _ping(self, count: int) -> None:
+        for _ in range(count):
+            self.pings += 1
+            self._send(Way.UDP, partial(self._echo_heard, self.pings, self._now()))
+
+    def _echo_heard(self, number: int, sent: _Moment, _: object) -> None:
+        self._echoed.add(number)
+        self._note_round_trips(1, since=sent)
 
     def _connect(self, way: Way) -> None:
-        heard = partial(self._heard, self._now())
-        self._agent.send_test_ping(TestPing(way, self.address, self.name), heard)
+        self._send(way, partial(self._heard, self._now()))
 
     def _heard(self, asked: _Moment, what: Heard | Facts | str) -> None:
         match what:
@@ -96,17 +285,22 @@ class Visit:
                 self.udp_in = True
             case Heard.STREAM_PING:
                 self.tcp_in = True
-            case Heard.STREAM_ACK:
+            case Heard.STREAM_ACK | Facts():
                 self.tcp_out = True
-            case Facts():
-                self.tcp_out, self.facts = True, what
-                self._calls += what.calls_back
-                self._compare_clocks(asked, what.date)
+                self._note_round_trips(2, since=asked)
+                if isinstance(what, Facts):
+                    self.facts = what
+                    self._calls += what.calls_back
+                    self._compare_clocks(asked, what.date)
             case str() if not what.endswith("i/o timeout"):
                 self.tcp_error = what
                 self._errors += 1
             case str():
                 pass
+
+    def _note_round_trips(self, count: int, *, since: _Moment) -> None:
+        seconds = self._agent.reactor.seconds() - since.monotonic
+        self.round_trip = min(self.round_trip, seconds / count)
 
     def _compare_clocks(self, asked: _Moment, their_date: float) -> None:
         """Keep the most exact comparison: the member has read its clock during the round trip."""
@@ -121,33 +315,3 @@ class Visit:
 
     def _now(self) -> _Moment:
         return _Moment(self._agent.wall_clock(), self._agent.reactor.seconds())
-
-    def _ping(self) -> None:
-        self._agent.send_test_ping(TestPing(Way.UDP, self.address, self.name), self._echoed)
-        if self.facts is None:
-            test_ping = TestPing(Way.UDP_ADVERTISED, self.address, self.name)
-            self._agent.send_test_ping(test_ping, partial(self._heard, self._now()))
-
-    def _echoed(self, _: object) -> None:
-        self.udp_echo = True
-
-    async def _find_size(self, size_max: int) -> None:
-        passed = {0}
-
-        def note(size: int, _: object) -> None:
-            passed.add(size)
-
-        def send(sizes: Iterable[int]) -> None:
-            for size in sizes:
-                if size > max(passed):
-                    test_ping = TestPing(Way.UDP, self.address, size=size)
-                    self._agent.send_test_ping(test_ping, partial(note, size))
-
-        await self._repeat(partial(send, [size_max]), lambda: size_max in passed, 8, 1, 15)
-        span = size_max - SIZE_MIN
-        for _ in range(SIZE_ROUNDS):
-            low, step = max(SIZE_MIN, *passed), math.ceil(span / SIZES_PER_ROUND)
-            sizes = [*range(low, min(low + span, size_max), step), size_max]
-            await self._repeat(partial(send, sizes), lambda: size_max in passed, 2, 2, 6)
-            span = step
-        self.size = max(passed)

@@ -1,8 +1,8 @@
 """The pings of `serfctl doctor`, on both ends. `serfd.doctor` repeats them and draws conclusions.
 
-They use the field `Exam`, which other agents skip before they send an ordinary ack. In a packet it
-is padding, which serfd returns. On a stream it asks for `Facts` and for a call back: acks over UDP
-and a ping over TCP, with the same number, to the address at which the asking member is listed.
+They use the field `Exam`, which other agents skip before they send an ordinary ack. It is padding,
+which serfd returns; or on a stream, it asks for `Facts` and for a call back: acks over UDP and a
+ping over TCP, with the same number, to the address at which the asking member is listed.
 """
 
 from collections.abc import Callable
@@ -27,8 +27,11 @@ from serfd.wire.swim_messages import Ack, Ping, encode
 CALLS_RATE, CALLS_BURST = 4.0, 16.0
 """Calls back per second, for all members together."""
 CALL_PACKETS = 2
-STREAM_TIMEOUT = 3.0
-AWAITED_MAX = 1024
+STREAM_TIMEOUT = 8.0
+"""Seconds until a ping's stream is closed. It needs two round trips, and more after a loss."""
+STREAM_PADDING = 2000
+"""Bytes that make a ping or an ack longer than a full segment on Ethernet."""
+AWAITED_MAX = 8192
 """Pings whose answers are recognized; beyond that, the oldest is forgotten."""
 
 _QUESTION = b"\x01"
@@ -47,8 +50,10 @@ class Way(Enum):
     """The ack goes to the advertised address."""
     TCP = auto()
     """The ack comes on the same stream."""
+    TCP_LARGE = auto()
+    """The same, with `STREAM_PADDING`."""
     QUESTION = auto()
-    """The same, but the ping also asks for `Facts` and for a call back."""
+    """Like `TCP`, but the ping also asks for `Facts` and for a call back."""
 
 
 class TestPing(NamedTuple):
@@ -126,9 +131,11 @@ class Examiner:
                 self._sender.send((encode(ping),), test_ping.to)
             case Way.UDP_ADVERTISED:
                 self._sender.send((encode(ping),), test_ping.to)
-            case Way.TCP | Way.QUESTION:
+            case Way.TCP | Way.TCP_LARGE | Way.QUESTION:
                 if test_ping.way is Way.QUESTION:
                     ping = ping._replace(exam=_QUESTION)
+                elif test_ping.way is Way.TCP_LARGE:  # streams are compressed, so zeros won't do
+                    ping = ping._replace(exam=self._context.rng.randbytes(STREAM_PADDING))
                 purpose = StreamTest(ping, partial(self._stream_over, seq))
                 self._exchanges.test(test_ping.to, purpose, STREAM_TIMEOUT)
 
@@ -142,7 +149,7 @@ class Examiner:
         """Return the payload of the ack, and call back if the ping asks for that."""
         self._heard_on_stream(ping.seq, Heard.STREAM_PING)
         if ping.exam != _QUESTION:
-            return b""
+            return ping.exam[:STREAM_PADDING]
         settings = structs.asdict(self._config)
         facts = Facts(self._context.time.date(), settings, source.host, self._call_back(ping))
         return msgpack.encode(facts, enc_hook=float)

@@ -105,6 +105,23 @@ def test_a_fault_of_one_member_is_found_there_and_from_outside(
         assert f"over {1200 - 28 + 4} bytes" in inside[1]["findings"][0]["cause"]
 
 
+def test_the_advice_for_a_tunnel_that_drops_only_full_segments_is_sufficient(machines):
+    for name in ("n1", "n2"):
+        machines.hosts[name].ip("link set eth0 gso_max_segs 1")  # so that nft sees each segment
+        machines.drop(name, "meta length > 1450")
+        machines.start(name)
+    machines.wait_until_met("n2", 2)
+    status, found = machines.ask("n2", "doctor")
+    assert blamed((status, found)) == (1, {("mtu", "n2", "n1")})
+    assert "lower gossip.packet_size_max to 1200" in found["findings"][0]["remedy"]
+    # One end is enough: n2 accepts n1's connections, and opens its own.
+    machines.agents["n2"].kill()
+    machines.start("n2", gossip={"packet_size_max": 1200})
+    machines.wait_until_met("n2", 2)
+    for name, other in (("n1", "n2"), ("n2", "n1")):
+        assert blamed(machines.ask(name, "doctor")) == (0, {("settings", name, other)})
+
+
 @pytest.mark.parametrize("seed", ["serfd", pytest.param("serf", marks=pytest.mark.interop)])
 def test_a_wrong_key_and_a_wrong_label_are_told_apart(machines, seed):
     machines.start("n1", seed)
