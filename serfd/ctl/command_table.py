@@ -568,8 +568,7 @@ def general_usage(*, by_task: bool = False) -> str:
     width = max(map(len, COMMANDS))
     summaries = {AGENT_ITSELF: "Runs the agent itself, as serfd does"}
     summaries.update((name, command.summary) for name, command in COMMANDS.items())
-    # The list is sorted, except that `deploys` comes last to keep the released first lines.
-    groups = {"Available commands are": tuple(sorted(summaries, key=lambda it: it == "deploys"))}
+    groups = {"Available commands are": tuple(sorted(summaries))}
     if by_task:
         listed = {name for names in TASKS.values() for name in names}
         groups = {**TASKS, "Other": tuple(name for name in summaries if name not in listed)}
