@@ -35,12 +35,14 @@ class Network:
         self._jumbles: list[float] = []
         self._without_streams: list[str] = []
         self._blocked_until: dict[str, float] = {}
-        self._remote: frozenset[str] = frozenset()
-        self._remote_latency = 0.0
+        self._remote_sites: list[tuple[frozenset[str], float]] = []
 
     def second_site(self, keys: Collection[str], latency: float) -> None:
-        """Move these places to another site; packets between the sites take `latency` longer."""
-        self._remote, self._remote_latency = frozenset(keys), latency
+        """Move these places to a new site; packets that enter or leave it take `latency` longer.
+
+        Each call adds a site, so a packet between two of them pays for both.
+        """
+        self._remote_sites.append((frozenset(keys), latency))
 
     @property
     def is_disturbed(self) -> bool:
@@ -64,8 +66,9 @@ class Network:
     def delay(self, source: str, target: str, now: float = 0.0) -> float:
         """Draw the seconds that the next packet takes; `now` matters only if a place is blocked."""
         delay = self._latency + self._jitter * self._rng.random()
-        if (source in self._remote) != (target in self._remote):
-            delay += self._remote_latency
+        for site, latency in self._remote_sites:
+            if (source in site) != (target in site):
+                delay += latency
         if self._blocked_until:
             held = max(self._blocked_until.get(key, 0.0) for key in (source, target))
             delay += max(0.0, held - now)

@@ -24,7 +24,8 @@ _SET_INTERFACE = 0x400454CA
 """TUNSETIFF, see linux/if_tun.h."""
 _PLAIN_FRAMES = 0x1002
 """IFF_TAP | IFF_NO_PI."""
-_FRAME_MAX = 1514
+_ETHERNET_HEADER = 14
+_FRAME_MAX = 1500 + _ETHERNET_HEADER
 _LOOK_INTERVAL = 0.1
 """Seconds within which the thread notices that it must stop."""
 
@@ -32,13 +33,15 @@ _LOOK_INTERVAL = 0.1
 class LossyLinks(threading.Thread):
     """Forwards packets between hosts 10.9.0.1, 10.9.0.2 and so on, until it is closed.
 
-    `network` knows the hosts by the names in `names`.
+    `network` knows the hosts by the names in `names`. IP packets of more than `mtu` bytes vanish,
+    as in a tunnel that sends no ICMP. The hosts need no ARP, which would not cross a router.
     """
 
-    def __init__(self, network: Network, names: Sequence[str]) -> None:
+    def __init__(self, network: Network, names: Sequence[str], *, mtu: int = 1500) -> None:
         super().__init__(daemon=True)
         self.hosts: dict[str, Host] = {}
         self._network = network
+        self._mtu = mtu
         self._devices: dict[int, str] = {}
         self._by_last_byte: dict[int, tuple[str, int]] = {}
         self._on_the_way: list[tuple[float, int, int, bytes]] = []
@@ -51,7 +54,12 @@ class LossyLinks(threading.Thread):
                 self._devices[device] = name
                 self._by_last_byte[number] = name, device
                 host.ip(f"addr add 10.9.0.{number}/24 dev {INTERFACE}")
-                host.ip(f"link set {INTERFACE} address 02:00:00:00:00:{number:02x} up")
+                host.ip(f"link set {INTERFACE} address {_mac(number)} up")
+                neighbours = (
+                    f"ip neighbour add 10.9.0.{other} lladdr {_mac(other)} dev {INTERFACE}"
+                    for other in range(1, len(names) + 1)
+                )
+                host.run("sh", "-ec", "; ".join(neighbours))
         except (OSError, subprocess.CalledProcessError) as error:
             self.close()
             pytest.skip(f"the kernel cannot create a TAP device: {error}")
@@ -76,6 +84,8 @@ class LossyLinks(threading.Thread):
             os.close(device)
 
     def _take(self, frame: bytes, source: str) -> None:
+        if len(frame) - _ETHERNET_HEADER > self._mtu:
+            return
         network, is_broadcast = self._network, frame[0] & 1
         for number, (target, device) in self._by_last_byte.items():
             is_meant = target != source if is_broadcast else number == frame[5]
@@ -87,6 +97,10 @@ class LossyLinks(threading.Thread):
         while self._on_the_way and self._on_the_way[0][0] <= time.monotonic():
             _, _, device, packet = heappop(self._on_the_way)
             os.write(device, packet)
+
+
+def _mac(number: int) -> str:
+    return f"02:00:00:00:00:{number:02x}"
 
 
 def _new_device() -> int:
