@@ -203,16 +203,17 @@ class ProblemList:
 
     def _of_fail_after(self, due_to_missing: str) -> Iterator[NodeProblem]:
         heartbeats, due_to = self._node.memberlist.heartbeats, ""
-        if not (heartbeats.fail_after and (why := heartbeats.fallback)):
+        if not (heartbeats.fail_after and heartbeats.fallback):
             return
         if heartbeats.is_flapping:
             remedy = "find the reason in serfctl history, or raise fail_after"
         elif self._node.status_counts()[Status.ALIVE] < 3:
-            remedy, due_to = "it needs two other members that are running", due_to_missing
+            remedy, due_to = "start or add members until three are running", due_to_missing
         else:
             remedy = "it needs two other members with a serfd newer than 0.2.0"
-        cause = f"fail_after is not in effect: {why}"
-        yield NodeProblem("fail_after", cause, remedy, due_to=due_to)
+        # The subject is a label of alerts, which silences match and older members send too.
+        subject = "fail_after is not in effect: too few watchers"
+        yield NodeProblem("fail_after", heartbeats.warning, remedy, subject=subject, due_to=due_to)
 
     def _of_formats(self) -> Iterator[NodeProblem]:
         layer = self._node.layer

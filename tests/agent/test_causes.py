@@ -59,6 +59,7 @@ def test_status_shows_a_problem_beneath_its_cause_and_alone_without_that(serf_cl
     cluster.fail("n3")
     cluster.run(10)
     (unwatched,) = cluster.problems(on="n1")
+    assert unwatched.subject == "fail_after is not in effect: too few watchers"  # a released label
     assert status_lines(cluster, part) == [
         "Failed: n3: out of service; check the host and start serfd on it; "
         "if it is gone for good, serfctl force-leave n3",
