@@ -38,9 +38,12 @@ from serfd.wire.serf_messages import (
 QUERY_PROTOCOL_MIN = 4
 """The first version of Serf's protocol that has queries."""
 ASK_AGAIN_AFTER = 1.0
-"""Seconds after which members that have not answered get the query again, directly and at most
+"""Seconds after which members that have not answered get the query again, directly and normally
 twice; or a quarter of the query's timeout if that is less. An answer is one packet, which may be
 lost."""
+ASKED_AGAIN_LOSSY_MAX = 5
+"""How many times they get it while this node loses packets; the further times follow twice as fast.
+If 30 % are lost, half of the requests bring nothing: two bring 92 % of the answers, five 97 %."""
 ASKED_AGAIN_MEMBERS = 64
 """Members that are asked again at a time; of more, a random sample."""
 
@@ -150,7 +153,7 @@ class QuerySender:
         self._context.timers.set(
             QueryOver(message.ltime), self._context.time.now + max(0.0, timeout)
         )
-        self._context.timers.set(AskAgain(message.ltime), self._again_at(timeout))
+        self._ask_again_later(message)
         self._receiver.heard(message)
         if memberlist.table.anyone_else:
             memberlist.outbox.add(Topic.QUERY, encoded)
@@ -205,7 +208,9 @@ class QuerySender:
                 self._memberlist.send_user(again, record.peer.address)
         asked.asked_again += 1
         if asked.asked_again < ASKED_AGAIN_MAX:
-            self._context.timers.set(AskAgain(ltime), self._again_at(message.timeout_ns / 1e9))
+            self._ask_again_later(message)
+        elif asked.asked_again < ASKED_AGAIN_LOSSY_MAX and self._may_insist:
+            self._ask_again_later(message, share=0.5)
 
     def over(self, ltime: int) -> None:
         """End a query of this node: all members have answered, or its deadline has passed."""
@@ -227,8 +232,14 @@ class QuerySender:
             if asked.is_answered:
                 self.over(ltime)
 
-    def _again_at(self, timeout: float) -> float:
-        return self._context.time.now + min(ASK_AGAIN_AFTER, max(0.0, timeout) / 4)
+    @property
+    def _may_insist(self) -> bool:
+        """Whether answers are probably missing because of loss, and not for lack of CPU time."""
+        return self._memberlist.is_lossy and not self._memberlist.lag.is_late
+
+    def _ask_again_later(self, message: QueryMessage, *, share: float = 1.0) -> None:
+        pause = min(ASK_AGAIN_AFTER, max(0.0, message.timeout_ns / 1e9) / 4)
+        self._context.timers.set(AskAgain(message.ltime), self._context.time.now + share * pause)
 
     def _close(self, ltime: int) -> OpenQuery:
         self._context.timers.cancel(QueryOver(ltime))

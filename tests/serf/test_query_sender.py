@@ -321,6 +321,25 @@ def test_members_that_have_not_answered_are_asked_again_twice() -> None:
     assert times == pytest.approx([0.75, 1.5], abs=0.02)
 
 
+@pytest.mark.parametrize(
+    ("lateness", "expected"), [(0.0, [0.75, 1.5, 1.875, 2.25, 2.625]), (0.2, [0.75, 1.5])]
+)
+def test_a_node_that_loses_packets_asks_more_often_unless_it_is_late(lateness, expected) -> None:
+    one = OneNode("n2", "n3")
+    while not one.node.memberlist.is_lossy:
+        one.run_until(one.now + 0.01)
+    began = one.now
+    one.node.query(began, "load", b"", QueryParams(timeout=3.0))
+    times = []
+    while one.now < began + 2.9:
+        one.run_until(one.now + 0.01, answering=["n2", "n3"])
+        one.node.memberlist.lag.note(one.now - lateness - 0.01 if lateness else None)
+        times += [
+            one.now - began for to, m in one.take_serf(QueryMessage) if m.flags and to == "n2"
+        ]
+    assert times == pytest.approx(expected, abs=0.02)
+
+
 def test_of_many_members_some_are_asked_again() -> None:
     count = ASKED_AGAIN_MEMBERS + 20
     one = OneNode(*[f"n{number}" for number in range(2, count + 2)])

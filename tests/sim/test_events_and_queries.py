@@ -157,24 +157,37 @@ def test_a_query_ends_when_all_nodes_have_answered(seed: int) -> None:
     assert answers == {key: key.encode() for key in cluster.processes}
 
 
+def answers_to_a_query(cluster: Cluster, name: str, params: QueryParams) -> list[str]:
+    """Return whose answers n4 gets if every node answers as soon as it hears the query."""
+    asked = cluster.query("n4", name, params=params)
+    answered: set[str] = set()
+    while asked.finished_at is None:
+        cluster.run(seconds=0.05)
+        for key, process in cluster.processes.items():
+            for _, event in process.events:
+                if isinstance(event, Query) and event.name == name and key not in answered:
+                    answered.add(key)
+                    cluster.respond(key, event, key.encode())
+    return [answer.sender for answer in asked.answers]
+
+
 @pytest.mark.slow
 def test_answers_that_are_lost_are_sent_again() -> None:
     answers = 0
     for seed in range(5):
         cluster = make(20, seed)
         with cluster.lossy(0.10):
-            asked = cluster.query("n4", "load", params=QueryParams(timeout=6.0))
-            answered: set[str] = set()
-            while asked.finished_at is None:
-                cluster.run(seconds=0.05)
-                for key, process in cluster.processes.items():
-                    for _, event in process.events:
-                        if isinstance(event, Query) and key not in answered:
-                            answered.add(key)
-                            cluster.respond(key, event, key.encode())
-        answers += asked.result.responses
+            answers += len(answers_to_a_query(cluster, "load", QueryParams(timeout=6.0)))
     # 91 of 100 without repetition; each answer, and the request for it, has two more attempts.
     assert answers >= 98
+
+
+@pytest.mark.slow
+def test_nearly_all_answers_arrive_although_three_packets_in_ten_are_lost() -> None:
+    cluster = make(6, 1)
+    with cluster.lossy(0.3):
+        senders = [answers_to_a_query(cluster, f"q{turn}", QueryParams()) for turn in range(100)]
+    assert sum(len(set(each) - {"n4"}) for each in senders) >= 0.95 * 500  # of the other five nodes
 
 
 def test_a_query_that_a_node_does_not_answer_lasts_until_its_timeout() -> None:
