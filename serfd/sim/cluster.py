@@ -20,6 +20,7 @@ from serfd.serf.node import Node
 from serfd.serf.query_values import EVERYBODY, QueryParams
 from serfd.sim import checks
 from serfd.sim.agenda import Agenda, Step
+from serfd.sim.cpu import SharedCpu
 from serfd.sim.faults import Network
 from serfd.sim.interpreter import Interpreter
 from serfd.sim.process import MET, STARTS, End, Happening, IssuedCommand, Process, address_bytes
@@ -382,6 +383,12 @@ class Cluster:
         assert not process.is_paused, f"{key} is paused already"
         self._was_faulty = True
         self.interpreter.pause(process, seconds)
+
+    def share_cpu(self, cost: float) -> SharedCpu:
+        """Let all processes share one CPU, on which an input or a packet takes `cost` seconds."""
+        self._was_faulty = True
+        self.interpreter.cpu = cpu = SharedCpu(self._agenda, cost)
+        return cpu
 
     @contextmanager
     def partition(self, island: Collection[str]) -> Iterator[None]:

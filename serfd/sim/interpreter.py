@@ -5,6 +5,7 @@ are the real ones.
 """
 
 import math
+from functools import partial
 from typing import Any
 
 from serfd.effects import (
@@ -26,13 +27,14 @@ from serfd.effects import (
 from serfd.events import MemberEvent
 from serfd.sim import checks
 from serfd.sim.agenda import Agenda, Step
+from serfd.sim.cpu import SharedCpu
 from serfd.sim.faults import Network
 from serfd.sim.process import End, IssuedCommand, Process
 from serfd.sim.record import Record
 from serfd.sim.streams import Streams
 
 RECEIVE_BUFFER = 1_800
-"""Inputs that wait for a paused process at most; further packets are lost."""
+"""Inputs that wait for a paused or busy process at most; further packets are lost."""
 
 
 class Interpreter:
@@ -48,6 +50,8 @@ class Interpreter:
         """The lines of the snapshot files, by place; a place without an entry has no file."""
         self.packets = 0
         self.packet_bytes = 0
+        self.cpu: SharedCpu | None = None
+        """The CPU that all processes share; None: their work takes no time."""
         self._packets_max = packets_max
         self._agenda = agenda
         self._network = network
@@ -103,14 +107,9 @@ class Interpreter:
     def packet_arrives(self, to: Address, data: bytes, source: Address) -> None:
         """Give a packet to the process at an address, unless it has ended."""
         process = self._at_address[to]
-        if process.end is not None:
-            return
-        if process.backlog is not None:
-            if len(process.backlog) < RECEIVE_BUFFER:
-                process.backlog.append((self.packet_arrives, (to, data, source)))
-            return
-        process.node.packet_received(self._agenda.now, data, source)
-        self.settle(process)
+        waiting = len(process.backlog or ()) + (self.cpu.waiting(process) if self.cpu else 0)
+        if waiting < RECEIVE_BUFFER:
+            self._give(process, self._receive, data, source)
 
     def settle(self, process: Process) -> None:
         """Carry out the effects of a node, and record how its state changed."""
@@ -134,14 +133,24 @@ class Interpreter:
     # Inputs.
 
     def _give(self, process: Process, step: Step, *args: Any) -> None:
-        """Call `step(process, *args)` as an input of the process; it waits during a pause."""
-        if not process.is_running:
+        """Call `step(process, *args)` as an input of the process, once that has the CPU."""
+        if self.cpu is None:
+            self._handle(process, step, *args)
+        elif process.end is None:
+            self.cpu.queue(process, partial(self._handle, process, step, *args))
+
+    def _handle(self, process: Process, step: Step, *args: Any) -> None:
+        """Call `step(process, *args)` now, or at the end of the process's pause."""
+        if process.end is not None:
             return
         if process.backlog is not None:
             process.backlog.append((self._give, (process, step, *args)))
             return
         step(process, *args)
         self.settle(process)
+
+    def _receive(self, process: Process, data: bytes, source: Address) -> None:
+        process.node.packet_received(self._agenda.now, data, source)
 
     def _resume(self, process: Process) -> None:
         if not process.is_running:
@@ -165,9 +174,14 @@ class Interpreter:
     def _ring(self, process: Process, due: float) -> None:
         if process.wake_at != due or process.end is not None or process.backlog is not None:
             return
+        if self.cpu is None:
+            self._handle(process, self._wake)
+        else:
+            self.cpu.ring(process, partial(self._handle, process, self._wake))
+
+    def _wake(self, process: Process) -> None:
         process.wake_at = None
         process.node.wake(self._agenda.now)
-        self.settle(process)
 
     def _keyring_saved(self, process: Process) -> None:
         if process.is_running:
@@ -234,6 +248,8 @@ class Interpreter:
     def _send(self, process: Process, data: bytes, to: Address) -> None:
         self.packets += 1
         self.packet_bytes += len(data)
+        if self.cpu is not None:
+            self.cpu.charge()
         if self.packets > self._packets_max:
             raise self._record.failure(f"a flood of {self.packets} packets")
         sealed = process.sealed_part(data)
