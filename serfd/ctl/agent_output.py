@@ -74,6 +74,8 @@ def status_of(
         "services": services_of(instances, report.get("Expected", {})),
     }
     status |= {key: value for key, value in serf.items() if key.startswith("fail_after")}
+    if serf.get("holding_back") == "true":
+        status["holding_back"] = True
     if (findings := report.get("Problems")) is None:
         status["problems"] = _inferred_problems(status, here, stats)
     else:
@@ -152,6 +154,9 @@ def status_rows(status: Mapping[str, Any], *, at_terminal: bool) -> list[tuple[s
     if "fail_after" in status and not status.get("fail_after_fallback"):
         how = f"{status['fail_after']}, watched by {status.get('fail_after_watchers')}"
         rows.append(("Fail after:", escape_line(how)))
+    if status.get("holding_back"):
+        how = "short of CPU time, so it sends less and may notice failures late"
+        rows.append(("Holding back:", how))
     if status["undecryptable_streams"] and "findings" not in status:
         rows.append(
             (

@@ -18,6 +18,7 @@ from serfd.config.settings import GossipConfig
 from serfd.effects import Address
 from serfd.gossip.acks import AwaitedAcks
 from serfd.gossip.deadlines import GossipContext
+from serfd.gossip.lifeguard import Lag
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.peer import Peer, State
 from serfd.gossip.prober import SILENCE_INTERVALS, Prober
@@ -28,6 +29,8 @@ from serfd.wire.swim_messages import Ack
 
 CHECKED_MEMBERS = 32
 """Present members, and as many doubtful ones, that are pinged in one connectivity check."""
+CHECKED_WHILE_LATE = 2
+"""The same in a node that is short of CPU time, which explains the missing answers."""
 CHECK_PINGS_MAX = 2 * CHECKED_MEMBERS + 1
 """Pings of one connectivity check, with one to the member that has answered last."""
 REPEATS_MAX = 4
@@ -61,12 +64,14 @@ class Contact:
         acks: AwaitedAcks,
         prober: Prober,
         requests: StateRequests,
+        lag: Lag,
     ) -> None:
         self._context = context
         self._config = config
         self._table = table
         self._prober = prober
         self._requests = requests
+        self._lag = lag
         self.doubtful: BoundedMap[str, tuple[Peer, int]] = context.sizes.mapping(
             "doubtful failures", DOUBTFUL_MAX
         )
@@ -233,13 +238,14 @@ class Contact:
     def _check_connectivity(self) -> None:
         self._checked_at = self._context.time.now
         prober = self._prober
-        present = self._table.choose_alive(CHECKED_MEMBERS, self._context.rng)
+        count = CHECKED_WHILE_LATE if self._lag.is_late else CHECKED_MEMBERS
+        present = self._table.choose_alive(count, self._context.rng)
         # Among thousands of dead members, chance would rarely find the same survivor again.
         if (last := prober.answered_by) is not None and last.is_present and last not in present:
             present.append(last)
-        for peer in present * min(REPEATS_MAX, max(1, CHECKED_MEMBERS // max(1, len(present)))):
+        for peer in present * min(REPEATS_MAX, max(1, count // max(1, len(present)))):
             prober.ping(self._pings.open(peer), peer.name, peer.address)
-        for peer, _ in islice(self.doubtful.values(), CHECKED_MEMBERS):
+        for peer, _ in islice(self.doubtful.values(), count):
             prober.ping_suspect(self._pings.open(peer), peer)
             if self.is_deaf and not self.is_lost:
                 self._requests.ask(peer.address, peer.name)

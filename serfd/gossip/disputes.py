@@ -17,6 +17,7 @@ from serfd.gossip.acks import AwaitedAcks
 from serfd.gossip.deadlines import Due, GossipContext
 from serfd.gossip.exchange import StreamTest
 from serfd.gossip.exchanges import Exchanges
+from serfd.gossip.lifeguard import Lag
 from serfd.gossip.peer import Peer
 from serfd.gossip.prober import TCP_PING_PROTOCOL, Prober
 from serfd.wire.swim_messages import Ack
@@ -75,6 +76,7 @@ class Disputes:
         acks: AwaitedAcks,
         prober: Prober,
         exchanges: Exchanges,
+        lag: Lag,
         decided: Callable[[], None],
     ) -> None:
         """`decided` is called after each dispute's own `over`."""
@@ -82,6 +84,7 @@ class Disputes:
         self._round_time = config.probe_interval / ROUNDS_PER_INTERVAL
         self._prober = prober
         self._exchanges = exchanges
+        self._lag = lag
         self._decided = decided
         self._all: BoundedMap[_Key, Dispute] = context.sizes.mapping("disputes", DISPUTES_MAX)
         self._waiting: deque[Dispute] = deque()
@@ -130,7 +133,7 @@ class Disputes:
         if not len(self._pings):
             timers.cancel(Due.DISPUTES)
         elif Due.DISPUTES not in timers:
-            timers.set(Due.DISPUTES, self._context.time.now + self._round_time)
+            timers.set(Due.DISPUTES, self._context.time.now + self._lag.stretch(self._round_time))
 
     def _ping(self, dispute: Dispute) -> None:
         peer = dispute.peer

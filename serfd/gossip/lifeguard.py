@@ -7,11 +7,11 @@ import math
 
 from serfd.timers import Time
 
-LATE_MIN = 0.05
-"""Seconds by which a timer must be late to show that this process is short of CPU time."""
+LATE_MIN = 0.2
+"""Seconds after its deadline from which a timer counts as late."""
 HOLD_FACTOR = 4
-"""For how many times a timer's delay this node holds back afterwards."""
-HOLD_MAX = 2.0
+"""For how many times the delay of a late timer this node holds back afterwards."""
+HOLD_MAX = 5.0
 """Seconds for which one late timer makes this node hold back, at most."""
 _TIMEOUT_STEPS = 1000
 """Steps in a second to which timeouts are rounded down, as in memberlist."""
@@ -36,19 +36,30 @@ class Awareness:
 
 
 class Lag:
-    """Whether this node's own timers fire late, so that it should send less until it catches up."""
+    """Whether this node is short of CPU time, and holds back until it has caught up.
 
-    __slots__ = ("_time", "_until")
+    Nodes that share a CPU answer each other late, and each takes that as a reason to ping more. If
+    those pings alone fill the CPU, the overload outlasts its cause (spec/heartbeats 6).
+    """
+
+    __slots__ = ("_repeat_by", "_time", "_until")
 
     def __init__(self, time: Time) -> None:
         self._time = time
+        self._repeat_by = -math.inf
+        """A late timer that was due before this time is not the first. One alone is a stall that
+        is over, after which this node has CPU time again."""
         self._until = -math.inf
 
     def note(self, due: float | None) -> None:
-        """Note that a timer which was `due` at that time fires only now."""
+        """Note that a timer which was `due` at that time fires now."""
         now = self._time.now
-        if due is not None and now - due >= LATE_MIN:
-            self._until = max(self._until, now + min(HOLD_FACTOR * (now - due), HOLD_MAX))
+        if due is None or now - due < LATE_MIN:
+            return
+        is_repeated = due < self._repeat_by
+        self._repeat_by = max(self._repeat_by, now + min(HOLD_FACTOR * (now - due), HOLD_MAX))
+        if is_repeated:
+            self._until = self._repeat_by
 
     @property
     def is_late(self) -> bool:

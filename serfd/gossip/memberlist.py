@@ -172,7 +172,13 @@ class Memberlist:
         )
         self.state_requests = StateRequests(context, config, table, self._exchanges)
         self.contact = Contact(
-            context, config, table, acks=acks, prober=self._prober, requests=self.state_requests
+            context,
+            config,
+            table,
+            acks=acks,
+            prober=self._prober,
+            requests=self.state_requests,
+            lag=self.lag,
         )
         self.disputes = Disputes(
             context,
@@ -180,6 +186,7 @@ class Memberlist:
             acks=acks,
             prober=self._prober,
             exchanges=self._exchanges,
+            lag=self.lag,
             decided=self._dispute_decided,
         )
         self._rumours = Rumours(
@@ -239,6 +246,7 @@ class Memberlist:
             rumours=self._rumours,
             losses=losses,
             recap=self._recap,
+            lag=self.lag,
             zone=zone,
         )
         self.heartbeats = Heartbeats(

@@ -75,6 +75,8 @@ class Figures:
             stats["fail_after"] = f"{heartbeats.fail_after:g}s"
             stats["fail_after_watchers"] = ", ".join(sorted(p.name for p in heartbeats.watchers))
             stats["fail_after_fallback"] = heartbeats.fallback
+        if memberlist.lag.is_late:
+            stats["holding_back"] = "true"
         return stats
 
     def measure(self) -> None:

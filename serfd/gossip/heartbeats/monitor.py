@@ -134,7 +134,7 @@ class Monitor:
 
         The evidence is dropped if this node has stalled, because an ack may be waiting unread.
         """
-        if now > self.due + STALL * self.fail_after:
+        if self._has_stalled(now):
             self.evidence = None
         return self.evidence
 
@@ -142,11 +142,15 @@ class Monitor:
         """Return the answer to an inquiry: how long the member has ignored this node's pings."""
         evidence = self.current_evidence(now)
         silent = 0.0 if evidence is None else now - evidence.since
-        abstains = self.role is not Role.WATCHER and now - self.heard_at > self.fail_after
-        return Silence(self.peer.name, int(1000 * silent), abstains)
+        is_new = self.role is not Role.WATCHER and now - self.heard_at > self.fail_after
+        return Silence(self.peer.name, int(1000 * silent), is_new or self._has_stalled(now))
 
     def has_all_colleagues(self, evidence: Evidence) -> bool:
         """Whether this node is a watcher, and all of the member's other watchers answer it."""
         return bool(self.colleagues) and all(
             each in evidence.respondents for each in self.colleagues
         )
+
+    def _has_stalled(self, now: float) -> bool:
+        """Whether a ping is long overdue, because this node did not run or holds back."""
+        return now > self.due + STALL * self.fail_after

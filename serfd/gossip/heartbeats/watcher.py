@@ -20,12 +20,14 @@ from serfd.gossip.heartbeats.monitor import (
     OVERDUE,
     PING_INTERVAL,
     REMINDER_INTERVAL,
+    STALL,
     VERDICT_AFTER,
     Evidence,
     Monitor,
     Role,
 )
 from serfd.gossip.heartbeats.recap import Recap
+from serfd.gossip.lifeguard import Lag
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.peer import Peer, State
 from serfd.gossip.prober import Prober
@@ -65,6 +67,7 @@ class Watcher:
         rumours: Rumours,
         losses: Losses,
         recap: Recap,
+        lag: Lag,
         zone: str,
     ) -> None:
         self._context = context
@@ -74,6 +77,7 @@ class Watcher:
         self._rumours = rumours
         self._losses = losses
         self._recap = recap
+        self._lag = lag
         self._zone = zone
         limit = sum(_LIMITS.values())
         self._monitors: BoundedMap[str, Monitor] = context.sizes.mapping("watched members", limit)
@@ -115,10 +119,18 @@ class Watcher:
             self._begin(Monitor(peer, role, fail_after), beat)
 
     def due(self, name: str) -> None:
-        """Ping the member whose timer has fired, unless it is gone or was pinged for too long."""
+        """Ping the member whose timer has fired, unless it is gone or was pinged for too long.
+
+        A node that holds back sends neither pings nor inquiries until it has caught up.
+        """
         monitor, now = self._monitors[name], self._context.time.now
         if not monitor.peer.is_present or now > monitor.pings_until:
             self._rest(monitor)
+            return
+        if (pause := self._lag.stretch(0.0)) > STALL * monitor.fail_after:
+            # `monitor.due` stays, so that the pause counts as a stall and ends the evidence.
+            monitor.pings_until += pause
+            self._context.timers.set(monitor.timer, now + pause)
             return
         monitor.evidence = evidence = monitor.current_evidence(now) or Evidence(now)
         if monitor.seq is None:
