@@ -84,7 +84,8 @@ def untested(visits: Sequence[Visit]) -> Iterator[str]:
         if gap:
             gaps.setdefault(gap, []).append(visit.name)
         if visit.size is None:
-            gaps.setdefault("packet size, for lack of UDP", []).append(visit.name)
+            why = "since too many packets are lost" if visit.udp_echo else "for lack of UDP"
+            gaps.setdefault(f"packet size, {why}", []).append(visit.name)
         elif visit.tcp_out and visit.tcp_large is None:
             gaps.setdefault("large messages over TCP", []).append(visit.name)
     return (f"{', '.join(names)}: {gap}" for gap, names in gaps.items())

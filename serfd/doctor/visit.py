@@ -35,6 +35,8 @@ CALLS_MIN = 3
 """Calls back that must have been promised before their absence means anything."""
 SIZE_MIN = 384
 """Bytes below which no size is tried: the longest label must fit."""
+FRAGMENT_SIZE = 1472
+"""Bytes of a datagram beyond which IPv4 splits it on Ethernet."""
 SIZES_PER_ROUND, SIZE_ROUNDS = 11, 3
 
 
@@ -194,7 +196,8 @@ class Visit:
             if max(passed):
                 self.size = max(passed)
                 return
-        if await self._try(partial(send, [size_max]), has_passed, over_tcp=False) is None:
+        send_largest, packets = partial(send, [size_max]), math.ceil(size_max / FRAGMENT_SIZE)
+        if await self._try(send_largest, has_passed, over_tcp=False, packets=packets) is None:
             return
         span, times = size_max - SIZE_MIN, 2 if self.echoes == self.pings else TRIES
         for _ in range(SIZE_ROUNDS):
@@ -213,11 +216,17 @@ class Visit:
         self.tcp_large = await self._try(send, lambda: bool(self.tcp_large), over_tcp=True)
 
     async def _try(
-        self, send: Callable[[], None], has_passed: Callable[[], bool], *, over_tcp: bool
+        self,
+        send: Callable[[], None],
+        has_passed: Callable[[], bool],
+        *,
+        over_tcp: bool,
+        packets: int = 1,
     ) -> bool | None:
         """Repeat a test, each time beside a control ping, and return whether it has passed.
 
-        Return None if so many control pings are lost that loss may explain the failure.
+        Return None if so many control pings are lost that loss may explain the failure. A try is
+        lost with any one of its `packets`.
         """
         controls: list[bool] = []  # whether each has been answered
 
@@ -236,7 +245,7 @@ class Visit:
                 return True
             if all(controls):
                 break
-        return False if sum(controls) >= CONTROLS_MIN * len(controls) else None
+        return False if (sum(controls) / len(controls)) ** packets >= CONTROLS_MIN else None
 
     async def _repeat(
         self,

@@ -1,5 +1,6 @@
 """Examinations over links that delay or lose packets, on virtual time."""
 
+import math
 from random import Random
 
 import pytest
@@ -198,3 +199,13 @@ def test_symptoms_without_a_finding_bring_ever_fewer_examinations(network, link)
     assert examinations_with_symptoms(600) == 5  # after 5 s, and then 30, 60, 120 and 240 s
     network.run(2 * ROUTINE_INTERVAL - 300)
     assert examinations_with_symptoms(60) == 2
+
+
+@pytest.mark.slow
+def test_the_loss_of_fragments_is_not_taken_for_a_small_mtu(network):
+    network.grow(2, gossip={"probe_interval": "24h", "packet_size_max": 16_000})
+    rng = Random(1)
+    network.loses = lambda source, to, size: rng.random() > 0.7 ** math.ceil(size / 1480)
+    found = examine(network)
+    assert kinds(found) == ["loss"]
+    assert found.untested == ["n1: packet size, since too many packets are lost"]
