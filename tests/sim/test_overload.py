@@ -12,6 +12,7 @@ from serfd.gossip.lifeguard import HOLD_MAX
 from serfd.wire.swim_messages import Ping
 from serfd.wire.watch_messages import Heartbeat, Inquiry, encode
 from tests.one_node import OneNode
+from tests.ownership.test_many_leases import with_keys
 from tests.sim.clusters import make, seeds
 from tests.sim.test_correlated_failure import fast_cluster, keys
 from tests.sim.test_fail_after import just_after_a_heartbeat, until_failed, watched
@@ -157,6 +158,39 @@ def test_watchers_that_have_caught_up_give_the_verdict():
     cluster.kill("w")
     assert HOLD_MAX - 1 < until_failed(cluster) < HOLD_MAX + 1
     assert not cluster.happened("member-failed", about="n0")
+
+
+@pytest.mark.slow
+def test_a_holder_that_holds_back_renews_its_lease_as_often_as_before(serf_cluster):
+    holder, *_ = with_keys(cluster := serf_cluster(3), 1)
+    known, lag = holder.leases["0"]._known, cluster.simulation.processes["n1"].machine.lag
+
+    def ballots_in_ten_seconds(timer_delay):
+        before = known.number
+        for _ in range(20):
+            cluster.run(0.5)
+            lag.note(cluster.now - timer_delay)
+        return known.number - before
+
+    usual, changes = ballots_in_ten_seconds(0), list(holder.changes)
+    assert ballots_in_ten_seconds(2) == pytest.approx(usual, abs=1)
+    assert lag.is_late
+    assert holder.changes == changes
+
+
+@pytest.mark.slow
+def test_ballots_do_not_prolong_an_overload(serf_cluster):
+    holder, *_ = with_keys(cluster := serf_cluster(3), 10)
+    cpu = cluster.simulation.share_cpu(0.005)
+    cluster.run(5)
+    usual = cpu.used
+    with cpu.taken(0.97):
+        cluster.run(20)
+    cluster.run(15)
+    used = cpu.used
+    cluster.run(5)
+    assert cpu.used - used < 1.5 * usual
+    assert all(lease.is_held for lease in holder.leases.values())
 
 
 # One node.
