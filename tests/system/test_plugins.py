@@ -166,7 +166,8 @@ def test_a_failing_plugin_is_shown_and_a_reload_of_its_fixed_file_cures_it(
 ) -> None:
     diary = Diary(tmp_path)
     agent = agents.start("serfd", "n1", config=diary.config)
-    send_events(agent, "fail", "fail", "fail", "fail", "after")
+    # The pause doubles with each failure, so these keep the plugin failing for over a minute.
+    send_events(agent, *["fail"] * 9, "after")
     until("the plugin is failing", lambda: plugins(agent)["diary"]["state"] == "failing")
     assert "ValueError: no such luck" in plugins(agent)["diary"]["last_error"]
     assert "plugin diary is failing" in subprocess.run(
