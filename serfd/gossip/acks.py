@@ -89,15 +89,16 @@ class OpenPings(Generic[T]):
         """The subjects of all open pings, oldest first."""
         return self._subjects.values()
 
-    def open(self, subject: T, lifetime: float | None = None) -> int:
+    def open(self, subject: T, lifetime: float | None = None, *, seq: int | None = None) -> int:
         """Return the sequence number for a new ping, and await its acks from now on.
 
         A ping that its sender may never close needs a `lifetime`: the seconds after which its acks
-        no longer matter, and its subject may be freed.
+        no longer matter, and its subject may be freed. `seq` reopens a ping that was closed.
         """
         if self._subjects.is_full:
             self.close(next(iter(self._subjects)))
-        seq = self._table.new_seq()
+        if seq is None:
+            seq = self._table.new_seq()
         self._subjects[seq] = subject
         self._table.by_seq[seq] = self
         if lifetime is not None:

@@ -18,6 +18,7 @@ from serfd.gossip.deadlines import Due, GossipContext
 from serfd.gossip.exchange import StreamTest
 from serfd.gossip.exchanges import Exchanges
 from serfd.gossip.lifeguard import Lag
+from serfd.gossip.pacing import MEASURED_MAX, Pacing
 from serfd.gossip.peer import Peer
 from serfd.gossip.prober import TCP_PING_PROTOCOL, Prober
 from serfd.wire.swim_messages import Ack
@@ -33,7 +34,9 @@ ROUNDS_PER_INTERVAL = 4
 DIRECT_ROUNDS = 2
 """Rounds after which other members are asked to ping too, and TCP is tried."""
 ROUNDS = 5
-"""Rounds after which a member counts as silent."""
+"""Rounds after which a member counts as silent, unless its round trip is known to be longer."""
+LATE_MAX = 4 * PINGED_MAX
+"""Disputes whose members were silent, and whose late answers would still count."""
 
 
 class _Key(NamedTuple):
@@ -46,18 +49,22 @@ class Dispute:
     """The question whether one member answers at one address."""
 
     __slots__ = (
-        "address", "has_answered", "is_confirmed", "is_over", "is_thorough", "key", "over", "peer",
-        "rounds", "seq",
+        "address", "began_at", "has_answered", "is_confirmed", "is_over", "is_thorough", "key",
+        "over", "peer", "rounds", "seq",
     )  # fmt: skip
 
     def __init__(self, peer: Peer, over: Callable[["Dispute"], None], *, is_thorough: bool) -> None:
-        """`over` is called once. `is_thorough`: whether more than direct pings are tried."""
+        """`over` is called at the end, and again if the member's answer comes after that.
+
+        `is_thorough`: whether more than direct pings are tried.
+        """
         self.peer = peer
         self.address = peer.address
         self.key = _Key(peer.name, self.address, peer.is_present)
         self.over = over
         self.is_thorough = is_thorough
         self.seq = 0
+        self.began_at = 0.0
         self.rounds = 0
         self.is_over = False
         self.has_answered = False
@@ -74,6 +81,7 @@ class Disputes:
         config: GossipConfig,
         *,
         acks: AwaitedAcks,
+        pacing: Pacing,
         prober: Prober,
         exchanges: Exchanges,
         lag: Lag,
@@ -82,6 +90,7 @@ class Disputes:
         """`decided` is called after each dispute's own `over`."""
         self._context = context
         self._round_time = config.probe_interval / ROUNDS_PER_INTERVAL
+        self._pacing = pacing
         self._prober = prober
         self._exchanges = exchanges
         self._lag = lag
@@ -89,6 +98,7 @@ class Disputes:
         self._all: BoundedMap[_Key, Dispute] = context.sizes.mapping("disputes", DISPUTES_MAX)
         self._waiting: deque[Dispute] = deque()
         self._pings = acks.open_pings("pinged disputed members", PINGED_MAX, self._acked)
+        self._late = acks.open_pings("silent disputed members", LATE_MAX, self._acked_late)
         self._streams = 0
         self.about_present = 0
         """How many of the disputed members this node lists as alive."""
@@ -110,10 +120,12 @@ class Disputes:
     def round_due(self) -> None:
         """Ping the silent members again, or give them up."""
         for dispute in list(self._pings.subjects()):
-            if dispute.rounds >= ROUNDS:
-                self._end(dispute)
-            else:
+            waited = self._context.time.now - dispute.began_at
+            if dispute.rounds < ROUNDS:
                 self._ping(dispute)
+            elif waited >= 2 * self._pacing.round_trip(dispute.peer.name):
+                self._end(dispute)
+                self._late.open(dispute, MEASURED_MAX, seq=dispute.seq)
         self._set_timer()
 
     def nacked(self, seq: int) -> None:
@@ -124,7 +136,7 @@ class Disputes:
     def _begin_next(self) -> None:
         while self._waiting and len(self._pings) < PINGED_MAX:
             dispute = self._waiting.popleft()
-            dispute.seq = self._pings.open(dispute)
+            dispute.seq, dispute.began_at = self._pings.open(dispute), self._context.time.now
             self._ping(dispute)
         self._set_timer()
 
@@ -164,6 +176,13 @@ class Disputes:
     def _acked(self, dispute: Dispute, _: Ack) -> None:
         dispute.has_answered = True
         self._end(dispute)
+
+    def _acked_late(self, dispute: Dispute, _: Ack) -> None:
+        self._late.close(dispute.seq)
+        if (seconds := self._context.time.now - dispute.began_at) <= MEASURED_MAX:
+            dispute.has_answered = True
+            dispute.over(dispute)
+            self._pacing.measured(dispute.peer.name, seconds)
 
     def _end(self, dispute: Dispute) -> None:
         dispute.is_over = True

@@ -184,6 +184,7 @@ class Memberlist:
             context,
             config,
             acks=acks,
+            pacing=self.pacing,
             prober=self._prober,
             exchanges=self._exchanges,
             lag=self.lag,

@@ -59,9 +59,9 @@ class Pacing:
     def round_trip(self, name: str) -> float:
         """Return the seconds that a round trip to a member is expected to take; 0 if unknown."""
         peer = self._table.get(name)
-        if peer is None or peer is self._table.local or not peer.is_present:
+        if peer is self._table.local:
             return 0.0
-        return max(peer.round_trip, self._of_last_probe)
+        return max(peer.round_trip if peer and peer.is_present else 0.0, self._of_last_probe)
 
     def sent(self, seq: int, peer: Peer, *, is_probe: bool = False) -> None:
         """Measure the round trip of a ping that its receiver acks at once."""
@@ -80,9 +80,14 @@ class Pacing:
         is_relayed = not ack.payload and config.probe_timeout <= seconds < config.probe_interval
         if seconds <= MEASURED_MAX and not is_relayed:
             del self._timed[ack.seq]
-            peer.round_trip, peer.has_refuted = seconds, False
+            self.measured(peer.name, seconds)
             if is_probe:
                 self._of_last_probe = seconds
+
+    def measured(self, name: str, seconds: float) -> None:
+        """A round trip to a member has taken this long."""
+        if (peer := self._table.get(name)) is not None:
+            peer.round_trip, peer.has_refuted = seconds, False
 
     def refuted(self, peer: Peer) -> None:
         """A member has refuted a suspicion.

@@ -6,10 +6,11 @@ On a LAN, a dead member delays nothing for that.
 import pytest
 
 from serfd.agent.surveys import ANSWER_TIME
-from serfd.hooks import CommandError, DrainIncomplete, NoAnswer, Topic
+from serfd.hooks import CommandError, DrainIncomplete, NoAnswer, Rendezvous, Topic
 from serfd.hooks._bundled import answer_time, request
 from tests.agent.drain.conftest import Balancer, Operator, Site, Wait
 from tests.plugins import test_runner_deploys as deploys
+from tests.plugins.test_webhook_problems import BACKUP, Part
 from tests.sim.clusters import seeds
 
 pytestmark = pytest.mark.slow
@@ -103,16 +104,17 @@ def test_a_deploy_goes_on_although_its_program_slows_the_link(
 
 
 @PROFILES
-def test_each_event_is_posted_once_although_a_link_is_slow(serf_cluster, receiver, profile):
+def test_a_reporter_whose_link_is_slow_is_not_passed_over(serf_cluster, receiver, profile):
     cluster = serf_cluster(3, profile=profile)
     url = f"http://{receiver.address}"
-    cluster.load("webhook", on=cluster.names, once=True, events=["user"], url=url)
-    with slow(cluster, "n2"):
+    cluster.load("webhook", on=cluster.names, once=True, events=["problems"], url=url)
+    first, _, last = Rendezvous(cluster.plugin("webhook")._agent, {}).of(b"alerts", besides="")
+    report = cluster.load(Part, on=last).report
+    with slow(cluster, first):
         cluster.run(6)
-        for number in range(12):
-            cluster.simulation.user_event("n1", str(number), b"", coalesce=False)
+        report(BACKUP)
         cluster.run(60)
-    assert sorted(int(post["name"]) for post in receiver.posts()) == list(range(12))
+    assert [post["node"] for post in receiver.posts()] == [first]
 
 
 @pytest.mark.parametrize("own_process", [False, True])
@@ -138,7 +140,7 @@ def test_a_slow_member_gets_fewer_copies_of_a_request(shop):
         arrived = questions_to(cluster, "n2")
         assert timed(cluster, ask)[0] == 1
         cluster.run(2)
-    assert len(arrived) <= 5  # at the pace of a LAN, there would be six
+    assert arrived[1] - arrived[0] == pytest.approx(1.9 / 4, abs=0.01)
 
 
 def test_a_member_that_is_late_itself_repeats_a_request_less_often(shop):

@@ -1,8 +1,9 @@
-"""Definitions of services arrive over slow links, and a node says so if they do not."""
+"""Members and their services become known over slow links, and a node says so if they do not."""
 
 import pytest
 from msgspec.structs import replace
 
+from serfd.events import Status
 from serfd.serf.service_fetches import PAUSE_MAX
 from serfd.serf.services import WAIT_MAX
 from tests.sim.clusters import make, seeds
@@ -27,6 +28,20 @@ def test_an_instance_stays_healthy_when_another_starts_as_the_link_slows(profile
     with cluster.slow("n0", 1.0):
         publish(cluster, "n0", WEB, STARTING)
         cluster.run_until(has_arrived, 20)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(2, 3, 4))
+def test_a_member_that_returns_on_a_slow_link_is_believed_and_not_failed_again(seed):
+    cluster = make(20, seed)
+    cluster.kill("n2")
+    cluster.pass_time(50)
+    with cluster.slow("n2", 1.0):
+        cluster.restart("n2")
+        cluster.pass_time(10)
+        for _ in range(15):
+            assert {each.node.member("n2").status for each in cluster.running} == {Status.ALIVE}
+            cluster.pass_time(1)
 
 
 def test_on_a_lan_a_member_that_cannot_be_fetched_from_is_waited_for_no_longer():
