@@ -91,7 +91,10 @@ class Overview:
 
 def _with_listed_causes(status: ClusterStatus) -> list[ClusterProblem]:
     """Return the problems, of which only those keep `due_to` that belong beneath their cause."""
-    members = [NodeProblem("member", "", "", subject=it, is_outage=True) for it in status.failed]
+    off = set(status.switched_off)
+    members = [
+        NodeProblem("member", "", "", subject=it, is_outage=it not in off) for it in status.failed
+    ]
     instances = [it.problem for it in status.outages if it.instance and it.since is None]
     causes = Causes([*members, *instances, *status.problems])
     return [it if causes.explain(it) else replace(it, due_to="") for it in status.problems]

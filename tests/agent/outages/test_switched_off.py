@@ -34,6 +34,16 @@ def test_it_is_in_maintenance_for_people_and_still_failed_for_programs(shop):
     )
 
 
+def test_an_outage_that_follows_from_it_has_a_row_of_its_own(shop):
+    shop = shop()
+    shop.agent("n3").registry.set_maintenance("", enable=True)
+    shop.cluster.run(2)
+    shop.cluster.fail("n3")
+    lost = NodeProblem("mine", "no quorum", "wait", is_outage=True, due_to="member n3")
+    shop.agent("n2").report_problem(lost)
+    assert shop.status()[0][1] == "Down: n2: no quorum"
+
+
 @pytest.mark.parametrize("end", ["fail", "leave"])
 def test_a_host_that_reboots_is_shown_so_until_it_is_overdue(shop, end):
     shop = shop(return_timeout="30s")
