@@ -49,6 +49,7 @@ from serfd.hooks import (
     later_fields,
     read_text,
 )
+from serfd.hooks._bundled import note_template
 
 try:
     from jinja2 import (
@@ -253,6 +254,7 @@ class Plugin(FilePlugin):
         self._problems = ProblemSet(agent.report_problem)
         self._disk = DiskDeadline(agent.reactor, self._report_hanging)
         self.file.on_rendered = self._report_unnamed
+        note_template(self.file, lambda: self._path)
         # For `serfd --check`, which renders nothing. No error: the file may be installed later.
         if fault := self._template.fault():
             agent.logger.warning("%s cannot be rendered: %s", settings.target, fault)

@@ -26,6 +26,7 @@ from serfd.problem_ids import (
 )
 from serfd.problems import Causes, unheld_resource
 from serfd.storage.outdated_files import set_aside_after_older_release
+from serfd.toolkit.generated_file import GeneratedFile
 from serfd.toolkit.remembered import Remembered
 
 if TYPE_CHECKING:
@@ -45,6 +46,7 @@ __all__ = [
     "is_due_to_absence",
     "is_outdated",
     "may_act",
+    "note_template",
     "problem_id",
     "resource_subject",
     "request",
@@ -101,6 +103,11 @@ def expect_service(agent: PluginAgent, service: str) -> Callable[[], None]:
     The setting `expected_instances` has precedence.
     """
     return agent._while_running(lambda: agent._agent.expectations.expect(service))
+
+
+def note_template(file: GeneratedFile, path: Callable[[], str]) -> None:
+    """Tell a file where its template is, so that it recognizes a placeholder without a list."""
+    file._template = path
 
 
 def is_outdated(path: Path | None, *, first_release: tuple[int, int]) -> bool:

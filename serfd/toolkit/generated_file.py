@@ -206,6 +206,8 @@ class GeneratedFile:
         self._render = render
         self.on_rendered: Callable[[], None] = lambda: None
         """Called on the loop after each successful rendering, which itself runs in a thread."""
+        self._template: Callable[[], str] = lambda: ""
+        """Returns the path of the file's template, if it has one."""
         self._runs = Runs(agent, self._bring_up_to_date, self._inputs)
         self._progress = self._runs.progress
         self._is_rendering = False
@@ -419,6 +421,10 @@ class GeneratedFile:
     ) -> Sequence[Member] | None:
         """Return the selected members or those that stand in for them; None to leave the file."""
         verdict = judge(facts)
+        if verdict.is_problem and self._expected is None and (template := self._template()):
+            # A placeholder that was cut from the template has no list that could be outdated.
+            is_bare = await self._on_disk(_has_only_lines_of, self._settings.target, template)
+            verdict = verdict._replace(is_problem=not is_bare)
         self._report(verdict, facts.trust)
         self._is_outdated = verdict.is_refused and facts.has_content
         if not verdict.is_refused:
@@ -709,6 +715,14 @@ def _content(path: str) -> bytes | None:
             return file.read()
     except FileNotFoundError:
         return None
+
+
+def _has_only_lines_of(path: str, template: str) -> bool:
+    try:
+        lines, fixed = ({*(_content(each) or b"").splitlines()} for each in (path, template))
+    except OSError:
+        return False
+    return lines <= fixed
 
 
 def _digest_of(content: bytes) -> str:

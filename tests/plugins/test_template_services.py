@@ -57,6 +57,22 @@ def test_an_unnamed_service_is_a_warning_until_the_setting_names_it(hosts, tmp_p
 
 
 @pytest.mark.parametrize(
+    ("content", "is_outdated"),
+    [("backend web\n", False), ("backend web\nserver n7\n", True), ("a package's own\n", True)],
+)
+def test_a_placeholder_from_the_template_is_no_outdated_list(
+    serf_cluster, tmp_path, content, is_outdated
+):
+    cluster = serf_cluster(1)
+    (tmp_path / "out").write_text(content)
+    text = "backend web\n{% for it in services.web %}\nserver {{ it.member.name }}\n{% endfor %}\n"
+    file = Running(cluster, tmp_path, text, service="web")
+    cluster.run(3)
+    causes = [each.cause for each in cluster.problems()]
+    assert (file.content, "outdated list" in str(causes)) == (content, is_outdated)
+
+
+@pytest.mark.parametrize(
     ("text", "service", "is_in_source", "is_in_rendering"),
     [
         ("services.blog", "web", True, True),
