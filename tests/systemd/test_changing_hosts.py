@@ -77,6 +77,7 @@ def test_a_balancer_is_replaced_by_a_host_with_another_name(hosts: Hosts) -> Non
         )
     witness.until("curl --fail http://10.9.0.100/")
 
+    old.run(documented(PAGE, "sh", "-reason retired"))
     old.run(documented(PAGE, "sh", "serfctl leave").replace("systemctl disable serfd", ""))
     other.run("ip address | grep 10.9.0.100")
     witness.run("curl --fail http://10.9.0.100/")
