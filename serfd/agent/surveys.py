@@ -82,16 +82,19 @@ class LongTopic(Generic[Q, A]):
         self._problem = ProblemSlot(agent.report_problem)
         self._listen()
 
-    async def ask(self, member: str, question: Q, *, timeout: float = ANSWER_TIME) -> A | NoAnswer:
-        """Return one member's answer. Each part gets `timeout` seconds, or more on a slow link."""
+    async def ask(self, member: str, question: Q, *, insist: bool = False) -> A | NoAnswer:
+        """Return one member's answer. With `insist`, ask a silent member longer and more often."""
         if member == self._agent.name:
             return self._reply(member, question)
         serial, content = self._agent.random.getrandbits(48), b""
         if self._new_keys:
             serial |= KNOWS_NEW_KEYS
+        timeout, interval = ANSWER_TIME, asking.INTERVAL
+        if insist:
+            timeout, interval = REACH_TIME, interval / asking.QUICK_REPEATS
         while True:
             sent = replace(question, serial=serial, offset=len(content))
-            part = await self._ask_part(member, sent, timeout)
+            part = await self._ask_part(member, sent, timeout, interval)
             if isinstance(part, NoAnswer):
                 return part
             content += part.content
@@ -148,8 +151,12 @@ class LongTopic(Generic[Q, A]):
     def _listen(self) -> None:
         asking.answer(self._agent, self._topic, self._part_for)
 
-    def _ask_part(self, member: str, question: Q, timeout: float) -> Deferred[_Part | NoAnswer]:
-        return asking.request(self._agent, member, self._topic, question, timeout=timeout)
+    def _ask_part(
+        self, member: str, question: Q, timeout: float, interval: float
+    ) -> Deferred[_Part | NoAnswer]:
+        return asking.request(
+            self._agent, member, self._topic, question, timeout=timeout, interval=interval
+        )
 
     def _part_for(self, member: str, question: Any) -> _Part | NoAnswer:
         reader, offset = (member, question.serial), question.offset

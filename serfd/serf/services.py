@@ -269,9 +269,8 @@ class Services:
         """Warn of each member whose service definitions are overdue, and schedule its `review`."""
         now = self._context.time.now
         while (name := self._deadlines.pop_due(now)) is not None:
-            if (
-                deadline := self._wanted_since[name] + WAIT_MAX + self.fetches.allowance(name)
-            ) > now:
+            deadline = self._wanted_since[name] + WAIT_MAX + self.fetches.allowance(name)
+            if deadline > now:
                 self._deadlines.set(name, deadline)
                 continue
             record = self._members.get(name)

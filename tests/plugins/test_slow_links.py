@@ -143,6 +143,15 @@ def test_a_slow_member_gets_fewer_copies_of_a_request(shop):
     assert arrived[1] - arrived[0] == pytest.approx(1.9 / 4, abs=0.01)
 
 
+def test_an_operators_order_is_tried_often_enough_for_a_lossy_link(shop):
+    site = shop()
+    cluster, change = site.cluster, site.agent("n1").change_maintenance
+    arrived = questions_to(cluster, "n2")
+    with cluster.simulation.cut(["n2"], cluster.names):
+        assert "does not answer" in timed(cluster, lambda: change("n2", "web", enable=True))[0]
+    assert len(arrived) >= 15  # at 30 % loss each way, one in 20,000 orders then fails
+
+
 def test_a_member_that_is_late_itself_repeats_a_request_less_often(shop):
     site = shop()
     cluster, asker = site.cluster, site.agent("n1")

@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from serfd.agent.problem_list import ProblemList
 from serfd.events import Status
 from serfd.serf.service_fetches import PAUSE_MAX
 from serfd.serf.services import WAIT_MAX
@@ -55,13 +56,18 @@ def test_on_a_lan_a_member_that_cannot_be_fetched_from_is_waited_for_no_longer()
 
 def test_definitions_that_are_lacking_for_long_are_a_problem_until_they_arrive():
     cluster = make(3, 1)
-    services = cluster.processes["n1"].node.layer.services
+    problems = ProblemList(cluster.processes["n1"].node, 7946, int)
+
+    def of_the_catalog():
+        return [each for each in problems.current([]) if each.kind == "catalog"]
+
     with cluster.network.without_streams("n0"):
         publish(cluster, "n0", WEB)
         cluster.pass_time(PAUSE_MAX - 1)
-        assert services.fetch_problem() is None
+        assert of_the_catalog() == []
         cluster.pass_time(2)
-        assert "cannot be fetched over TCP" in services.fetch_problem().cause
-        assert services.fetch_problem().nodes == ("n1", "n0")
+        (problem,) = of_the_catalog()
+        assert "cannot be fetched over TCP" in problem.cause
+        assert problem.nodes == ("n1", "n0")
     cluster.run_until(lambda: seen(cluster, "n0", "n1") == (WEB,), 2 * PAUSE_MAX)
-    assert services.fetch_problem() is None
+    assert of_the_catalog() == []

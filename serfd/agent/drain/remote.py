@@ -11,13 +11,15 @@ from serfd.agent.asking import NoAnswer
 from serfd.agent.drain.order_messages import Ask, MaintenanceOrder, Reply
 from serfd.agent.drain.orders import Orders
 from serfd.agent.drain.values import ERROR_CODES, DrainState, ShowProgress
-from serfd.agent.surveys import REACH_TIME, Asker, LongTopic
+from serfd.agent.surveys import Asker, LongTopic
 from serfd.errors import CommandError, DrainIncomplete
 from serfd.events import Member, Status
 from serfd.text import nearest
 
 POLL_INTERVAL = 0.2
 """Seconds between an answer about an order's progress and the next question."""
+SILENT_ROUNDS_MAX = 8
+"""Questions in a row that a member may leave unanswered during its wait."""
 ORDER_SIZE_MAX = 1024
 """Bytes of an order, which must fit into a packet."""
 
@@ -66,7 +68,7 @@ def _check_alive(agent: _Agent, name: str) -> None:
 
 
 async def _ticket(agent: _Agent, member: str, order: MaintenanceOrder) -> int:
-    reply = await agent.maintenance_topic.ask(member, Ask(), timeout=REACH_TIME)
+    reply = await agent.maintenance_topic.ask(member, Ask(), insist=True)
     if reply is NoAnswer.SILENT:
         raise CommandError(f"{member} does not answer, and nothing has changed: run serfctl doctor")
     if isinstance(reply, NoAnswer):
@@ -83,12 +85,11 @@ async def _follow(
     agent: _Agent, member: str, ask: Ask, progress: ShowProgress | None
 ) -> DrainState:
     """Repeat the order, which begins only once, until its state is final."""
-    shown, heard_at = None, agent.reactor.seconds()
-    # The member is draining already, so a silence gets more patience than the first question.
-    while agent.reactor.seconds() < heard_at + 3 * REACH_TIME:
+    shown, silent_rounds = None, 0
+    while silent_rounds < SILENT_ROUNDS_MAX:
         reply = await agent.maintenance_topic.ask(member, ask)
+        silent_rounds = silent_rounds + 1 if isinstance(reply, NoAnswer) else 0
         if isinstance(reply, Reply):
-            heard_at = agent.reactor.seconds()
             _raise_error(member, reply)
             if (state := reply.state) is not None and state != shown:
                 shown = state

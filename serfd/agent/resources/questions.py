@@ -12,7 +12,7 @@ from msgspec.structs import astuple
 
 from serfd.agent.asking import Encoding, NoAnswer, pack, unpack
 from serfd.agent.resources.reports import Report
-from serfd.agent.surveys import REACH_TIME, Asker, LongTopic
+from serfd.agent.surveys import Asker, LongTopic
 
 
 class Ask(Struct, frozen=True, array_like=True):
@@ -58,7 +58,7 @@ class ResourceQuestions:
 
     async def reach(self, member: str) -> Survey:
         """Ask one member for all its reports, with more patience than a survey has."""
-        return self._sorted({member: await self._topic.ask(member, Ask(), timeout=REACH_TIME)})
+        return self._sorted({member: await self._topic.ask(member, Ask(), insist=True)})
 
     @staticmethod
     def _sorted(answers: Mapping[str, list[Report] | NoAnswer]) -> Survey:
