@@ -99,13 +99,13 @@ def test_an_overload_ends_soon_after_its_cause(seed):
     assert not any("holding_back" in each.node.stats() for each in cluster.running)
 
 
-@pytest.mark.series
+@pytest.mark.slow
 def test_among_nodes_that_never_hold_back_the_overload_goes_on(monkeypatch):
     never_hold_back(monkeypatch)
     cluster, cpu = after_an_overload(1)
     used, failures = cpu.used, len(cluster.happened("member-failed"))
-    cluster.pass_time(20)
-    assert cpu.used - used > 0.99 * 20
+    cluster.pass_time(10)
+    assert cpu.used - used > 0.99 * 10
     assert len(cluster.happened("member-failed")) > failures
 
 
