@@ -151,7 +151,7 @@ def test_a_failing_check_shows_in_every_view(dashboard: Dashboard, agents: Agent
     expect(row(page, "h3").locator(".state")).to_have_text("1 of 2 critical")
     colour = "dot => getComputedStyle(dot, '::before').color"
     assert row(page, "h3").locator(".status").evaluate(colour) == "rgb(207, 34, 46)"
-    page.get_by_role("link", name="1 critical instance").click()
+    page.get_by_role("link", name="1 service down").click()
     expect(page.locator("service-list .row .name")).to_have_text(["web", "api", "lb"])
     page.get_by_role("button", name="web 0 of 1 healthy").click()
     expect(page.locator("service-list .row")).to_have_count(1)
@@ -341,6 +341,84 @@ def test_it_opens_with_the_problems_of_all_members_if_there_are_any(
     expect(page.locator("h1")).to_have_text("No problems")
 
 
+@pytest.mark.long
+def test_the_badge_and_the_banner_lead_with_the_worst_fault_of_any_member(
+    dashboard: Dashboard, agents: Agents, tmp_path: Path
+) -> None:
+    job = {"command": ["true"], "unsigned": True, "drain": "shop", "healthy_min": 0}
+    job |= {"drain_delay": "0s", "healthy_for": "0s"}
+    config = {
+        "state_dir": str(tmp_path),
+        "fail_after": "5s",  # a warning, since it needs three members
+        "services": {"shop": {"check": {"ttl": "1h"}}},
+        "plugins": {"runner": {"jobs": {"deploy": job}}},
+    }
+    web = agents.start("serfd", "web1", LOCAL, config=config)
+    dashboard.agent.join(web)
+    with connect(web.rpc_addr) as client:
+        client.report("shop", "passing")
+    assert run(str(SERFCTL), "run", f"-rpc-addr={web.rpc_addr}", "deploy").returncode == 0
+    page = dashboard.open("deploys")
+    page.set_viewport_size({"width": 360, "height": 640})
+    badge, first = page.locator(".alarm"), page.locator(".problems li").first
+    version = page.get_by_label("Versions of shop").locator(".finding")
+    expect(page.locator(".alarm.warning")).to_have_text("1 warning")
+    expect(first).to_contain_text("web1: fail_after")
+    expect(version).to_have_class("finding passing")
+    with connect(web.rpc_addr) as client:
+        client.report("shop", "critical")
+    expect(badge).to_have_text("1 service down")
+    expect(first).to_have_text("shop is down: 0 of 1 healthy")
+    for each in (badge, first):
+        expect(each).to_be_in_viewport(ratio=1)
+    expect(badge).to_have_css("background-color", "rgb(207, 34, 46)")
+    expect(version).to_have_class("finding critical")
+    dashboard.agent.kill()
+    expect(badge).to_have_text("Unknown what is down")
+
+
+@pytest.mark.long
+def test_the_card_of_a_failed_member_says_where_its_resources_are(
+    dashboard: Dashboard, agents: Agents
+) -> None:
+    thing = {"gained": ["true"], "tags": {"role": "db"}, "prefer": ["db1"], "lease": "2s"}
+    thing |= {"quorum": "majority of 3", "witnesses": ["lb1"]}
+    things = {'"10.0.0.100"': {**thing, "sticky": True}, "backup": thing}
+    config = {"tags": {"role": "db"}, "plugins": {"owner": {"things": things}}}
+    db1 = agents.start("serfd", "db1", LOCAL, config=config)
+    dashboard.agent.join(db1)
+    until("db1 holds the address", lambda: "own-10.0.0.100" in dashboard.agent.tags_of("db1"))
+    dashboard.agent.join(agents.start("serfd", "db2", LOCAL, config=config))
+    db1.kill()
+    page = dashboard.open("problems")
+    card = page.get_by_role("region", name="Failed members")
+    expect(card).to_contain_text("10.0.0.100 is on db2, since ")
+    expect(card).to_contain_text("for which it is a candidate: backup is on db2")
+    page.goto(f"{dashboard.url}#members/db1")
+    page.reload()
+    expect(page.locator("dialog[open]")).to_contain_text("10.0.0.100 is on db2")
+
+
+@pytest.mark.long
+def test_a_host_that_is_switched_off_during_maintenance_is_no_fault(
+    dashboard: Dashboard, agents: Agents
+) -> None:
+    web = agents.start("serfd", "web1", LOCAL, config={"services": {"shop": {}}})
+    for each in (web, agents.start("serfd", "web2", LOCAL)):
+        dashboard.agent.join(each)
+    with connect(web.rpc_addr) as client:
+        client.drain(force=True, delay=0)
+    web.kill()
+    page = dashboard.open("problems")
+    expect(page.get_by_role("region", name="Switched off")).to_contain_text("web1")
+    expect(page.locator("h1")).to_have_text("No problems")
+    expect(page.locator(".alarm")).to_be_hidden()
+    page.goto(f"{dashboard.url}#members")
+    expect(row(page, "web1").locator(".state")).to_have_text("switched off")
+    page.goto(f"{dashboard.url}#services/shop")
+    expect(page.locator("service-list .row .state")).to_have_text("maint")
+
+
 def test_a_problem_stands_beneath_its_cause(dashboard: Dashboard, agents: Agents) -> None:
     web1, web2 = (
         agents.start("serfd", name, LOCAL, config={"fail_after": "1s"}) for name in ("web1", "web2")
@@ -390,6 +468,10 @@ def test_a_service_that_is_expected_stays_listed_without_an_instance(
     }
     agent = agents.start("serfd", "lb1", LOCAL, config=config)
     agent.wait_until_ready()
+    other_port = free_port()  # of a member that lacks the setting
+    served = {"plugins": {"http": {"listen": [f"127.0.0.1:{other_port}"]}}}
+    other = agents.start("serfd", "lb2", LOCAL, config=served)
+    other.join(agent)
     with browser.new_context() as context:
         dashboard = Dashboard(agent, port, context)
         summary = dashboard.open("services").locator("service-list .summary")
@@ -402,6 +484,17 @@ def test_a_service_that_is_expected_stays_listed_without_an_instance(
             client.register("shop", port=80)
         expect(summary).to_have_text("shop 1 of 3 healthy")
         expect(problems.locator("h1")).to_have_text("1 warning")
+
+        # Wherever the shortage is shown, the service is counted against the same number.
+        for member, at in ((agent, port), (other, other_port)):
+            page = Dashboard(member, at, context).open("services")
+            expect(page.locator(".problems")).to_have_text(
+                "lb1: shop has 1 of 3 expected instances"
+            )
+            expect(page.locator("service-list .summary")).to_have_text("shop 1 of 3 healthy")
+        for member, *options in ([agent], [agent, "-all"], [other, "-all"]):
+            shown = run(str(SERFCTL), "status", f"-rpc-addr={member.rpc_addr}", *options).stdout
+            assert ("1 of 3 expected" in shown, "shop: 1 of 3 healthy" in shown) == (True, True)
     assert dashboard.problems == []
 
 
@@ -521,7 +614,7 @@ def test_all_views_show_the_instances_of_an_overdue_member_as_down(
     expect(row(page, "shop").locator(".state")).to_have_text("critical")
     expect(row(page, "blog").locator(".state")).to_have_text("maint")
     page.goto(f"{dashboard.url}#problems")
-    expect(page.locator("h1")).to_contain_text("1 critical instance, 1 service down")
+    expect(page.locator("h1")).to_contain_text("1 service down, 1 outage, 1 critical instance")
     page.goto(f"{dashboard.url}#members")
     expect(page.locator("member-list .row .state").first).to_have_text("1 of 2 critical")
 

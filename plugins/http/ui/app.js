@@ -1,13 +1,15 @@
 // The page: a heading, the views, and the stream of events that they follow.
 
+import { alarm } from "./alarm.js";
 import { get } from "./api.js";
 import { followCatalog } from "./catalog.js";
-import { counted, h } from "./dom.js";
+import { h } from "./dom.js";
 import { askForLogin } from "./forms.js";
 import { follow } from "./live.js";
 import { login } from "./login.js";
 import { here } from "./place.js";
 import { Store } from "./store.js";
+import { followCluster } from "./survey.js";
 import "./deploys.js";
 import "./details.js";
 import "./map.js";
@@ -27,7 +29,7 @@ const VIEWS = {
 };
 
 const ROUND_TRIPS_INTERVAL = 30_000;
-const PROBLEMS_INTERVAL = 5000;
+const STATUS_INTERVAL = 5000;
 
 const store = new Store();
 const details = h("member-details");
@@ -35,24 +37,19 @@ const views = Object.fromEntries(Object.entries(VIEWS).map(([name, [, tag]]) => 
 const links = Object.entries(VIEWS).map(([name, [title]]) => h("a", { href: `#${name}` }, title));
 const nodeName = h("strong", {}, "serfd");
 const connection = h("span", { class: "connection", role: "status" });
-const alarm = h("a", { class: "alarm", href: "#services" });
+const { badge, banner } = alarm(store);
 const notice = h("p", { class: "notice", role: "status" });
-const problemList = h("ul", { class: "problems", "aria-label": "Problems of this node" });
 const { account, panel } = login(store, () => reconnect());
 
 document.body.append(
-  h("header", {}, h("img", { src: "ui/icon.svg", alt: "" }), nodeName, connection, alarm, h("nav", {}, links), account),
+  h("header", {}, h("img", { src: "ui/icon.svg", alt: "" }), nodeName, connection, badge, h("nav", {}, links), account),
   panel,
   notice,
-  problemList,
+  banner,
   h("main", {}, Object.values(views)),
   details,
 );
 for (const view of [details, ...Object.values(views)]) view.setUp(store);
-store.addEventListener("catalog", () => {
-  const count = store.instances.filter(({ health }) => health === "critical").length;
-  alarm.textContent = count ? counted(count, "critical instance") : "";
-});
 store.addEventListener("change", () => {
   const text = store.catalogProblem ? `Services and their health are not current. ${store.catalogProblem}` : "";
   if (notice.textContent !== text) notice.textContent = text;
@@ -61,31 +58,26 @@ store.addEventListener("change", () => {
 /** Show the view that the URL names, so that the back button and bookmarks work. */
 function choose() {
   const chosen = Object.hasOwn(views, here().view) ? here().view : "problems";
-  problemList.hidden = chosen === "problems"; // which has this node's too
+  banner.hidden = chosen === "problems"; // which lists them all
   for (const [name, view] of Object.entries(views)) view.hidden = name !== chosen;
   for (const link of links) {
     link.toggleAttribute("aria-current", link.getAttribute("href") === `#${chosen}`);
   }
   views[chosen].refresh?.();
-  if (chosen === "services") views.problems.refresh();
   store.dispatchEvent(new Event("change"));
 }
 addEventListener("hashchange", choose);
 choose();
+followCluster(store);
 
-/** Show this node's problems, and return its name. */
+/** Read which instances this node misses and expects, and return its name. */
 async function readStatus() {
-  const { name, problems, missing_instances: missing = [], expected_instances: expected = {} } = await get("v1/status");
+  const { name, missing_instances: missing = [], expected_instances: expected = {} } = await get("v1/status");
   store.setMissingInstances(missing);
   store.setExpectedInstances("node", expected);
-  const items = problems.map(({ severity, cause, remedy, nodes }) =>
-    h("li", { class: severity === "error" ? "critical" : "warning" },
-      h("strong", {}, `${severity}: ${cause}`), h("br"), `On ${nodes.join(" or ")}: ${remedy}`));
-  // Replacing equal text would undo the user's selection.
-  if (items.map((item) => item.textContent).join("") !== problemList.textContent) problemList.replaceChildren(...items);
   return name;
 }
-setInterval(() => document.hidden || readStatus().catch(() => {}), PROBLEMS_INTERVAL);
+setInterval(() => document.hidden || readStatus().catch(() => {}), STATUS_INTERVAL);
 
 async function greet() {
   const name = await readStatus();

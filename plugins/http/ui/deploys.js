@@ -1,11 +1,11 @@
 // The version that each member has of each service, and the last deploys, as `serfctl deploys` lists them.
 
 import { get } from "./api.js";
-import { h, setChildren, some } from "./dom.js";
+import { h, inNextFrame, setChildren, some } from "./dom.js";
+import { troubledServices } from "./faults.js";
 import { link } from "./place.js";
+import { surveyPause } from "./survey.js";
 
-const PAUSE_MIN = 3000; // milliseconds between two surveys
-const PAUSE_PER_MEMBER = 30; // each member gets a question
 const VERSIONS = {
   current: ["passing", "The last successful deploy"],
   behind: ["warning", "Has missed the last successful deploy"],
@@ -17,12 +17,15 @@ const RESULTS = { succeeded: "passing", failed: "critical", running: "taking" };
 
 export class DeployList extends HTMLElement {
   #store;
+  #found; // the last answer, or the error that took its place
   #timer;
   #isReading = false;
   #drawn = new Map(); // sections by their markup
+  #draw = inNextFrame(() => this.#drawNow());
 
   setUp(store) {
     this.#store = store;
+    store.addEventListener("change", this.#draw);
     document.addEventListener("visibilitychange", () => this.refresh());
   }
 
@@ -31,25 +34,29 @@ export class DeployList extends HTMLElement {
     if (this.#isReading || this.hidden || document.hidden) return;
     clearTimeout(this.#timer);
     this.#isReading = true;
-    let sections;
-    try {
-      sections = sectionsOf(await get("v1/cluster/deploys"));
-    } catch (error) {
-      sections = [h("p", { class: "empty" }, error.message)];
-    }
+    this.#found = await get("v1/cluster/deploys").catch((error) => error);
+    this.#draw();
+    this.#isReading = false;
+    this.#timer = setTimeout(() => this.refresh(), surveyPause(this.#store));
+  }
+
+  #drawNow() {
+    const [store, found] = [this.#store, this.#found];
+    if (this.hidden || !found) return;
+    const down = store.cluster ? troubledServices(store).filter(({ isDown }) => isDown) : [];
+    const sections = found instanceof Error ? [h("p", { class: "empty" }, found.message)] : sectionsOf(found, down);
     // An equal section stays, with the user's selection.
     this.#drawn = new Map(sections.map((each) => [each.outerHTML, this.#drawn.get(each.outerHTML) ?? each]));
     setChildren(this, [...this.#drawn.values()]);
-    this.#isReading = false;
-    this.#timer = setTimeout(() => this.refresh(), PAUSE_MIN + PAUSE_PER_MEMBER * this.#store.members.size);
   }
 }
 
-function sectionsOf({ services, unknown, silent }) {
+function sectionsOf({ services, unknown, silent }, down) {
+  const isDown = (service) => down.some(({ name }) => name.toLowerCase() === service.toLowerCase());
   const unheard = [...new Set([...unknown, ...silent])].sort();
   return [
     ...services.flatMap(({ service, versions, deploys }) => [
-      section(`Versions of ${service}`, grouped(versions, ({ deploy, state }) => `${deploy} ${state}`).map(version)),
+      section(`Versions of ${service}`, grouped(versions, ({ deploy, state }) => `${deploy} ${state}`).map((each) => version(each, isDown(service)))),
       section(`Deploys of ${service}`, deploys.map(deploy)),
     ]),
     !services.length && h("p", { class: "empty" }, "No member that has answered has a job with drain."),
@@ -70,9 +77,10 @@ const finding = (state, text, details) =>
 
 const members = (names) => some(names, (member) => link({ view: "deploys", member }, member));
 
-function version([{ deploy: id, version: shown, state }, names]) {
+function version([{ deploy: id, version: shown, state }, names], isDown) {
   const [look, meaning] = VERSIONS[state] ?? ["left", state];
-  return finding(look, [h("strong", {}, shown || id || "nothing"), " on ", members(names)], meaning);
+  const text = [h("strong", {}, shown || id || "nothing"), " on ", members(names)];
+  return isDown ? finding("critical", text, `${meaning}. The service is down now.`) : finding(look, text, meaning);
 }
 
 function deploy({ id, job, version: shown, author, time, result, members: steps, left_out: leftOut, catch_ups: catchUps }) {

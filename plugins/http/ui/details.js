@@ -7,6 +7,7 @@ import { clock, dot, facts, h, tagList } from "./dom.js";
 import { roundTrip } from "./members.js";
 import { here, link } from "./place.js";
 import { instanceName, instanceTags } from "./services.js";
+import { resourcesOf, successors } from "./successors.js";
 
 export class MemberDetails extends LinkedDialog {
   behind = () => ({ ...here(), member: "", instance: "" });
@@ -17,10 +18,10 @@ export class MemberDetails extends LinkedDialog {
     if (!name || !this.store.members.size) return null;
     const { status, state, since, address, tags } = this.store.members.get(name) ?? {};
     const instances = (this.store.byNode.get(name) ?? []).filter(({ id }) => !only || id === only);
-    return { name, status, state, since, address, tags, only, instances };
+    return { name, status, state, since, address, tags, only, instances, resources: resourcesOf(name, this.store) };
   }
 
-  content({ name, status, state, since, address, tags, only, instances }) {
+  content({ name, status, state, since, address, tags, only, instances, resources }) {
     if (!status) {
       const had = instances.length > 0 && `It is missing, with its instances: ${instances.map(({ id }) => id).join(", ")}.`;
       return [h("h2", {}, name), h("p", {}, had || "This node knows no member of that name.")];
@@ -29,11 +30,14 @@ export class MemberDetails extends LinkedDialog {
     const rtt = h("span", {}, roundTrip(this.store.members.get(name).rtt_ms) || "unknown");
     // If it was forgotten meanwhile, what the list knows of it stays.
     get(path).then(({ rtt_ms }) => rtt.replaceChildren(roundTrip(rtt_ms) || "unknown"), () => {});
+    let standing = tags.health === "maint" ? `${status} and in maintenance` : status;
+    if (state === "maint" && status !== "alive") standing = "switched off or unreachable during maintenance";
     const mayAct = this.store.isAdmin && status === "alive" && tags.health !== "maint";
     return [
       h("h2", {}, dot(state), name),
+      successors(resources),
       facts({
-        status: `${status}${tags.health === "maint" ? " and in maintenance" : ""}, ${clock(since)}`, address, "round trip": rtt,
+        status: `${standing}, ${clock(since)}`, address, "round trip": rtt,
         history: link({ view: "events", name }, "its events"),
       }),
       h("div", { class: "tags" }, tagList(tags)),

@@ -20,6 +20,9 @@ export class Store extends EventTarget {
   expected = new Map(); // how many instances a service should have
   #expectedBy = {}; // the same, as "node" and "cluster" have last said it
   catalogProblem; // why the instances may be outdated; undefined until they can be read
+  cluster; // the last survey of all members; undefined until the first answer, and after an error
+  clusterError; // why that survey has failed
+  #switchedOff = new Set(); // the members that have gone away during their maintenance
   session; // the user and the right; undefined until they are read
   #listed = []; // the instances in the catalog
   #missing = []; // those of missing members that the catalog no longer has
@@ -44,7 +47,7 @@ export class Store extends EventTarget {
   /** Take in an event of the stream. */
   happened(kind, data) {
     if (kind === "snapshot") {
-      this.members = new Map(data.members.map((member) => [member.name, judged(member, this.byNode.get(member.name))]));
+      this.members = new Map(data.members.map((member) => [member.name, this.#judged(member)]));
     } else if (kind === "member-reap") {
       for (const { name } of data.members) this.members.delete(name);
     } else if (kind.startsWith("member-")) {
@@ -75,6 +78,17 @@ export class Store extends EventTarget {
     this.#group();
   }
 
+  /** Take in a survey of all members, or the error that it has met. */
+  setCluster(status, error) {
+    [this.cluster, this.clusterError] = [status, error];
+    this.setExpectedInstances("cluster", status?.expected_instances ?? {});
+    if (status && JSON.stringify(status.switched_off) !== JSON.stringify([...this.#switchedOff])) {
+      this.#switchedOff = new Set(status.switched_off);
+      this.#group();
+    }
+    this.#changed();
+  }
+
   /** Take the numbers of this node or of the whole cluster. The higher one counts. */
   setExpectedInstances(source, counts) {
     this.#expectedBy[source] = counts;
@@ -94,12 +108,13 @@ export class Store extends EventTarget {
 
   #group() {
     const listed = new Set(this.#missing.length ? this.#listed.map(({ node }) => node) : []);
-    const instances = this.#listed.concat(this.#missing.filter(({ node }) => !listed.has(node)));
+    const instances = this.#listed.concat(this.#missing.filter(({ node }) => !listed.has(node)))
+      .map((each) => (this.#isSwitchedOff(this.members.get(each.node) ?? { name: each.node }) ? described({ ...each, health: "maint" }) : each));
     this.instances = instances.sort((a, b) =>
       rank(a.health) - rank(b.health) || byName(a, b) || compare(a.node, b.node));
     this.byService = Map.groupBy(instances, ({ name }) => name.toLowerCase());
     this.byNode = Map.groupBy(instances, ({ node }) => node);
-    for (const [name, member] of this.members) this.members.set(name, judged(member, this.byNode.get(name)));
+    for (const [name, member] of this.members) this.members.set(name, this.#judged(member));
     this.#sort();
     this.dispatchEvent(new Event("catalog"));
     this.#changed();
@@ -122,11 +137,16 @@ export class Store extends EventTarget {
   #update(member, status, time) {
     const before = this.members.get(member.name) ?? {};
     const since = status && status !== before.status ? time : before.since;
-    this.members.set(
-      member.name,
-      judged({ ...before, since, ...member, changedAt: performance.now() }, this.byNode.get(member.name)),
-    );
+    this.members.set(member.name, this.#judged({ ...before, since, ...member, changedAt: performance.now() }));
   }
+
+  #judged(member) {
+    const found = judged(member, this.byNode.get(member.name));
+    return this.#isSwitchedOff(member) ? { ...found, state: "maint", health: "switched off" } : found;
+  }
+
+  /** The survey may be older than the member's return. */
+  #isSwitchedOff = ({ name, status }) => status !== "alive" && this.#switchedOff.has(name);
 
   #sort() {
     this.sorted = [...this.members.values()].sort((a, b) => rank(a.state) - rank(b.state) || byName(a, b));
