@@ -15,8 +15,9 @@ from twisted.internet.defer import Deferred, succeed
 
 from plugins.runner import Plugin
 from plugins.runner.history import OUTPUT_MAX, RUNS_MAX, EndedRun, History
-from plugins.runner.jobs import Job
+from plugins.runner.jobs import Job, job_file
 from plugins.runner.messages import AGE_MAX, IDS_MAX, LATEST_KEPT, Refused
+from plugins.runner.scheduled.schedule import Schedule
 from serfd.ctl.commands.run import request
 from serfd.hooks import ConfigError, ProcessResult, Seconds
 from serfd.subprocesses.pid_file import remember
@@ -461,21 +462,25 @@ async def collect(query, results):
         results.append((answer.sender, json.loads(answer.payload).get("error")))
 
 
-class Ledger(Runner):
-    """Notes the turns that it begins."""
+def noted_turns(monkeypatch):
+    """Return a list that gets the time and the member of each occurrence that begins."""
+    turns, begin = [], Schedule.begin
 
-    def _begin_occurrence(self, name, at):
-        self.turns.append((at, self._agent.name))
-        super()._begin_occurrence(name, at)
+    def note(schedule, name, at):
+        turns.append((at, schedule._agent.name))
+        begin(schedule, name, at)
+
+    monkeypatch.setattr(Schedule, "begin", note)
+    return turns
 
 
 def once(cluster, monkeypatch, **job):
     """Let a job run every 20 s, until 2 s before a turn; return the turns and their member."""
-    monkeypatch.setattr(Ledger, "turns", [], raising=False)
+    turns = noted_turns(monkeypatch)
     jobs = {"work": {"command": ["true"], "every": "20s", "once": True, **job}}
-    cluster.load(Ledger, jobs=jobs, on=cluster.names)
+    cluster.load(Runner, jobs=jobs, on=cluster.names)
     cluster.run(58 - cluster.now)
-    return Ledger.turns, Ledger.turns[-1][1]
+    return turns, turns[-1][1]
 
 
 @pytest.mark.slow
@@ -545,10 +550,10 @@ def test_a_reload_does_not_change_whether_an_isolated_member_goes_on(
     cluster = serf_cluster(size)
     turns, _ = once(cluster, monkeypatch)
     with cluster.simulation.partition({"n1"}):
-        while cluster.plugin("ledger")._agent.trust:
+        while cluster.plugin("runner")._agent.trust:
             cluster.run(0.1)
         jobs = {"work": {"command": ["true", "again"], "every": "20s", "once": True}}
-        cluster.reload("ledger", jobs=jobs)
+        cluster.reload("runner", jobs=jobs)
         cluster.run(95 - cluster.now)
         assert [name for _, name in turns[2:]].count("n1") == turns_alone
 
@@ -617,27 +622,27 @@ def test_the_successor_of_an_owner_without_leases_repeats_and_conceals_nothing(
 ):
     cluster = serf_cluster(len(standbys) + 1)
     as_release_0_2_0(cluster, "n2")
-    monkeypatch.setattr(Ledger, "turns", [], raising=False)
+    turns = noted_turns(monkeypatch)
     monkeypatch.setattr(Runner, "_pretend", lambda *_, **__: succeed(ENDED))
     jobs = {OLD_OWNERS_JOB: {"command": ["true"], "every": "1s", "once": True}}
-    cluster.load(Ledger, jobs=jobs, on=standbys)
+    cluster.load(Runner, jobs=jobs, on=standbys)
     cluster.run(60.5 - cluster.now)
-    assert Ledger.turns == []
+    assert turns == []
     cluster.fail("n2")
     cluster.run(90.5 - cluster.now)
-    first = round(Ledger.turns[0][0])
+    first = round(turns[0][0])
     assert 61 <= first <= 63
-    assert [at for at, _ in Ledger.turns] == list(range(first, 91))
+    assert [at for at, _ in turns] == list(range(first, 91))
     assert f"00:01:{first - 61:02}Z: n2 may have run it" in cluster.log
 
 
 @pytest.mark.parametrize("how", ["stop", "leave"])
 def test_a_rolling_restart_loses_and_repeats_no_occurrence(serf_cluster, monkeypatch, how):
     cluster = serf_cluster(3)
-    monkeypatch.setattr(Ledger, "turns", [], raising=False)
+    turns = noted_turns(monkeypatch)
     monkeypatch.setattr(Runner, "_pretend", lambda *_, **__: succeed(ENDED))
     job = {"command": ["true"], "every": "1s", "once": True, "quorum": "majority of 3"}
-    cluster.load(Ledger, jobs={"work": job}, on=cluster.names)
+    cluster.load(Runner, jobs={"work": job}, on=cluster.names)
     cluster.run(15)
     for name in cluster.names * 2:
         getattr(cluster, how)(name)
@@ -645,7 +650,7 @@ def test_a_rolling_restart_loses_and_repeats_no_occurrence(serf_cluster, monkeyp
         cluster.restart(name)
         cluster.run(2.4)
     cluster.run(15)
-    times = [round(at) for at, _ in Ledger.turns]
+    times = [round(at) for at, _ in turns]
     assert times == list(range(times[0], int(cluster.now) + 1))
 
 
@@ -658,7 +663,7 @@ def test_turns_that_are_too_late_are_logged_and_counted(serf_cluster, monkeypatc
     cluster.run(2)
     assert [at for at, _ in turns] == [20, 40, 100]
     assert "from 1970-01-01T00:01:00Z to 1970-01-01T00:01:20Z" in cluster.log
-    assert cluster.metrics.counters["plugins.ledger.missed"] == 2
+    assert cluster.metrics.counters["plugins.runner.missed"] == 2
 
 
 def test_turns_that_nobody_may_run_are_counted(serf_cluster):
@@ -680,7 +685,7 @@ def test_a_job_for_the_boot_does_not_run_again_when_serfd_restarts(serf_cluster)
 def test_a_program_from_before_a_restart_is_waited_for_until_its_timeout(serf_cluster):
     cluster = serf_cluster(1)
     plugin = cluster.load("runner", jobs={"work": {"command": ["true"], "unsigned": True}})
-    file = plugin._file("work", "pid")
+    file = job_file(plugin._agent, "work", "pid")
     assert answers(cluster, b'{"job": "work"}')["n1"]["exit"] == 0
     assert file.exists()
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE, process_group=0) as left:
@@ -706,7 +711,7 @@ def test_an_occurrence_waits_for_a_late_run_from_before_a_restart(serf_cluster):
     (runner,) = load(cluster, every="10m", once=True, timeout="1h")
     cluster.run(595 - cluster.now)
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as left:
-        remember(runner._file("work", "pid"), left.pid, 3600)
+        remember(job_file(runner._agent, "work", "pid"), left.pid, 3600)
         cluster.run(30)
         assert runs(cluster) == 0
     cluster.run(2)
@@ -719,7 +724,7 @@ def test_an_occurrence_ends_an_overdue_run_from_before_a_restart(serf_cluster):
     job = {"command": ["true"], "every": "10m", "once": True, "timeout": "1ms"}
     plugin = cluster.load("runner", jobs={"work": job})
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE, process_group=0) as left:
-        remember(plugin._file("work", "pid"), left.pid, -1)
+        remember(job_file(plugin._agent, "work", "pid"), left.pid, -1)
         cluster.run(610)
         assert "ended now because of its timeout" in cluster.log
         assert left.wait(60) < 0

@@ -4,6 +4,7 @@ import pytest
 
 from plugins.runner.timing import SUCCESS_INTERVAL
 from serfd.ctl.commands.run import request
+from serfd.testing.virtual_machine import VirtualAgent
 from tests.plugins.test_runner import JOB_TIME, Runner
 
 JOB = {"command": ["backup", "--password=swordfish"], "every": "100s", "unsigned": True}
@@ -201,13 +202,13 @@ def test_a_run_whose_result_is_lost_is_a_problem_until_a_run_succeeds(jobs, cras
 
 
 @pytest.mark.parametrize(("status", "expected"), [(0, []), (3, [FAILED])])
-def test_the_result_of_a_run_outlasts_a_reload(serf_cluster, status, expected):
-    class Outlived(Runner):
-        def _has_program(self, name):  # a pretended program has no pid file
-            return 101 < cluster.now < 100 + JOB_TIME and not self.spans
+def test_the_result_of_a_run_outlasts_a_reload(serf_cluster, monkeypatch, status, expected):
+    def running_for(agent, pid_file, adopt):  # a pretended program has no pid file
+        return cluster.now - 100 if 101 < cluster.now < 100 + JOB_TIME else None
 
+    monkeypatch.setattr(VirtualAgent, "running_for", running_for)
     cluster = serf_cluster(1)
-    cluster.load(Outlived, "runner", jobs={"work": JOB}).status = status
+    cluster.load(Runner, "runner", jobs={"work": JOB}).status = status
     run_until(cluster, 100 + JOB_TIME / 2)
     cluster.reload("runner", jobs={"work": JOB | {"timeout": "1h"}})
     run_until(cluster, 190)

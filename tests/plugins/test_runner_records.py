@@ -20,6 +20,7 @@ from serfd.ctl.commands.deploys import deploys_text
 from serfd.ctl.commands.run import request
 from serfd.ctl.deploy_progress import Deploy
 from serfd.hooks import Agent, CommandError, ProcessResult, Seconds
+from serfd.testing.virtual_machine import VirtualAgent
 from tests.plugins.agents import Idle
 from tests.plugins.http_clients import Client
 
@@ -428,7 +429,9 @@ def test_catching_up_begins_when_a_program_from_before_the_restart_has_ended(sit
     site.cluster.fail("n4")
     site.deploy(2)
     running = {"n4"}
-    site.runner._has_program = lambda it, _: it._agent.name in running
+    monkeypatch.setattr(
+        VirtualAgent, "running_for", lambda it, _, adopt: 1.0 if it.name in running else None
+    )
     site.cluster.restart("n4")
     site.cluster.run(30)
     assert site.versions["n4"] == 1
