@@ -6,6 +6,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from plugins.runner.deploys.catch_up_rules import Course, Facts, course, keeps_hold
+from plugins.runner.deploys.part_rules import Consequence, Failure, consequence_of
 from plugins.runner.deploys.peers import (
     Position,
     Standing,
@@ -140,3 +141,20 @@ def test_serfctl_and_a_member_refuse_the_same_messages(message, tmp_path):
         gate(SECRET, tmp_path).open_report(message, Done)
     with pytest.raises(ValueError, match="signature is wrong"):
         opened(message, SECRET)
+
+
+@pytest.mark.parametrize(
+    ("failure", "expected"),
+    [
+        (Failure(last=Step.WAITING), Consequence.PROBLEM),
+        (Failure(last=Step.RUNNING), Consequence.PROBLEM),
+        (Failure(last=Step.RUNNING, is_withdrawn=True), Consequence.RECORD),
+        (Failure(last=Step.WAITING, is_superseded=True), Consequence.RECORD),
+        (Failure(last=Step.RETURNING), Consequence.RECORD),
+        (Failure(last=Step.RETURNING, was_stopped=True), Consequence.PROBLEM),
+        (Failure(last=Step.DRAINING, is_catch_up=True), Consequence.NONE),
+        (Failure(last=Step.RUNNING, is_catch_up=True), Consequence.RECORD),
+    ],
+)
+def test_a_failed_part_is_a_problem_unless_something_else_reports_it(failure, expected):
+    assert consequence_of(failure) is expected

@@ -19,6 +19,7 @@ from ..programs import Programs
 from ..run import Run
 from ..timing import ASK_INTERVAL, QUIET_TIME, RETURN_TIME
 from .failure_text import failure_text
+from .part_rules import BEFORE_THE_JOB, Consequence, Failure, consequence_of
 from .reporter import Reporter
 from .stability import Stability, any_works
 from .steps import TRANSITIONS, DeployState, Step, roll_call_state, time_limits
@@ -90,7 +91,7 @@ class Part:
     @property
     def has_run(self) -> bool:
         """Whether the job's program has started here, or this member's deploy is over."""
-        return self._step not in (Step.WAITING, Step.DRAINING)
+        return self._step not in BEFORE_THE_JOB
 
     @property
     def state(self) -> DeployState:
@@ -348,25 +349,35 @@ class Part:
                 outcome["unhealthy"] = {name[:64]: fault for name, fault in faults}
             self._reporter.install(is_complete=True)
             self._outcomes.deploy_succeeded(self.run.name)
-        elif not self.is_catch_up or last not in (Step.WAITING, Step.DRAINING):
-            # A service that stays withdrawn is a problem already. After a failure in RETURNING,
-            # this member serves the new version, and the fault lies with a reader.
-            blames_a_reader = last is Step.RETURNING and not self._objection
-            is_problem = not (self._withdrawals.of(self._service) or blames_a_reader)
-            if self.is_catch_up or (self._job.converge and self._reporter.newer):
-                is_problem = False  # `CatchUp` says so if this member differs
-            has_changed = last not in (Step.WAITING, Step.DRAINING) or self._finished()
-            if rollback := self._reporter.rollback if has_changed else None:
-                outcome["rollback"] = rollback.as_goal[:GOAL_MAX]
-            cause = failure_text(
-                self._reporter.record, text, is_catch_up=self.is_catch_up, rollback=rollback
-            )
-            self._outcomes.deploy_failed(
-                self.run.name, cause, is_problem=is_problem, has_begun=last is not Step.WAITING
-            )
+        else:
+            outcome |= self._record_failure(last, text)
         self.run.answer(**outcome)
         self._say(text, is_drained=bool(withdrawn))
         self._withdrawals.make_known()  # the record now has the reason
+
+    def _record_failure(self, last: Step, text: str) -> dict[str, str]:
+        """Note that the part has failed at the step `last`; return what its answer gains."""
+        failure = Failure(
+            last=last,
+            is_catch_up=self.is_catch_up,
+            was_stopped=bool(self._objection),
+            is_withdrawn=bool(self._withdrawals.of(self._service)),
+            is_superseded=bool(self._job.converge and self._reporter.newer),
+        )
+        if (consequence := consequence_of(failure)) is Consequence.NONE:
+            return {}
+        has_changed = last not in BEFORE_THE_JOB or self._finished()
+        rollback = self._reporter.rollback if has_changed else None
+        cause = failure_text(
+            self._reporter.record, text, is_catch_up=self.is_catch_up, rollback=rollback
+        )
+        self._outcomes.deploy_failed(
+            self.run.name,
+            cause,
+            is_problem=consequence is Consequence.PROBLEM,
+            has_begun=last is not Step.WAITING,
+        )
+        return {"rollback": rollback.as_goal[:GOAL_MAX]} if rollback else {}
 
     def _leave_after_failure(self, last: Step) -> None:
         """Keep the service withdrawn if the job may have broken it; `last` is the failed step.
@@ -374,7 +385,7 @@ class Part:
         If the job has not started, restore the withdrawal from before this run, or none.
         """
         withdrawals, current = self._withdrawals, self._current()
-        if last in (Step.WAITING, Step.DRAINING):
+        if last in BEFORE_THE_JOB:
             if current is not None:
                 earlier = [each for each in self._left_before if each.scope == current.scope]
                 if earlier:

@@ -164,36 +164,48 @@ class Rounds:
 
     async def _report(self) -> float:
         """Post what is new or due again; return the seconds until the next round."""
-        agent, told = self._agent, self.told
         look, changes = await self._compare()
         if wait := self._time_to_gather(changes):
             return wait
-        is_change_due = changes.news or changes.quiet or self._teller.must_repeat(look)
-        if is_change_due and (self._may_be_cut_off or not agent.trust):
-            # n5 loses its network, alone or with its rack, and sees the others fail. When the
-            # network returns, n5 can reach the receiver a moment before it has met them again.
-            if not await self._poster.can_connect():
-                if agent.trust:
-                    self._poster.report_unreachable()
-                    await self._duty.yield_if_cut_off()
-                return RETRY_INTERVAL
-            await self._poster.review_problem(is_standing_by=False)  # it is no news any more
-            await agent.sleep(min(RETURN_TIME, agent.hook_timeout / 4))
-            self._may_be_cut_off = False
-            if agent.trust or not self._may_look():
+        has_changes = bool(changes.news or changes.quiet)
+        if (has_changes or self._teller.must_repeat(look)) and (wait := await self._test_contact()):
+            return wait
+        if not has_changes:
+            return await self._plan_next(look, changes, is_accepted=await self._tell(look, changes))
+        async with self._duty.claim() as is_claimed:
+            if not is_claimed:
                 self._role = Role.BYSTANDER
-                return REACTION_TIME
-        if changes.news or changes.quiet:
-            async with self._duty.claim() as is_claimed:
-                if not is_claimed:
-                    self._role = Role.BYSTANDER
-                    return INTERVAL
-                await told.exchange(self._duty.standbys())
-                look, changes = await self._compare()
-                is_accepted = await self._tell(look, changes)
-                await told.exchange(self._duty.standbys())
-        else:
+                return INTERVAL
+            await self.told.exchange(self._duty.standbys())
+            look, changes = await self._compare()
             is_accepted = await self._tell(look, changes)
+            await self.told.exchange(self._duty.standbys())
+        return await self._plan_next(look, changes, is_accepted=is_accepted)
+
+    async def _test_contact(self) -> float:
+        """Return the seconds to wait if this node may be the one that is cut off; 0 to post now.
+
+        n5 loses its network, alone or with its rack, and sees the others fail. When the network
+        returns, n5 can reach the receiver a moment before it has met them again.
+        """
+        agent = self._agent
+        if agent.trust and not self._may_be_cut_off:
+            return 0.0
+        if not await self._poster.can_connect():
+            if agent.trust:
+                self._poster.report_unreachable()
+                await self._duty.yield_if_cut_off()
+            return RETRY_INTERVAL
+        await self._poster.review_problem(is_standing_by=False)  # it is no news any more
+        await agent.sleep(min(RETURN_TIME, agent.hook_timeout / 4))
+        self._may_be_cut_off = False
+        if agent.trust or not self._may_look():
+            self._role = Role.BYSTANDER
+            return REACTION_TIME
+        return 0.0
+
+    async def _plan_next(self, look: Look, changes: Changes, *, is_accepted: bool) -> float:
+        """Return the seconds until the next round; after a failed post, another may take over."""
         if not is_accepted:
             self._may_be_cut_off = self._findings.wants_problems and self._poster.is_unanswered
             await self._duty.yield_if_cut_off()
