@@ -3,6 +3,7 @@
 import re
 from collections import deque
 from dataclasses import dataclass
+from math import inf
 
 from tests.sweep.audits import Complaint
 from tests.sweep.outages.truth import LINK, Thing
@@ -47,6 +48,8 @@ class Audit:
         """When a warning last fired as an alert, by its kind and subject."""
         self._opened_at = {}
         """Since when the chat has had each warning that is still open, by its key."""
+        self._explained_at = -inf
+        """When the chat last knew that a majority of the resource's voters had failed."""
 
     @property
     def is_all_well(self):
@@ -110,12 +113,25 @@ class Audit:
             state = "down" if spell.is_down else "well"
             is_judged = can_post and not _tells(excused, thing)
             if self._shares.judges(f"seconds {state}: the chat's last word", is_judged):
-                self._compare(thing, spell, "message", is_told=_tells(told, thing))
+                is_told = _tells(told, thing) or self._is_explained(thing, told | excused)
+                self._compare(thing, spell, "message", is_told=is_told)
         if self.is_all_well and can_post:
             for post in still_open:
                 if post["severity"] == "critical" and post not in unknown:
                     self._complain(f"false message: all is well, but not for {post['summary']}")
         self._judge_warnings([it for it in still_open if it not in unknown], can_post=can_post)
+
+    def _is_explained(self, thing, told):
+        """Whether messages about its failed voters stand for a resource that is down.
+
+        When they end, the two minutes begin anew.
+        """
+        state = self._states[thing]
+        if thing.kind != "resource" or not state.is_down:
+            return False
+        if 2 * sum(Thing("member", name) in told for name in state.hosts) > len(state.hosts):
+            self._explained_at = self._now
+        return self._now < self._explained_at + PATIENCE
 
     def _judge_warnings(self, still_open, *, can_post):
         """The key of a warning must be ended too, even if its problem has gone on as an outage."""

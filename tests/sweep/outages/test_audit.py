@@ -147,6 +147,19 @@ def test_the_key_of_a_warning_that_is_over_must_be_ended(still_fires):
     assert complaints == ([] if still_fires else ["no end"])
 
 
+@pytest.mark.parametrize(
+    ("failed", "since", "is_told"),
+    [(["n2", "n3"], 0, True), (["n2"], 0, False), (["n2", "n3"], PATIENCE, False)],
+)
+def test_in_a_chat_only_a_majority_of_failed_voters_stands_for_a_resource(failed, since, is_told):
+    audit, down = Audit(Shares()), State(is_down=True, hosts=("n1", "n2", "n3"))
+    posts = [{"kind": "member", "subject": name, "severity": "critical"} for name in failed]
+    for now, still_open in (0, []), (PATIENCE, posts), (PATIENCE + since, []):
+        audit.take(now, {Thing("resource", "db"): down}, has_reporter=True)
+        audit.chat(still_open)
+    assert (not audit.complaints) is is_told
+
+
 def test_a_plan_can_be_stored(tmp_path):
     text = plan_files.as_text(OutagePlan.drawn(1))
     (tmp_path / "plan.toml").write_text(text)
