@@ -83,6 +83,7 @@ class Site:
         for host in (one, two):  # a balancer is healthy even without an application
             host.until("serfctl members -tag health=passing | grep $(hostname)")
         three.until(f"curl --silent --max-time 1 http://{ADDRESS}/ | grep 503")
+        self._wait_for_no_warnings()
         three.run(DEPLOY, limit=DEPLOY_LIMIT)
         three.run(LOOK)
 
@@ -130,6 +131,9 @@ class Site:
         Those are about an overloaded machine or repeated failures, and are listed for minutes.
         """
         self.wait_until_well()
+        return self._wait_for_no_warnings()
+
+    def _wait_for_no_warnings(self) -> list[str]:
         others = f"grep ^Warning: | grep -vE '{_LASTING_WARNINGS}'"
         self.hosts[2].until(f'shown=$(serfctl status -all) && ! echo "$shown" | {others}')
         return sorted(set(re.findall(_LASTING_WARNINGS, self.hosts[2].run("serfctl status -all"))))
