@@ -16,10 +16,11 @@ from serfd.sim.cluster import Cluster
 from serfd.sim.faults import Fault, Kind
 from serfd.sim.inflict import inflict
 from serfd.sim.process import STARTS, End
-from serfd.sim.truth import SHUTS_DOWN
+from serfd.sim.truth import SHUTS_DOWN, Spell
 from serfd.subprocesses.process import ProcessResult
 from serfd.testing.virtual_daemon import VirtualDaemon
 from serfd.testing.virtual_machine import EPOCH
+from tests.sweep import links
 from tests.sweep.audits import Span
 from tests.sweep.clock_rates import NodeAtRate
 from tests.sweep.deploys import Deploys
@@ -184,6 +185,8 @@ class Fleet(Cluster):
         """Time and reporter of the accepted posts, by payload or name of the failed member."""
         self.log = []
         """The time and the record of what the plugins and their host have logged."""
+        self.slow_links = []
+        """The spells of `slow_link`, which excuse only the leases."""
         self.receiver_back_at = 0.0
         self.daemons = []
         """Those that ended too: collecting one would run the `finally` of its coroutines."""
@@ -360,6 +363,10 @@ class Fleet(Cluster):
             self.sent[payload] = self.now, self.processes[key]
             self.record.note(key, "sends", payload)
             self.user_event(key, "alert", payload.encode())
+
+    def slow_link(self, seconds, key, rise):
+        self.slow_links.append(Spell(Kind.SLOW, (key,), self.now, self.now + seconds))
+        links.slow_link(self, seconds, key, rise)
 
     def stop_receiver(self, seconds):
         self.record.note("the receiver", "is down", f"for {seconds:.1f} s")

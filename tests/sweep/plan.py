@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from serfd.package_files import bundled_plugins
 from serfd.sim.faults import Fault, Kind, draw_faults
-from tests.sweep import deploys, mirrors
+from tests.sweep import deploys, links, mirrors
 from tests.sweep.outputs import OUTPUTS
 
 SIZES = {(3, 3): 400, (4, 5): 480, (6, 9): 100, (10, 20): 16, (21, 50): 4}
@@ -167,6 +167,7 @@ class Plan:
         plan._add_bad_deploy(Random(f"{seed} brakes"))
         plan.mirrors, steps = mirrors.draw(plan, Random(f"{seed} mirrors"))
         plan.steps += map(Action._make, steps)
+        plan._add_slow_link(Random(f"{seed} links"))
         if plan.join != [NAME] and plan._has_start_without_a_way_in():
             plan.join = names
         return plan
@@ -317,6 +318,13 @@ class Plan:
         if self.retries and is_refused:
             self.steps.append(Action(at + rng.uniform(20, 80), "repair_registry", ()))
         self.seconds += 90
+
+    def _add_slow_link(self, rng):
+        """Add a minute of long round trips, for which the plans' `fail_after` is too short."""
+        has_lag = any(isinstance(it, Fault) and it.kind is Kind.SLOW for it in self.steps)
+        if not (self.fast or self.half or has_lag) and rng.random() < 0.25:
+            arguments = links.draw_slow_link(rng, rng.choice(self.deployed or self.candidates))
+            self.steps.append(Action(rng.uniform(0, self.seconds - 30), "slow_link", arguments))
 
     def _draw_mishap(self, rng):
         at = rng.uniform(0, self.seconds * 0.7)

@@ -116,6 +116,12 @@ class Run:
                 truth.spells.append(Spell(Kind.PARTITION, tuple(side), 0.0, self._met_at))
         return truth
 
+    def _truth_for_leases(self):
+        """The times that a lease promises hold while a round trip takes a sixteenth of it."""
+        truth = self._truth()
+        truth.spells += self.fleet.slow_links
+        return truth
+
     @property
     def _quorum(self):
         return len(self.plan.candidates) // 2 + 1 if self.plan.has_quorum else 1
@@ -124,7 +130,7 @@ class Run:
         fleet, plan, audit = self.fleet, self.plan, self._new_audit(self.shares)
         yield from self._unsettled(audit)
         order = rank("db", plan.prefer, {key: hash_of(key) for key in plan.candidates})
-        ownership = Ownership(fleet, self._truth(), self.shares, order)
+        ownership = Ownership(fleet, self._truth_for_leases(), self.shares, order)
         self.outage = ownership.longest_outage()
         if plan.has_quorum:
             yield from ownership.complaints()
@@ -135,8 +141,8 @@ class Run:
             partial = [spell for one in fleet.mishaps.all for spell in one.spells()]
             out = [one for one in fleet.mishaps.all if one.excludes(plan)]
             yield from audit.no_holder(fleet.holdings, plan.candidates, self._quorum, partial, out)
-        yield from operators.complaints(fleet, self._truth(), self.shares)
-        yield from Fitness(fleet, self._truth()).complaints(self.shares)
+        yield from operators.complaints(fleet, self._truth_for_leases(), self.shares)
+        yield from Fitness(fleet, self._truth_for_leases()).complaints(self.shares)
         forced = [one for one in fleet.mishaps.all if one.kind == MAINTENANCE]
         yield from deploy_audits.complaints(fleet.deploys.log, audit, plan.healthy_min, forced)
         yield from deploy_audits.brakes(fleet, audit)

@@ -58,10 +58,10 @@ class SweptMachine(VirtualMachine):
 class TickingReactor(VirtualReactor):
     """Its clock runs at its own rate, and a little with each call. It ends a daemon that spins."""
 
-    def __init__(self, fleet, name, rate=1.0, calls_max=CALLS_MAX):
+    def __init__(self, fleet, name, rate=1.0):
         super().__init__(fleet)
         self._fleet, self._name = fleet, name
-        self._set_at = deque(maxlen=calls_max)
+        self._set_at = deque(maxlen=CALLS_MAX)
         self.rate = Rate(rate, fleet.now)
 
     def seconds(self):

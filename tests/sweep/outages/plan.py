@@ -6,6 +6,7 @@ from random import Random
 
 from serfd.package_files import bundled_plugins
 from tests.plugins.containers.mock_engine import SOCKET
+from tests.sweep import links
 from tests.sweep.plan import Action
 
 RETURN_TIMEOUT = 150.0
@@ -46,6 +47,8 @@ class OutagePlan:
     """The hosts whose `expected_instances` has all instances of `web` and of `app`."""
     chat: str = "judged"
     """`judged`: the chat gets a post for each problem, with its fields; `slack`: as people do."""
+    regions: list[list[str]] = field(default_factory=list)
+    """The hosts of each region; without any, all are in one LAN."""
     steps: list[Action] = field(default_factory=list)
 
     @classmethod
@@ -79,6 +82,11 @@ class OutagePlan:
         if rng.random() < 0.3:
             at, seconds = rng.uniform(0, STORY), rng.uniform(250, 450)
             plan.steps.append(Action(at, "fill_disk", (seconds, rng.choice(names))))
+        if rng.random() < 0.3:
+            plan.regions = links.draw_regions(rng, names)
+        if rng.random() < 0.3:
+            arguments = links.draw_slow_link(rng, rng.choice(names))
+            plan.steps.append(Action(rng.uniform(0, STORY), "slow_link", arguments))
         plan.steps.sort()
         return plan
 

@@ -20,6 +20,7 @@ from serfd.subprocesses.process import ProcessResult
 from serfd.testing.virtual_daemon import VirtualDaemon
 from serfd.testing.virtual_machine import EPOCH, VirtualMachine, VirtualThreads
 from tests.plugins.containers.mock_engine import MockEngine
+from tests.sweep import links
 from tests.sweep.outages.deploys import Deploys
 from tests.sweep.outages.plan import CHAT
 from tests.sweep.stand_ins import QuietDriver, TickingReactor
@@ -30,8 +31,6 @@ PROGRAM_TIME = 0.05
 """Seconds that each program runs."""
 SHUTDOWN_TIME = 3.0
 """Seconds from the beginning of a reboot to the stop of the daemon."""
-CALLS_MAX = 200_000
-"""Timers of one daemon after which a run fails."""
 
 
 class Alertmanager:
@@ -195,6 +194,7 @@ class Site(Cluster):
     def __init__(self, plan, folder):
         super().__init__(0, plan.seed, snapshots=plan.snapshots, replay=f"seed {plan.seed}")
         self.plan, self.log = plan, []
+        links.lay_out(self, plan.regions)
         self.hosts = {name: self.new_host(name, folder / name) for name in plan.names}
         self.alertmanager, self.chat = Alertmanager(self), Chat(self)
         self.link = "whole"
@@ -405,6 +405,9 @@ class Site(Cluster):
             host.daemon.reactor.hold()
             self.after(seconds, host.daemon.reactor.release)
 
+    def slow_link(self, seconds, key, rise):
+        links.slow_link(self, seconds, key, rise, self.plan.regions)
+
     def block_receiver(self, seconds, key):
         self._break(seconds, self.hosts[key], "receiver")
 
@@ -489,7 +492,7 @@ class SiteMachine(VirtualMachine):
     def __init__(self, site, process):
         super().__init__(site, process)
         self._host = host = site.hosts[process.key]
-        self.reactor = TickingReactor(site, process.key, calls_max=CALLS_MAX)
+        self.reactor = TickingReactor(site, process.key)
         self.driver = QuietDriver(site, process)
         self.threads = _NoThreads(site, host)
         self.log_suffix = f".{process.key}"

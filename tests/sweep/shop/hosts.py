@@ -156,6 +156,8 @@ class ShopMachine(SiteMachine):
             if host.script is not None:
                 return fail(BlockingIOError(errno.EAGAIN, "it is still running"))
             return Script(site, host, int(argv[1])).ended
+        if argv[0] in ("gained", "lost"):
+            return super().run_program(argv)
         if "--signal=USR2" in argv:
             host.balancer.signal()
         site.after(PROGRAM_TIME, _report, self.reactor, ended := Deferred(), 0, PROGRAM_TIME)

@@ -8,6 +8,7 @@ from tempfile import TemporaryDirectory
 from serfd.logs.formats import details_of
 from serfd.sim.truth import Shares
 from tests.sweep.audits import Complaint
+from tests.sweep.shop.delay_audit import DelayAudit
 from tests.sweep.shop.plan import FOR_GOOD, GOOD
 from tests.sweep.shop.site import Shop
 from tests.sweep.stand_ins import IN_MEMORY, logging_to
@@ -63,12 +64,17 @@ class ShopRun:
             shop.after(step.at, getattr(shop, step.method), *step.arguments)
         ends = (step.at + step.arguments[0] % FOR_GOOD for step in steps)
         calm_since = shop.now + max(ends, default=0)
-        while shop.now < calm_since + RECOVERY:
+        delays = DelayAudit(shop, self.shares, self._complain) if self.plan.is_gentle else None
+        while shop.now < calm_since + (PATIENCE if delays else RECOVERY):
             shop.pass_time(1.0)
             self._judge_reports()
+            if delays:
+                delays.look()
             if not all(map(self._is_well, shop.hosts.values())):
                 calm_since = max(calm_since, shop.now)
             calm_since = max(calm_since, shop.operated_at)
+        if delays:
+            delays.conclude()
 
     def _is_well(self, host):
         """Whether the host has no fault. The test of a bad version is one while it goes on."""

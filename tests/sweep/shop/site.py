@@ -4,11 +4,15 @@ import json
 from collections import defaultdict
 from datetime import UTC, datetime
 
+from serfd.agent.drain.order_messages import MaintenanceOrder
 from serfd.ctl.job_secret import sealed
 from serfd.errors import CommandError
 from tests.sweep.outages.site import Site
 from tests.sweep.shop.hosts import ShopHost, ShopMachine
 from tests.sweep.shop.plan import FOR_GOOD, SECRET
+
+STARTING = "worker"
+"""The service that `add_instance` starts. It is really down."""
 
 
 class Shop(Site):
@@ -23,6 +27,8 @@ class Shop(Site):
         """The hosts on which the operator has drained the service, and has not returned it."""
         self.operated_at = 0.0
         """When the operator has last done something."""
+        self.orders = []
+        """Each remote drain or return, and why it has failed; empty if it has succeeded."""
         super().__init__(plan, folder)
 
     def new_host(self, name, folder):
@@ -83,6 +89,34 @@ class Shop(Site):
             self.taken_out.add(key)
             if seconds < FOR_GOOD:
                 self.after(seconds, give_back)
+
+    def order_drain(self, seconds, key, by):
+        """On `by`, type `serfctl maint -enable -wait -node KEY -service web`; later `-disable`."""
+
+        async def command(*, enable):
+            what = f"{'drains' if enable else 'returns'} the service on {key}"
+            self.record.note(by, what)
+            self.operated_at = self.now
+            self.orders.append(outcome := [f"{by} {what}", "it never ends"])
+            order = MaintenanceOrder(
+                enable=enable, wait=True, instance="web", keep=1, timeout=30.0, delay=0.5
+            )
+            try:
+                state = await self.hosts[by].daemon.agent.change_maintenance(key, order, None)
+                outcome[1] = ", ".join(f"{it} cannot confirm" for it in state.unconfirmed)
+            except CommandError as error:
+                outcome[1] = str(error)
+            self.record.note(by, "has ended the command", outcome[1])
+            if enable:
+                self.after(seconds, lambda: self.spawn(command(enable=False)))
+
+        self.spawn(command(enable=True))
+
+    def add_instance(self, _, key):
+        """Another service starts beside `web`, and its check does not pass yet."""
+        self.record.note(key, "registers another instance")
+        table = {"port": 81, "check": {"ttl": "1h"}}
+        self.hosts[key].daemon.agent.registry.register(STARTING, table)
 
     def _maint(self, host, method, **options):
         """Return whether the daemon has accepted the command."""
