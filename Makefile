@@ -24,6 +24,10 @@ WAIT = $(REPORT) -n 4 --dist loadfile
 NO_PROGRAMS = not daemon and not interop and not long
 FAST = -m "$(NO_PROGRAMS) and not slow and not series"
 FEW_EXAMPLES = --hypothesis-profile fast
+# `make check` and `make test` leave repetitions to `make ci`, which runs the same stages in full.
+check test: export BRIEF = --brief $(FEW_EXAMPLES)
+# The files that use a mark. To collect all tests would take each of pytest's processes several seconds.
+marked = $(sort $(shell grep -rlw --include 'test_*.py' 'mark\.$(1)' tests))
 
 # The stages, which scripts/stages runs in turn. Targets that are joined by + run at the same time, and so
 # do the lanes that a / separates. `wheel` and `test-site` share a lane, because both build in dist.
@@ -93,12 +97,12 @@ demo: .venv/run  ## three daemons on loopback: join, fail, leave; LIVE=1 continu
 	@exec $(BIN)/python -m scripts.demo $(if $(LIVE),--live)
 
 check: static  ## format, lint, types and the fast tests: what you run all day
-	$(BIN)/pytest $(COMPUTE) $(FAST) $(FEW_EXAMPLES)
+	$(BIN)/pytest $(COMPUTE) $(FAST) $(BRIEF)
 
 test: .venv/dev  ## format, lint, types, the fast tests, and the short ones of real daemons
 	@scripts/stages $(TEST_STAGES)
 
-ci: compiled  ## what .ci/run runs: the same, slow tests, regressions, other versions, some real programs
+ci: compiled  ## what .ci/run runs: the same with all cases, slow tests, regressions, other versions, some real programs
 	@scripts/stages $(CI_STAGES)
 
 test-all: compiled  ## every test; needs root, and the programs that .ci/run installs
@@ -112,10 +116,10 @@ compiled: .venv/dev
 	@$(BIN)/pytest --collect-only --quiet --quiet | tail -n 1
 
 test-fast: .venv/dev
-	$(BIN)/pytest $(COMPUTE) $(FAST)
+	$(BIN)/pytest $(COMPUTE) $(FAST) $(BRIEF)
 
 test-daemons: .venv/dev
-	$(BIN)/pytest $(WAIT) -m "daemon and not interop and not long and not series"
+	@$(BIN)/pytest $(WAIT) -m "daemon and not interop and not long and not series" $(BRIEF) $(call marked,daemon)
 
 test-slow: .venv/dev
 	$(BIN)/pytest $(COMPUTE) -m "slow and $(NO_PROGRAMS) and not series"

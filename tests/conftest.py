@@ -1,8 +1,9 @@
-"""What all tests share: Hypothesis without deadlines, and other people's programs."""
+"""What all tests share: `--brief`, Hypothesis without deadlines, and other people's programs."""
 
 import gc
 import logging
 import signal
+import sys
 
 import pytest
 from hypothesis import settings
@@ -10,8 +11,16 @@ from hypothesis import settings
 from tests.programs import require
 
 settings.register_profile("serfd", deadline=None, max_examples=100, derandomize=True)
-settings.register_profile("fast", deadline=None, max_examples=25, derandomize=True)  # make check
+settings.register_profile("fast", deadline=None, max_examples=25, derandomize=True)  # make test
 settings.load_profile("serfd")
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--brief",
+        action="store_true",
+        help="leave out the tests marked slow, and the further cases of each test of a cluster",
+    )
 
 
 def pytest_configure() -> None:
@@ -20,8 +29,56 @@ def pytest_configure() -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
-def pytest_collection_finish() -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
     """Keep the garbage collector from looking through thousands of collected tests all the time."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        _freeze_survivors()
+        gc.enable()
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
+    """Apply `--brief` to the tests that `-m` and `-k` have selected."""
+    if not config.getoption("brief"):
+        return
+    kept, left_out, seen = [], [], set()
+    for item in items:
+        test = item.nodeid.partition("[")[0]
+        if item.get_closest_marker("slow") or (test in seen and _starts_a_cluster(item)):
+            left_out.append(item)
+        else:
+            kept.append(item)
+            seen.add(test)
+    config.hook.pytest_deselected(items=left_out)
+    items[:] = kept
+
+
+def _starts_a_cluster(item: pytest.Function) -> bool:
+    """Whether a test runs daemons, real or simulated."""
+    is_simulated = "serf_cluster" in item.fixturenames or item.path.parent.name == "sim"
+    return is_simulated or item.get_closest_marker("daemon") is not None
+
+
+def pytest_collection_finish() -> None:
+    """Hide Trial, which Twisted's test doubles import and no test uses.
+
+    If pytest sees it, it parses Twisted's metadata again for each test, in about 2 ms.
+    """
+    sys.modules.pop("twisted.trial.unittest", None)
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _quick_garbage_collections():
+    """Let a full collection, which some tests make often, skip what earlier files have left."""
+    yield
+    _freeze_survivors()
+
+
+def _freeze_survivors() -> None:
     gc.collect()
     gc.freeze()
 
