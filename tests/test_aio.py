@@ -47,6 +47,7 @@ def descriptors() -> int:
     return len(os.listdir("/proc/self/fd"))
 
 
+@pytest.mark.slow
 def test_applications_meet_and_exchange_events_queries_and_tags() -> None:
     async def scenario() -> None:
         async with start("a", tags={"role": "app"}) as a, start("b") as b:
@@ -84,6 +85,7 @@ def test_applications_meet_and_exchange_events_queries_and_tags() -> None:
     asyncio.run(scenario(), debug=True)
 
 
+@pytest.mark.slow
 def test_keys_can_be_changed_on_all_members() -> None:
     async def scenario() -> None:
         async with start("a", key=KEY) as a, start("b", key=KEY) as b:
@@ -96,6 +98,7 @@ def test_keys_can_be_changed_on_all_members() -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_with_a_snapshot_a_node_finds_its_cluster_after_a_crash(tmp_path: Path) -> None:
     async def scenario() -> None:
         snapshot = str(tmp_path / "snapshot")
@@ -180,6 +183,7 @@ async def _listens(a: Cluster) -> None:
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("works", [_joins, _resolves, _asks, _listens])
 def test_cancelling_at_any_moment_leaves_no_task_and_no_socket(
     works: Callable[[Cluster], Awaitable[None]],

@@ -134,6 +134,7 @@ def test_a_node_that_was_cut_off_gets_only_the_latest_512_events() -> None:
     assert heard(cluster, "n2") == names[-512:]
 
 
+@pytest.mark.slow
 def test_with_three_relays_nearly_all_answers_arrive_although_packets_are_lost() -> None:
     cluster = make(20, 1)
     answers = 0

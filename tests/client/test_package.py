@@ -73,6 +73,7 @@ def test_the_examples_pass_a_strict_type_checker(tmp_path: Path) -> None:
     assert done.stdout.startswith("Success: "), done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.daemon
 def test_the_examples_work(agents, tmp_path: Path) -> None:
     agent = agents.start("serfd", "web1", "-tag=role=web")

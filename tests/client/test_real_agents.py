@@ -110,6 +110,7 @@ def test_tokens(agents, kind):
         assert serf.members()
 
 
+@pytest.mark.slow
 def test_a_stream_and_a_view_survive_the_agents_death(agents, kind):
     agent = agents.start(kind, "n1", LOCAL)
 
@@ -133,6 +134,7 @@ def test_a_stream_and_a_view_survive_the_agents_death(agents, kind):
     run(work())
 
 
+@pytest.mark.slow
 def test_a_view_wakes_when_the_services_of_another_member_have_arrived(agents):
     n1, n2 = agents.cluster({"n1": "serfd", "n2": "serfd"}, LOCAL).values()
 

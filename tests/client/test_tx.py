@@ -108,11 +108,13 @@ run(main)
 ASKED = (b"members", reply(2, "", {"Members": []}))
 
 
+@pytest.mark.slow
 def test_the_agent_can_be_reached_over_a_unix_socket(tmp_path) -> None:
     with RecordedAgent(HELLO, when=ASKED, path=str(tmp_path / "rpc.sock")) as agent:
         assert run(MEMBERS, agent.address) == "[]\n"
 
 
+@pytest.mark.slow
 def test_the_agent_can_be_reached_over_tls(tmp_path) -> None:
     plain, authority = unusual_authorities(tmp_path)
     stranger = Authority(tmp_path, "other")

@@ -86,6 +86,7 @@ def test_without_credentials_the_check_runs_by_itself(agents, tmp_path, runtime)
     assert (status, "ONLY_THE_DAEMON_HAS_IT" in output) == (EXIT_CANNOT, True)
 
 
+@pytest.mark.slow
 def test_a_check_that_crashes_fails_the_reload(unit):
     unit.plugin.write_text(f"{PLUGIN}os.kill(os.getpid(), signal.SIGKILL)")
     status, output = unit.check()
@@ -93,6 +94,7 @@ def test_a_check_that_crashes_fails_the_reload(unit):
     unit.refuses_a_reload("crashed or timed out")
 
 
+@pytest.mark.slow
 def test_a_check_that_hangs_ends_with_its_client(unit, tmp_path):
     hung = tmp_path / "hung"
     hang = f"os.symlink(f'/proc/{{os.getpid()}}', '{hung}'); threading.Event().wait()"

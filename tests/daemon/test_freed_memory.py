@@ -64,6 +64,7 @@ def test_the_pages_of_freed_objects_are_returned_again_and_again(wait):
     assert min(figures_of(BETWEEN_OTHERS.format(wait=wait))) > 400 * 50_000 / 2
 
 
+@pytest.mark.slow
 def test_the_pages_that_a_thread_has_used_are_returned_too():
     (kept,) = figures_of(IN_A_THREAD)
     assert kept < 200 * 50_000 / 10

@@ -107,6 +107,7 @@ def test_a_refused_reload_does_not_quote_its_new_secrets(serf_cluster, file, own
         serf_cluster(1).load(file, token=TOKEN, fails_in="__init__", own_process=own_process)
 
 
+@pytest.mark.slow
 def test_a_drain_does_not_quote_the_secrets_of_a_reader(serf_cluster, file):
     cluster = serf_cluster(2)
     cluster.load(file, token=TOKEN, fails_in="reader")

@@ -211,6 +211,7 @@ def test_a_name_moves_with_the_newest_rumour_of_its_first_claimant() -> None:
     assert (moved.addr, moved.incarnation) == (THERE, 3)
 
 
+@pytest.mark.slow
 def test_the_number_of_conflicts_is_limited_and_settled_ones_make_room() -> None:
     one = OneNode()
     rumours = [OneNode.alive("n2", node=f"m{number}") for number in range(CONFLICTS_MAX + 1)]

@@ -106,6 +106,7 @@ def test_a_user_message_on_a_stream_is_handled() -> None:
     assert one.node.stats()["member_time"] == "10"
 
 
+@pytest.mark.slow
 def test_a_large_answer_is_read_to_its_end_although_the_peer_has_closed_the_stream() -> None:
     one = OneNode()
     one.node.join(0.0, [address("n2")])

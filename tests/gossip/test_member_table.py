@@ -285,6 +285,7 @@ def state_size(made: MemberTable) -> int:
     return sum(len(encode_node_state(entry)) for entry in made.states())
 
 
+@pytest.mark.slow
 def test_all_entries_together_have_at_most_as_many_bytes_as_a_peer_accepts() -> None:
     made = table(members_max=MEMBERS_MAX)
     full = bytes(META_SIZE_MAX)

@@ -106,6 +106,7 @@ def test_a_large_state_is_merged_in_slices() -> None:
     assert max(events) > 100  # members of one slice are reported in one event
 
 
+@pytest.mark.slow
 def test_a_long_state_does_not_delay_a_short_one() -> None:
     one = OneNode()
     long = [node_state(f"n{i}") for i in range(100, 3100)]

@@ -2,6 +2,8 @@
 
 from random import Random
 
+import pytest
+
 from serfd.effects import Write
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.own_state import COMPRESS_BURST, COMPRESS_MIN, COMPRESS_RATE, OwnState
@@ -44,6 +46,7 @@ def test_the_encoded_state_is_up_to_date_after_every_change_of_the_table() -> No
             assert state.encode(b"other", join=join) != expected
 
 
+@pytest.mark.slow
 def test_an_unchanged_state_is_compressed_once_and_others_at_a_limited_rate() -> None:
     state = OwnState(table())
     body = bytes(100_000)

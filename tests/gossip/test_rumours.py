@@ -169,6 +169,7 @@ def test_a_node_that_waits_to_join_asks_an_unknown_node_that_pings_it_at_once():
     assert [name for _, name in one.connects()] == ["n9"]
 
 
+@pytest.mark.slow
 def test_invented_members_that_fill_the_table_do_not_keep_a_new_one_out() -> None:
     one = OneNode("n2")
     one.run_until(5.0, answering=["n2"])

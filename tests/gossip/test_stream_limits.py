@@ -163,6 +163,7 @@ def test_the_bytes_of_incomplete_streams_are_limited(keys: tuple[bytes, ...]) ->
     assert one.node.sizes()["bytes of streams"][0] == 0
 
 
+@pytest.mark.slow
 def test_a_few_hosts_that_hold_many_bytes_keep_no_state_out() -> None:
     one = OneNode()
     head = b"\x08\x81\xaaUserMsgLen\xce\x01\x40\x00\x00"

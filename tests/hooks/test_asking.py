@@ -168,6 +168,7 @@ def test_a_plugin_answers_until_it_has_stopped_and_then_its_successor(adders):
     assert ask(cluster, n1, "n2") == (("n2", 3), 0)
 
 
+@pytest.mark.slow
 def test_questions_that_were_never_answered_do_not_pile_up(adders):
     cluster, n1, _ = adders
     lost = lose_questions(cluster, "n2", 1000)

@@ -169,6 +169,7 @@ def test_the_third_example_writes_its_file_and_logs_a_member_without_a_port(serf
     assert file.read_text() == f"{first}{cluster.member('n4').ip}:81\n"
 
 
+@pytest.mark.slow
 def test_the_example_of_owners_runs_the_timer_on_one_member(serf_cluster, tmp_path, monkeypatch):
     text = section("Resources that belong to one member")
     log = tmp_path / "systemctl.log"

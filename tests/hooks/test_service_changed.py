@@ -108,6 +108,7 @@ def test_members_that_fail_together_are_one_call(serf_cluster, seed):
     assert notes.take() == [[f"shop@{name} passing>critical 1/5" for name in rack]]
 
 
+@pytest.mark.slow
 def test_a_node_that_is_cut_off_is_quiet_and_then_reports_what_differs(serf_cluster):
     cluster, notes = shops(serf_cluster, 4, ["n2", "n3", "n4"])
     with cluster.partition("n1"):
@@ -120,6 +121,7 @@ def test_a_node_that_is_cut_off_is_quiet_and_then_reports_what_differs(serf_clus
     assert notes.take() == [["shop@n2 passing>critical 2/3"]]
 
 
+@pytest.mark.slow
 def test_a_durable_plugin_gets_a_change_after_a_crash(serf_cluster):
     cluster, notes = shops(serf_cluster, 3, ["n2"], durable=True)
     notes.pauses.append(3600)

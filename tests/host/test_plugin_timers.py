@@ -71,6 +71,7 @@ class Backup:
         await self.agent.sleep(1000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("own_process", [False, True])
 @pytest.mark.parametrize(("interval", "failures"), [(10, 3), (1800, 2), (3600, 1)])
 def test_a_repeated_function_that_keeps_failing_is_a_problem_until_it_succeeds(

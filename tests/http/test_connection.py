@@ -298,6 +298,7 @@ class Buffering(StringTransport):
             yield data
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("clients", "size"), [(9, UNSENT_IN_ALL_MAX // 8), (1, 65 << 20)])
 def test_clients_that_read_get_one_answer_however_long_all_copies_are(cluster, clients, size):
     server = HttpServer(cluster.plugin().agent, lambda _: HttpAnswer(200, "a/b", bytes(size)))
@@ -323,6 +324,7 @@ def test_what_follows_a_long_answer_waits_for_its_end(cluster):
     assert client.disconnecting
 
 
+@pytest.mark.slow
 def test_a_long_answer_that_is_not_read_is_given_up_and_makes_room(cluster):
     sizes = iter([UNSENT_IN_ALL_MAX - 1000, UNSENT_IN_ALL_MAX // 2])
     server = HttpServer(

@@ -69,6 +69,7 @@ def test_serfclient_lists_and_filters_members(agents, plain):
         assert [m["Name"] for m in client.members(**wanted).body["Members"]] == found
 
 
+@pytest.mark.slow
 def test_serfclient_joins_and_forces_a_failed_member_to_leave(agents, plain):
     agent, friend = agents.start("serfd", "agent"), agents.start("serfd", "friend")
     client = plain(agent)
@@ -83,6 +84,7 @@ def test_serfclient_joins_and_forces_a_failed_member_to_leave(agents, plain):
     assert failed.body == {"Num": 0}
 
 
+@pytest.mark.slow
 def test_serfclient_sends_and_receives_events(agents, plain):
     agent = agents.start("serfd", "agent")
     stream = plain(agent).stream(["user", "member-join"])
@@ -97,6 +99,7 @@ def test_serfclient_sends_and_receives_events(agents, plain):
     assert (second.body["Name"], second.body["Payload"]) == ("nothing", None)
 
 
+@pytest.mark.slow
 def test_serfclient_authenticates_and_reads_stats(agents, plain):
     agent = start_with_auth(agents)
     stats = plain(agent, rpc_auth="sekret").stats().body
@@ -135,6 +138,7 @@ def names(answer):
     return [member[b"Name"].decode() for member in answer.body[b"Members"]]
 
 
+@pytest.mark.slow
 def test_asyncserf_lists_and_filters_members_and_reads_stats(agents, run_client):
     agent = agents.start("serfd", "agent", "-tag=role=web")
 
@@ -150,6 +154,7 @@ def test_asyncserf_lists_and_filters_members_and_reads_stats(agents, run_client)
     run_client(agent, use)
 
 
+@pytest.mark.slow
 def test_asyncserf_joins_forces_a_failed_member_to_leave_and_leaves(agents, run_client):
     agent, friend = agents.start("serfd", "agent"), agents.start("serfd", "friend")
 
@@ -174,6 +179,7 @@ def test_asyncserf_joins_forces_a_failed_member_to_leave_and_leaves(agents, run_
     assert agent.exit_code() == 0
 
 
+@pytest.mark.slow
 def test_asyncserf_sends_and_receives_events(agents, run_client):
     agent = agents.start("serfd", "agent")
 
@@ -214,6 +220,7 @@ def test_asyncserf_sends_and_answers_queries(agents, run_client):
     assert sorted(answers, key=str) == [("ack", None), ("response", "load now")]
 
 
+@pytest.mark.slow
 def test_asyncserf_monitors(agents, run_client):
     agent = agents.start("serfd", "agent")
 
@@ -226,6 +233,7 @@ def test_asyncserf_monitors(agents, run_client):
     run_client(agent, use)
 
 
+@pytest.mark.slow
 def test_asyncserf_changes_keys(agents, run_client):
     agent = agents.start("serfd", "agent", f"-encrypt={OLD}")
 
@@ -243,6 +251,7 @@ def test_asyncserf_changes_keys(agents, run_client):
     run_client(agent, use)
 
 
+@pytest.mark.slow
 def test_the_tags_command_of_asyncserf_never_returns_but_takes_effect(agents, run_client):
     agent = agents.start("serfd", "agent", "-tag=role=web", "-tag=dc=east")
 
@@ -255,6 +264,7 @@ def test_the_tags_command_of_asyncserf_never_returns_but_takes_effect(agents, ru
     until_is("tags", lambda: agent.tags_of("agent"), {"role": "db"})
 
 
+@pytest.mark.slow
 def test_asyncserf_misspells_get_coordinate_and_is_disconnected(agents, run_client):
     agent = agents.start("serfd", "agent")
 
@@ -267,6 +277,7 @@ def test_asyncserf_misspells_get_coordinate_and_is_disconnected(agents, run_clie
     assert agent.is_running
 
 
+@pytest.mark.slow
 def test_asyncserf_authenticates(agents, run_client):
     agent = start_with_auth(agents)
 

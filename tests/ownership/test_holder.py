@@ -187,6 +187,7 @@ class Twins:
         await self.agent.sleep(0.02)
 
 
+@pytest.mark.slow
 def test_a_lease_that_is_given_back_ends_no_other_on_its_node(serf_cluster):
     cluster = serf_cluster(3)
     nodes = cluster.load(Twins, on=cluster.names)

@@ -129,6 +129,7 @@ def test_a_handover_waits_for_a_stop_of_any_length_and_no_longer(quorum):
     assert (world.run(24.9), world.run(0.4)) == (["a"], ["b"])
 
 
+@pytest.mark.slow
 def test_without_a_quorum_two_members_that_wait_for_a_holder_do_not_both_follow_it():
     for seed in range(20):
         world = World(seed, quorum=0)

@@ -9,6 +9,7 @@ from serfd.hooks import UserEvent
 from tests.plugins.http_clients import ask
 
 
+@pytest.mark.slow
 def test_http_drops_the_lists_of_services_that_are_gone_once_nobody_asks_for_them(serf_cluster):
     cluster = serf_cluster(2)
     listings = cluster.load("http")._directory.listings

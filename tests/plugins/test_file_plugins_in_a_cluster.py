@@ -51,6 +51,7 @@ def test_prometheus_sd_adds_new_members_with_their_ports(serf_cluster, tmp_path)
     assert found == {"10.0.0.1:9100", "10.0.0.2:9100", "[fd00::3]:9200"}
 
 
+@pytest.mark.slow
 def test_a_template_is_rendered_again_and_the_program_reloaded(serf_cluster, tmp_path):
     template, target, reloads = (tmp_path / name for name in ("backends.j2", "backends", "reloads"))
     template.write_text("{% for m in members %}{{ m.name }}={{ m.address }}\n{% endfor %}")

@@ -90,6 +90,7 @@ def test_a_service_that_fails_is_announced_within_three_intervals(serf_cluster, 
         assert tag(cluster) == "passing"
 
 
+@pytest.mark.slow
 def test_a_single_failure_is_not_announced(serf_cluster, script):
     cluster = serf_cluster(2)
     cluster.load("health", checks=script(0), interval="2s")
@@ -197,6 +198,7 @@ def test_a_report_outlives_a_restart_and_a_reload_but_not_its_ttl(serf_cluster):
 # Maintenance
 
 
+@pytest.mark.slow
 def test_maintenance_set_by_hand_is_kept_until_somebody_ends_it(serf_cluster):
     cluster = serf_cluster(2)
     cluster.load("health", checks=TTL)
@@ -292,6 +294,7 @@ def test_http_lists_the_results_and_takes_reports(serf_cluster):
     assert ask(cluster, "PUT", "/v1/health/app", {}, token="read").status == 403
 
 
+@pytest.mark.slow
 def test_the_answer_to_a_query_fits_whatever_the_checks_say(serf_cluster):
     cluster = serf_cluster(2)
     checks = {f"check-{number}": {"ttl": "1h"} for number in range(30)}
@@ -322,6 +325,7 @@ def test_a_report_that_is_wrong_says_what_was_expected(serf_cluster, text, answe
 # Other plugins
 
 
+@pytest.mark.slow
 def test_other_plugins_leave_out_members_that_are_not_well(serf_cluster, tmp_path):
     files = tmp_path / "well", tmp_path / "everybody"
 

@@ -49,6 +49,7 @@ def test_a_node_that_failed_is_in_the_catalog_and_one_that_left_is_not(cluster):
     assert {node["Datacenter"] for node in found} == {"eu1"}
 
 
+@pytest.mark.slow
 def test_each_node_has_its_own_id_which_is_the_same_in_all_answers(cluster):
     ids = {node["Node"]: node["ID"] for node in get(cluster, "/v1/catalog/nodes")}
     assert len({UUID(each) for each in ids.values()}) == 4
@@ -58,6 +59,7 @@ def test_each_node_has_its_own_id_which_is_the_same_in_all_answers(cluster):
     assert {it["Node"]: it["ID"] for it in get(cluster, "/v1/catalog/service/web")} == ids
 
 
+@pytest.mark.slow
 def test_a_service_is_named_by_the_members_tag_and_has_the_other_tags(cluster):
     assert get(cluster, "/v1/catalog/services") == {"web": ["zone=a", "zone=b"]}
 
@@ -88,6 +90,7 @@ def test_the_catalog_has_the_members_of_a_service_whatever_their_checks_say(clus
     assert [each["Node"] for each in get(cluster, "/v1/catalog/service/web?tag=zone=b")] == ["n3"]
 
 
+@pytest.mark.slow
 def test_checks_can_be_listed_by_their_status(cluster):
     def found(state):
         return [
@@ -102,6 +105,7 @@ def test_checks_can_be_listed_by_their_status(cluster):
     assert found("warning") == [("n2", "health")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "expected"),
     [
@@ -138,6 +142,7 @@ def test_a_request_waits_until_its_own_answer_changes(cluster):
     assert int(reply.headers["X-Consul-Index"]) > int(first.headers["X-Consul-Index"])
 
 
+@pytest.mark.slow
 def test_a_request_waits_no_longer_than_it_asked_for(cluster):
     client, first = wait(cluster, "/v1/catalog/services")
     cluster.run(59)
@@ -173,11 +178,13 @@ def test_an_unknown_service_has_no_members_and_an_unknown_option_is_refused(clus
     assert ask(cluster, "GET", f"{WEB}?peer=other").status == 400
 
 
+@pytest.mark.slow
 def test_without_its_table_the_paths_do_not_exist(cluster):
     cluster.reload(consul=None)
     assert ask(cluster, "GET", "/v1/catalog/nodes").status == 404
 
 
+@pytest.mark.slow
 def test_any_filter_is_either_refused_or_evaluated(cluster):
     entries, rng, accepted = get(cluster, WEB), Random(1), 0
     for entry in entries:

@@ -59,6 +59,7 @@ def test_an_index_moves_whenever_that_of_a_real_consul_did(steps):
     assert missed == {step: set() for step in STEPS}
 
 
+@pytest.mark.slow
 def test_an_index_stays_while_its_table_or_service_does(steps):
     def families(*step):
         woken = steps.woken_by(*step)

@@ -115,6 +115,7 @@ def test_what_is_configured_can_only_be_put_into_maintenance(start):
     assert health(cluster) == {"web": "passing"}
 
 
+@pytest.mark.slow
 def test_a_new_table_replaces_the_registered_instance_of_its_id(start):
     cluster = start()
     put(cluster, "instances/web", {"check": TTL})
@@ -140,6 +141,7 @@ def test_the_page_has_a_valid_example_and_every_key():
 # Registration
 
 
+@pytest.mark.slow
 def test_instances_reports_and_removals_survive_a_crash(start):
     cluster = start()
     table = {"name": "api", "port": 1, "address": "::1", "tags": ["ü"], "meta": {"v": "2"}}
@@ -230,6 +232,7 @@ def test_no_body_causes_an_internal_error(start):
 # Consul's paths
 
 
+@pytest.mark.slow
 def test_each_request_has_the_effect_that_it_had_on_consul(start):
     """The steps were recorded with Consul 1.7.3, which answers some faults of clients with 500."""
     cluster = start()
@@ -307,6 +310,7 @@ def test_the_checks_of_the_node_can_be_filtered(start):
     assert ask(cluster, "GET", "/v1/agent/checks?filter=Colour==red").status == 400
 
 
+@pytest.mark.slow
 def test_on_consuls_paths_the_id_of_a_check_moves_to_the_instance_that_names_it_last(start):
     def owner():
         return get(cluster, "/v1/agent/checks")["beat"]["ServiceID"]
@@ -349,6 +353,7 @@ def test_without_its_extra_a_grpc_check_is_refused_and_a_stored_one_fails(start,
         start(web=table)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_plugin", [False, True])
 def test_checks_and_maintenance_of_the_node_set_its_tag(start, has_plugin):
     cluster = start()

@@ -216,6 +216,7 @@ def test_a_value_must_match_its_pattern_as_a_whole(serf_cluster, version):
     assert found == {"n1": {"error": "refused: the value of the argument 'version' is not allowed"}}
 
 
+@pytest.mark.slow
 def test_a_flood_of_output_is_cut_and_a_program_that_hangs_is_ended(serf_cluster):
     cluster = serf_cluster(1)
     cluster.load("http", tokens=TOKENS)
@@ -277,6 +278,7 @@ def test_output_from_before_the_clock_was_set_back_does_not_displace_new_output(
     assert history.read("f" * 16)
 
 
+@pytest.mark.slow
 def test_a_request_over_http_runs_on_all_members(serf_cluster):
     cluster = serf_cluster(3)
     cluster.load("http", tokens=TOKENS)
@@ -329,6 +331,7 @@ def test_a_second_request_does_not_start_a_job_before_all_have_finished(serf_clu
     assert most_at_once(runners) == 2
 
 
+@pytest.mark.slow
 def test_members_give_up_if_one_before_them_does_not_report(serf_cluster):
     cluster = serf_cluster(4)
     jobs = {"work": {"command": ["true"], "at_once": 1, "timeout": "1m"}}
@@ -358,6 +361,7 @@ def test_a_member_that_dies_in_the_middle_lets_the_next_begin_or_stops_all(serf_
     assert started < 8 if stops else started == 20
 
 
+@pytest.mark.slow
 def test_a_failure_stops_the_members_that_have_not_started(serf_cluster):
     cluster = serf_cluster(5)
     runners = load(cluster, at_once=1, stop_on_failure=True)
@@ -369,6 +373,7 @@ def test_a_failure_stops_the_members_that_have_not_started(serf_cluster):
     assert "is not run: it failed on n2" in cluster.log
 
 
+@pytest.mark.slow
 def test_a_job_that_runs_once_runs_on_its_owner(serf_cluster):
     cluster = serf_cluster(5)
     runners = load(cluster, once=True)
@@ -381,6 +386,7 @@ def test_a_job_that_runs_once_runs_on_its_owner(serf_cluster):
     assert len(owner.spans) == 1
 
 
+@pytest.mark.slow
 def test_a_request_waits_for_the_handover_of_its_job(serf_cluster):
     cluster = serf_cluster(3)
     runners = load(cluster, once=True, tags={"role": ""})
@@ -397,6 +403,7 @@ def test_a_request_waits_for_the_handover_of_its_job(serf_cluster):
     assert began - ended < 0.5
 
 
+@pytest.mark.slow
 def test_a_request_is_skipped_if_the_handover_of_its_job_takes_too_long(serf_cluster):
     cluster = serf_cluster(3)
     runners = load(cluster, once=True, tags={"role": ""})
@@ -543,6 +550,7 @@ def test_an_occurrence_runs_once_or_is_logged_whenever_its_holder_is_lost(
     assert cluster.log.count("has missed") == missed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "turns_alone"), [(2, 2), (3, 0)])
 def test_a_reload_does_not_change_whether_an_isolated_member_goes_on(
     serf_cluster, monkeypatch, size, turns_alone
@@ -558,6 +566,7 @@ def test_a_reload_does_not_change_whether_an_isolated_member_goes_on(
         assert [name for _, name in turns[2:]].count("n1") == turns_alone
 
 
+@pytest.mark.slow
 def test_the_last_member_goes_on_when_the_others_have_failed_and_left(serf_cluster, monkeypatch):
     cluster = serf_cluster(3)
     turns, _ = once(cluster, monkeypatch)
@@ -568,6 +577,7 @@ def test_the_last_member_goes_on_when_the_others_have_failed_and_left(serf_clust
     assert [at for at, _ in turns] == list(range(20, 130, 20))
 
 
+@pytest.mark.slow
 def test_a_turn_that_an_absent_member_may_have_run_is_not_made_up(serf_cluster, monkeypatch):
     cluster = serf_cluster(3)
     cluster.update_tags("n3", role="other")
@@ -581,6 +591,7 @@ def test_a_turn_that_an_absent_member_may_have_run_is_not_made_up(serf_cluster, 
     assert "00:01:00Z" in cluster.log
 
 
+@pytest.mark.slow
 def test_turns_before_a_new_member_took_over_are_reported_by_one_that_returns(
     serf_cluster, monkeypatch
 ):
@@ -598,6 +609,7 @@ def test_turns_before_a_new_member_took_over_are_reported_by_one_that_returns(
     assert cluster.log.count("from 1970-01-01T00:01:00Z to 1970-01-01T00:01:20Z") == 1
 
 
+@pytest.mark.slow
 def test_a_member_that_never_ran_the_job_reports_what_was_missed(serf_cluster, monkeypatch):
     cluster = serf_cluster(3)
     cluster.update_tags("n3", role="other")
@@ -616,6 +628,7 @@ def as_release_0_2_0(cluster, name):
     memberlist.votes.answer = memberlist._prober.answer_ping
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("standbys", [["n1"], ["n1", "n3"]])
 def test_the_successor_of_an_owner_without_leases_repeats_and_conceals_nothing(
     serf_cluster, monkeypatch, standbys
@@ -636,6 +649,7 @@ def test_the_successor_of_an_owner_without_leases_repeats_and_conceals_nothing(
     assert f"00:01:{first - 61:02}Z: n2 may have run it" in cluster.log
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["stop", "leave"])
 def test_a_rolling_restart_loses_and_repeats_no_occurrence(serf_cluster, monkeypatch, how):
     cluster = serf_cluster(3)
@@ -654,6 +668,7 @@ def test_a_rolling_restart_loses_and_repeats_no_occurrence(serf_cluster, monkeyp
     assert times == list(range(times[0], int(cluster.now) + 1))
 
 
+@pytest.mark.slow
 def test_turns_that_are_too_late_are_logged_and_counted(serf_cluster, monkeypatch):
     cluster = serf_cluster(1)
     turns, _ = once(cluster, monkeypatch, catch_up="15s")
@@ -666,6 +681,7 @@ def test_turns_that_are_too_late_are_logged_and_counted(serf_cluster, monkeypatc
     assert cluster.metrics.counters["plugins.runner.missed"] == 2
 
 
+@pytest.mark.slow
 def test_turns_that_nobody_may_run_are_counted(serf_cluster):
     cluster = serf_cluster(1)
     load(cluster, every="50s", once=True, quorum=2, catch_up="0s")
@@ -706,6 +722,7 @@ def test_a_start_of_the_plugin_ends_no_program_of_an_earlier_daemon(serf_cluster
     assert set(looks) == {False}
 
 
+@pytest.mark.slow
 def test_an_occurrence_waits_for_a_late_run_from_before_a_restart(serf_cluster):
     cluster = serf_cluster(1)
     (runner,) = load(cluster, every="10m", once=True, timeout="1h")
@@ -719,6 +736,7 @@ def test_an_occurrence_waits_for_a_late_run_from_before_a_restart(serf_cluster):
     assert "missed its" not in cluster.log
 
 
+@pytest.mark.slow
 def test_an_occurrence_ends_an_overdue_run_from_before_a_restart(serf_cluster):
     cluster = serf_cluster(1)
     job = {"command": ["true"], "every": "10m", "once": True, "timeout": "1ms"}
@@ -738,6 +756,7 @@ def test_a_job_runs_only_on_members_with_its_tags(serf_cluster):
     assert [len(runner.spans) for runner in runners] == [0, 1, 0]
 
 
+@pytest.mark.slow
 def test_a_timer_starts_a_job_at_the_same_moment_on_all_members(serf_cluster):
     cluster = serf_cluster(3)
     runners = load(cluster, every="1m", at_once=1)
@@ -749,6 +768,7 @@ def test_a_timer_starts_a_job_at_the_same_moment_on_all_members(serf_cluster):
             assert time % 60 == pytest.approx(place * JOB_TIME, abs=3)
 
 
+@pytest.mark.slow
 def test_a_crontab_entry_runs_a_job_at_its_times(serf_cluster):
     cluster = serf_cluster(2)
     runners = load(cluster, cron="*/2 * * * *")
@@ -768,6 +788,7 @@ def test_a_crontab_entry_follows_the_clocks_of_its_time_zone():
     assert found == ["Fri 01:30", "Mon 02:30", "Tue 02:30"]  # summer time ends on Sunday
 
 
+@pytest.mark.slow
 def test_the_next_run_is_in_the_future_around_every_change_of_the_clocks():
     rng, first = Random(1), int(datetime(2026, 1, 1, tzinfo=UTC).timestamp())
 
@@ -836,6 +857,7 @@ def test_the_last_occurrence_is_not_repeated_when_the_clock_is_set_back(serf_clu
     assert [round(span[0]) for span in runner.spans] == [200, 500]
 
 
+@pytest.mark.slow
 def test_a_slow_disk_gets_one_write_of_a_watermark_at_a_time(serf_cluster):
     cluster = serf_cluster(1)
     writes = []

@@ -130,6 +130,7 @@ def test_an_occurrence_is_missed_if_serfd_was_stopped_when_it_was_due(jobs, back
     assert causes(cluster) == []
 
 
+@pytest.mark.slow
 def test_an_occurrence_that_a_failure_elsewhere_has_stopped_is_missed(jobs):
     cluster = jobs(2, status=3, at_once=1, stop_on_failure=True)
     run_until(cluster, 150)
@@ -187,6 +188,7 @@ def test_a_failure_that_was_dated_by_a_clock_far_ahead_is_ended_too(jobs):
 LOST = "job 'work' may have failed: its result is lost"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("crashes", [False, True])
 def test_a_run_whose_result_is_lost_is_a_problem_until_a_run_succeeds(jobs, crashes):
     cluster = jobs(2)

@@ -473,6 +473,7 @@ def test_after_a_partition_with_a_deploy_on_each_side_the_later_one_holds(site, 
     assert [site.problems(name) for name in site.webs] == [[]] * 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", ["", "{version}"])
 def test_only_members_that_show_versions_keep_asking_for_records(site, monkeypatch, version):
     asked, index = [], Exchange._index

@@ -66,6 +66,7 @@ def lose_the_database(cluster, table, hosts):
         cluster.run(4.5)
 
 
+@pytest.mark.slow
 def test_instances_that_fail_within_a_check_interval_are_one_message(serf_cluster, receiver, table):
     cluster = serf_cluster(3)
     lose_the_database(cluster, table | {"format": "slack"}, cluster.names)
@@ -86,6 +87,7 @@ def test_an_instance_that_fails_alone_waits_no_longer_than_a_round(serf_cluster,
     assert headlines(receiver) == [["Outage: shop on n2 is critical"]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings", [{}, {"format": "alertmanager"}, {"body": '{"key": "$key", "text": "$summary"}'}]
 )

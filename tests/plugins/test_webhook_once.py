@@ -60,6 +60,7 @@ def missed_by(cluster, *names):
         plugin._settings = settings
 
 
+@pytest.mark.slow
 def test_each_event_is_posted_by_one_member_in_order_and_the_work_is_shared(start, receiver):
     cluster = start(5)
     for number in NUMBERS:
@@ -71,6 +72,7 @@ def test_each_event_is_posted_by_one_member_in_order_and_the_work_is_shared(star
     assert receiver.posts() == []
 
 
+@pytest.mark.slow
 def test_each_change_of_a_member_is_posted_once_by_another_member(start, receiver):
     cluster = start(5)
     for _ in range(2):
@@ -87,6 +89,7 @@ def test_each_change_of_a_member_is_posted_once_by_another_member(start, receive
     assert "n3" not in {post["node"] for post in posts}
 
 
+@pytest.mark.slow
 def test_members_that_reap_at_different_times_post_it_once(serf_cluster, receiver):
     cluster = serf_cluster(8, reconnect_timeout="20s")
     url = f"http://{receiver.address}"
@@ -177,6 +180,7 @@ def test_the_share_of_a_member_without_the_plugin_is_posted_by_others(start, rec
     assert numbers(receiver.posts()) == NUMBERS
 
 
+@pytest.mark.slow
 def test_a_member_that_restarts_posts_only_its_share_and_nobodys_join(start, receiver):
     cluster = start(5)
     for name in cluster.names:
@@ -239,6 +243,7 @@ def test_a_second_failure_is_not_taken_for_the_first(start, receiver):
     assert [post["node"] for post in receiver.posts()] == [first, second]
 
 
+@pytest.mark.slow
 def test_the_last_post_about_a_member_that_has_returned_is_not_its_failure(start, receiver):
     cluster = start(5)
     name, reporter = next(
@@ -258,6 +263,7 @@ def test_the_last_post_about_a_member_that_has_returned_is_not_its_failure(start
     ]
 
 
+@pytest.mark.slow
 def test_a_member_posts_what_it_takes_over_before_its_later_events(start, receiver):
     cluster = start(2, ["user"])
     receiver.refuses = lambda post: True
@@ -277,6 +283,7 @@ def test_a_member_posts_what_it_takes_over_before_its_later_events(start, receiv
 # A node that was cut off
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_receiver_first", [False, True])
 def test_a_node_that_was_cut_off_raises_no_alarm_about_the_others(
     is_receiver_first, start, receiver
@@ -308,6 +315,7 @@ def test_a_node_that_was_cut_off_raises_no_alarm_about_the_others(
     assert posted[-1] == ("n5", "member-join")
 
 
+@pytest.mark.slow
 def test_the_survivor_of_two_posts_the_failure_at_once(start, receiver):
     cluster = start(2)
     cluster.simulation.kill("n2")
@@ -317,6 +325,7 @@ def test_the_survivor_of_two_posts_the_failure_at_once(start, receiver):
     assert changes(receiver.posts()) == [("n2", "member-failed")]
 
 
+@pytest.mark.slow
 def test_the_survivor_posts_a_real_failure_though_the_member_is_back(start, receiver):
     cluster = start(2, on=["n1"])
     receiver.unplug()
@@ -348,6 +357,7 @@ class Busy:
         self.backlog = Backlog(agent, lambda *_: None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.usefixtures("no_questions")
 def test_a_member_that_knows_no_questions_is_relied_on_until_it_loses_its_work(
@@ -398,6 +408,7 @@ def test_the_reporter_is_the_member_that_older_releases_choose(serf_cluster):
 # Reloads, stops and restarts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 def test_events_that_wait_are_not_left_to_a_member_that_joins(restarts, serf_cluster, receiver):
     cluster = serf_cluster(2)
@@ -446,6 +457,7 @@ def test_a_reporter_that_is_never_seen_to_fail_loses_nothing(
     assert (sorted(set(posted)) if is_down else posted) == list(range(8))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("own_process", [False, True])
 def test_a_reload_keeps_the_events_that_were_left_to_a_reporter_that_is_down(
     own_process, serf_cluster, receiver
@@ -464,6 +476,7 @@ def test_a_reload_keeps_the_events_that_were_left_to_a_reporter_that_is_down(
     assert sorted(int(post["name"]) for post in receiver.posts()) == list(range(8))
 
 
+@pytest.mark.slow
 def test_events_are_posted_while_their_reporter_waits_for_another_plugin_to_stop(
     serf_cluster, receiver
 ):

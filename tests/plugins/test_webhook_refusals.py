@@ -77,6 +77,7 @@ def test_a_refused_event_is_posted_without_markup_too(start, receiver, status):
     assert [text.partition(": ")[2] for text in texts(receiver)] == ["User event deploy: v2"]
 
 
+@pytest.mark.slow
 def test_one_failure_of_the_receiver_costs_no_markup(start, receiver):
     cluster, report = start(MARKDOWN)
     receiver.answers = [(503, {})]
@@ -85,6 +86,7 @@ def test_one_failure_of_the_receiver_costs_no_markup(start, receiver):
     assert texts(receiver) == ["*n1*: Outage on `n1`: `shop_db` has failed"] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("settings", [MARKDOWN, SLACK, {"body": '{"text": "$cause"}'}])
 def test_a_text_that_is_refused_in_any_form_blocks_no_other_and_is_not_dropped(
     start, receiver, settings
@@ -103,6 +105,7 @@ def test_a_text_that_is_refused_in_any_form_blocks_no_other_and_is_not_dropped(
     assert "casino has failed" in "".join(texts(receiver))
 
 
+@pytest.mark.slow
 def test_a_chat_that_was_down_gets_what_has_waited_in_two_messages(start, receiver):
     cluster, report = start(SLACK)
     receiver.refuses = lambda post: True
@@ -144,6 +147,7 @@ def test_a_bare_body_changes_only_the_texts_and_keeps_them_short(content_type, s
     assert 1500 < len(post["text"]) <= 2000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "ends"),
     [

@@ -130,6 +130,7 @@ def test_the_example_answers_with_the_load(example, serf_cluster):
     assert re.fullmatch(rb"\d+\.\d\d", cluster.query("load")["n1"])
 
 
+@pytest.mark.slow
 @since("0.2.0")
 @pytest.mark.usefixtures("both_modes")
 def test_the_examples_listen_and_own(example, serf_cluster, commands):
@@ -212,6 +213,7 @@ def test_on_still_names_nodes_if_the_plugins_setting_is_optional(serf_cluster):
     assert cluster.load(kind, on="backup").settings.on == "backup"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", [["n2"], "n2", 7, None], ids=repr)
 def test_a_subclass_keeps_every_name_that_file_settings_gained(serf_cluster, tmp_path, value):
     record = msgspec.json.decode((Path(__file__).parent / "0.1.0/surface.json").read_bytes())

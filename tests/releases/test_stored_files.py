@@ -97,6 +97,7 @@ class Listener:
         self.updated, self.before = members, before
 
 
+@pytest.mark.slow
 def test_the_events_in_a_journal_are_delivered(cluster):
     assert cluster.load(Listener, durable=True).heard[:5] == [
         ("deploy", b"1.2\xff"),
@@ -121,6 +122,7 @@ def test_maintenance_continues(cluster):
     assert cluster.member("n1", seen_by="n2").tags["health"] == "maint"
 
 
+@pytest.mark.slow
 @since("0.2.0")
 def test_the_runner_shows_a_past_run_and_refuses_its_request(cluster, stored):
     (run,) = json.loads((stored / "state/runner/requests.json").read_text())
@@ -143,6 +145,7 @@ def test_the_snapshot_has_the_digests_of_handled_events_and_queries(stored):
     assert sizes == {"event-clock": [24], "query-clock": [24, 8, 8]}
 
 
+@pytest.mark.slow
 @since("0.3.0")
 def test_a_once_job_makes_up_what_was_due_after_its_watermark(serf_cluster, stored):
     """The release ran the job in the first three minutes of the simulation's day."""
@@ -256,6 +259,7 @@ def read_state(path):
     return json.loads(path.read_text())["state"]
 
 
+@pytest.mark.slow
 @since("0.4.0")
 def test_checks_begin_with_their_last_results(restarted):
     check = {"command": ["true"]}
@@ -265,6 +269,7 @@ def test_checks_begin_with_their_last_results(restarted):
     assert (provider.first_checks, provider.first_health) == ({"service:web": "warning"}, "warning")
 
 
+@pytest.mark.slow
 @since("0.4.0")
 def test_a_report_keeps_its_age_whatever_the_date(restarted, stored):
     """The report came in the fourth second, and is valid for 120 s with its grace."""
@@ -309,6 +314,7 @@ def test_an_alert_is_resolved_with_the_labels_that_raised_it(restarted, receiver
     assert alert["annotations"]["summary"] == "n4 is back"
 
 
+@pytest.mark.slow
 @since("0.4.0")
 def test_registrations_and_each_kind_of_maintenance_continue(restarted, stored, tmp_path, caplog):
     caplog.set_level("INFO")
@@ -372,6 +378,7 @@ def test_a_journal_has_changes_of_instances(serf_cluster, stored):
     assert (change.healthy, change.total) == (0, 1)
 
 
+@pytest.mark.slow
 @since("0.5.0")
 def test_a_holder_uses_the_pid_file_of_its_last_program(cluster, stored):
     (path,) = (stored / "state/owner").glob("*.pid")
@@ -412,6 +419,7 @@ def test_a_receiver_is_told_the_end_of_a_problem_but_not_its_beginning_again(
     assert "db has no healthy instance" in told
 
 
+@pytest.mark.slow
 @since("0.6.0")
 def test_the_runner_remembers_a_deploy_and_a_failed_job(restarted):
     ship = {"command": ["true"], "version": "v7", "drain": "web"}
@@ -455,6 +463,7 @@ def test_the_packages_that_the_operator_has_named(stored):
     }
 
 
+@pytest.mark.slow
 @since("0.7.0")
 def test_the_runner_remembers_a_stopped_deploy_and_its_rollback(restarted):
     ship = {"command": ["false"], "version": "v7", "drain": "web", "converge": True}

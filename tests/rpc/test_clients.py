@@ -1,5 +1,6 @@
 """Many clients: who is connected when the slots are taken."""
 
+import pytest
 from twisted.internet.address import IPv4Address, IPv6Address, UNIXAddress
 
 from serfd.rpc.clients import LOG_BURST
@@ -25,6 +26,7 @@ def test_there_is_a_limit_of_clients(serve, lines):
     assert factory.buildProtocol(IPv6Address("TCP", "::1", 5)).peer == "[::1]:5"
 
 
+@pytest.mark.slow
 def test_new_clients_evict_untrusted_ones_and_busy_clients_stay(serve, clock, lines):
     factory = serve()
     busy = streaming(factory, 20)
@@ -43,6 +45,7 @@ def test_new_clients_evict_untrusted_ones_and_busy_clients_stay(serve, clock, li
         client.hang_up()
 
 
+@pytest.mark.slow
 def test_idle_clients_are_evicted_only_when_all_slots_are_taken(serve, clock):
     factory = serve()
     idle = [

@@ -221,6 +221,7 @@ def test_filters_have_limits(body, error, connect):
     assert reply == [{"Error": error, "Seq": 1}, {}]
 
 
+@pytest.mark.slow
 def test_filtering_many_members_lets_others_have_their_turn(connect, cluster, clock):
     announce(cluster, [member(f"n{i}") for i in range(3, 2 * MEMBERS_PER_ITERATION + 2)])
     client, other = connect(), connect()

@@ -217,6 +217,7 @@ def test_guessing_the_key_takes_longer_and_longer(serve, clock):
     assert other.ask("auth", {"AuthKey": "sekret"}) == [OK]
 
 
+@pytest.mark.slow
 def test_many_wrong_keys_cause_few_log_lines(serve, lines):
     factory = serve(auth="sekret")
     for number in range(100):
@@ -322,6 +323,7 @@ def test_a_bug_in_a_command_is_logged_and_answered(name, body, connect, agent, l
     assert client.ask("stop", {}) == [OK]
 
 
+@pytest.mark.slow
 def test_a_query_that_fails_by_a_bug_is_not_under_way(connect, agent, clock, monkeypatch):
     client = connect()
     with monkeypatch.context() as faulty:

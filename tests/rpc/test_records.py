@@ -179,6 +179,7 @@ def test_an_id_is_valid_until_the_deadline_and_only_on_its_connection(connect, c
     assert connect().ask("respond", {"ID": 1}) == none
 
 
+@pytest.mark.slow
 def test_queries_that_may_be_answered_are_limited(serve, cluster, agent, clock, lines):
     factory = serve()
     client = Client(factory, cluster).shake_hands()
@@ -358,6 +359,7 @@ def test_waiting_records_of_a_stopped_stream_are_not_sent(connect, agent, join_n
     assert client.received() == []
 
 
+@pytest.mark.slow
 def test_a_client_that_never_reads_costs_bounded_memory(serve, agent):
     factory = serve()
     client = Client(factory).shake_hands()

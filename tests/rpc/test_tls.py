@@ -275,12 +275,14 @@ def test_there_is_a_limit_of_clients(factory, trusting, lines):
     assert TlsClient(factory, trusting).shake_hands()
 
 
+@pytest.mark.slow
 def test_clients_that_never_start_tls_are_evicted(factory, trusting):
     silent = [TlsClient(factory, trusting) for _ in range(CLIENTS_MAX)]
     assert TlsClient(factory, trusting).shake_hands()
     assert [n for n, client in enumerate(silent) if client.transport.disconnected] == [0]
 
 
+@pytest.mark.slow
 def test_a_client_that_does_not_read_gets_only_the_records_that_were_kept(
     factory, trusting, agent, clock, lines
 ):
@@ -301,6 +303,7 @@ def test_a_client_that_does_not_read_gets_only_the_records_that_were_kept(
     assert times == list(range(QUEUED_RECORDS_MAX))
 
 
+@pytest.mark.slow
 def test_writing_pauses_before_much_is_buffered(factory, trusting, agent, clock):
     client = TlsClient(factory, trusting).shake_hands()
     client.ask("stream", {"Type": "user"})

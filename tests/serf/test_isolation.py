@@ -112,6 +112,7 @@ def test_a_restarted_node_is_isolated_and_logs_it_when_no_member_answers(logged:
     assert isolated(one) == "false"
 
 
+@pytest.mark.slow
 def test_a_restarted_node_that_rejoins_logs_nothing(logged: Lines) -> None:
     one = OneNode(remembered=REMEMBERED)
     one.hear(OneNode.alive("n2"))

@@ -75,6 +75,7 @@ def test_a_pattern_that_could_backtrack_or_differs_in_python_goes_to_the_engine(
     assert compiled.cache_info().misses == 1
 
 
+@pytest.mark.slow
 def test_a_simple_pattern_means_what_the_engine_would_make_of_it():
     random = Random(1)
     in_sets = [*"az09_./+@-", "a-z", "0-9", "z-a", "A-z", "_-a"]

@@ -114,6 +114,7 @@ def test_a_small_state_is_merged_in_one_step(size: int) -> None:
     assert OneNode("n2").merge(state) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("state", "count"),
     [

@@ -140,6 +140,7 @@ def test_open_queries_of_this_node_are_limited() -> None:
     assert one.results() == []
 
 
+@pytest.mark.slow
 def test_key_changes_do_not_count_among_the_owners_queries() -> None:
     one = OneNode("n2", keys=[bytes(16)])
     for _ in range(QUERIES_OPEN_MAX):

@@ -53,6 +53,7 @@ def test_failed_members_are_tried_again() -> None:
     assert "n2" in {to for _, to in one.connects()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("failed", "alive", "share"), [(1, 4, 0.2), (1, 1, 0.5), (3, 1, 1.0)])
 def test_the_more_members_have_failed_the_more_often_one_is_tried(
     failed: int, alive: int, share: float
@@ -106,6 +107,7 @@ def test_an_old_join_intent_ends_no_search() -> None:
     assert "n2" in tried(one, 100.0)
 
 
+@pytest.mark.slow
 def test_a_lost_member_is_given_up_if_another_member_has_its_address() -> None:
     one = having_lost("n2", "n4")
     one.hear(OneNode.alive("n3", addr=bytes((10, 0, 0, 2))), source="n2")

@@ -17,6 +17,7 @@ def forget_the_simulators_records(cluster):
     gc.collect()
 
 
+@pytest.mark.slow
 def test_outdated_tags_are_freed_with_the_services_that_they_imply(serf_cluster):
     cluster = serf_cluster(2)
     agent = cluster.load(Idle).agent

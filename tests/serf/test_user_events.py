@@ -169,6 +169,7 @@ def test_an_event_that_is_longer_than_any_agent_may_send_is_dropped() -> None:
     assert len(one.take_effects(Emit)) == 1
 
 
+@pytest.mark.slow
 def test_a_flood_of_events_leaves_the_state_at_a_size_that_peers_accept() -> None:
     one = OneNode("n2")
     for number in range(2_000):

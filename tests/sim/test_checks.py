@@ -100,6 +100,7 @@ def test_convergence_finds_an_old_address() -> None:
     assert "n1 is at" in cluster.disagreement
 
 
+@pytest.mark.slow
 def test_convergence_finds_a_live_member_seen_as_failed_and_a_crashed_one_seen_as_alive() -> None:
     cluster = make(4, 1)
     with cluster.partition({"n1"}):

@@ -27,6 +27,7 @@ def busy_run(seed: int) -> Cluster:
     return cluster
 
 
+@pytest.mark.slow
 def test_the_same_seed_gives_the_same_trace_and_another_seed_another() -> None:
     first, second, other = busy_run(7), busy_run(7), busy_run(8)
     assert (first.trace, first.packets) == (second.trace, second.packets)

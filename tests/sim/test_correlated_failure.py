@@ -78,6 +78,7 @@ def test_a_node_on_the_same_machine_is_chosen_last():
     assert spread(place("member", [10, 0, 0, 1], "", 0), places, 1)[0].name == "next"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stated", [lambda z: {"zone": z}, lambda z: {"tags": {"zone": z}}])
 def test_watchers_move_to_zones_that_join_later(stated):
     cluster = Cluster(0, 1, config=FAST)
@@ -96,6 +97,7 @@ def test_the_name_of_a_zone_has_a_limit():
         load([], flags={"zone": "z" * 129})
 
 
+@pytest.mark.slow
 def test_a_site_too_far_for_the_value_has_no_watchers_but_still_notices():
     near, far = keys(0, 5), keys(5, 10)
     cluster = fast_cluster(10, remote=far, latency=0.06)
@@ -123,6 +125,7 @@ def test_with_a_watcher_of_an_older_release_all_three_get_heartbeats():
 # Many die.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 2))
 def test_a_third_is_known_dead_within_three_seconds_also_with_all_watchers(seed):
     cluster = fast_cluster(18, seed)
@@ -132,12 +135,14 @@ def test_a_third_is_known_dead_within_three_seconds_also_with_all_watchers(seed)
     assert {about for _, about in failures(cluster)} == victims
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "dying"), [(4, 2), (12, 6), (12, 8)])
 def test_a_site_is_known_dead_about_as_fast_as_one_member(size, dying):
     cluster = fast_cluster(size, remote=keys(0, dying))
     until_all_know(cluster, keys(0, dying), 1.5)
 
 
+@pytest.mark.slow
 def test_reserves_still_know_a_member_after_a_long_time():
     cluster = Cluster(6, 1, config=replace(FAST, fail_after=0.0))
     cluster.processes["n0"].machine.heartbeats.start(0.5)
@@ -167,6 +172,7 @@ def test_a_member_with_three_watchers_invites_others_only_after_a_wave():
     assert invited_until(2.6) == set(keys(5, 9))
 
 
+@pytest.mark.slow
 def test_a_wave_hastens_nothing_for_a_member_without_the_setting_or_one_that_restarts():
     cluster = fast_cluster(8)
     cluster.config = plain()
@@ -207,6 +213,7 @@ def test_verdicts_that_keep_coming_do_not_put_off_their_repetition():
 # Links fail.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("island", [1, 2, 3])
 def test_a_few_nodes_that_are_cut_off_accuse_nobody(island):
     cut_off = keys(0, island)
@@ -218,6 +225,7 @@ def test_a_few_nodes_that_are_cut_off_accuse_nobody(island):
     assert not {who for who, _ in failures(cluster)} & set(cut_off)
 
 
+@pytest.mark.slow
 def test_two_sites_that_have_failed_each_other_meet_as_soon_as_the_link_is_back():
     cluster = fast_cluster(8, remote=keys(0, 4))
     with cluster.partition(keys(0, 4)):
@@ -245,6 +253,7 @@ def test_a_watcher_that_has_failed_gets_farewells_for_a_while():
         assert {to for to, ping in one.take(Ping) if ping.watch == farewell} == expected
 
 
+@pytest.mark.slow
 def test_a_flapping_uplink_costs_the_watchers_behind_it_their_place():
     rack, rest = keys(0, 2), keys(2, 5)
     cluster = fast_cluster(5, remote=rack)
@@ -268,6 +277,7 @@ def test_a_watcher_that_refuses_loses_its_place_at_once():
     assert set(others) < set(watchers(cluster, "n0")) == set(keys(1, 5)) - {refusing}
 
 
+@pytest.mark.slow
 def test_a_watcher_that_keeps_crashing_is_not_chosen_again():
     cluster = fast_cluster(6, remote=["n5"])
     for _ in range(3):

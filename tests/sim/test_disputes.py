@@ -47,6 +47,7 @@ def test_that_also_holds_once_the_others_have_reaped_the_members():
         assert joins_of(cluster, name, woke_at) == []
 
 
+@pytest.mark.slow
 def test_a_node_that_joined_after_the_end_does_not_believe_the_sleeper_either():
     cluster = make(5, 1)
     cluster.after(ASLEEP - 5, lambda: cluster.join(cluster.start("new").key, "n3"))
@@ -57,6 +58,7 @@ def test_a_node_that_joined_after_the_end_does_not_believe_the_sleeper_either():
     assert "new" not in joins_of(cluster, "n1", 0) + joins_of(cluster, "n2", 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("late", ["n0", "n3"])
 def test_a_newcomer_trusts_no_list_with_the_dead_whichever_answer_comes_first(late):
     cluster = make(8, 1)
@@ -70,6 +72,7 @@ def test_a_newcomer_trusts_no_list_with_the_dead_whichever_answer_comes_first(la
     assert node.status_counts()[Status.ALIVE] == 7
 
 
+@pytest.mark.slow
 def test_a_rumour_from_an_earlier_life_does_not_outbid_the_end_of_a_later_one():
     cluster = make(5, 1)
     for number in range(5):
@@ -114,6 +117,7 @@ def test_a_suspect_that_answers_over_tcp_is_not_declared_failed(seed):
         assert cluster.happened("member-failed") == []
 
 
+@pytest.mark.slow
 def test_a_node_that_was_cut_off_does_not_get_a_member_failed_that_pauses():
     cluster = make(5, 1)
     with cluster.partition(["n0"]):

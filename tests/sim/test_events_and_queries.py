@@ -41,6 +41,7 @@ def test_a_burst_of_a_thousand_events_reaches_all_nodes_once_and_in_order(loss: 
         assert [e.ltime for e in events] == sorted(e.ltime for e in events)
 
 
+@pytest.mark.slow
 def test_events_of_each_sender_stay_in_order_while_others_send_too() -> None:
     cluster = make(10, 1)
     senders = ["n0", "n1", "n2", "n3", "n4"]
@@ -66,6 +67,7 @@ def test_events_with_the_same_lamport_time_reach_all_nodes() -> None:
     cluster.run_until(lambda: all(len(heard(cluster, k)) == 301 for k in cluster.processes), 5.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_event_that_is_sent_during_a_partition_is_lost(seed: int) -> None:
     cluster = make(8, seed)
@@ -78,6 +80,7 @@ def test_no_event_that_is_sent_during_a_partition_is_lost(seed: int) -> None:
         cluster.run_until(lambda: all(len(heard(cluster, k)) == 40 for k in cluster.processes), 60)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_events_of_a_node_that_was_cut_off_reach_all_without_regular_exchanges(seed: int) -> None:
     cluster = make(8, seed)
@@ -90,6 +93,7 @@ def test_events_of_a_node_that_was_cut_off_reach_all_without_regular_exchanges(s
     cluster.run_until(lambda: all(len(heard(cluster, k)) == 160 for k in cluster.processes), 15)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_node_that_restarts_in_a_partition_gets_all_later_events_of_both_sides(seed: int) -> None:
     cluster = make(6, seed)
@@ -251,6 +255,7 @@ def test_key_changes_are_made_one_after_the_other() -> None:
     assert len(asked[-1].result.keys) == 2
 
 
+@pytest.mark.slow
 def test_nodes_learn_their_distances() -> None:
     cluster = make(4, 1)
     cluster.run(seconds=120)
@@ -263,6 +268,7 @@ def test_nodes_learn_their_distances() -> None:
     assert n0.coordinate("nobody") is None
 
 
+@pytest.mark.slow
 def test_of_two_nodes_with_the_same_name_the_one_that_most_nodes_know_stays() -> None:
     cluster = make(5, 1)
     intruder = cluster.start("impostor", name="n1")

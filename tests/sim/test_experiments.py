@@ -23,6 +23,7 @@ def test_a_rumour_about_a_shared_member_is_an_error() -> None:
         cluster.pass_time(1)
 
 
+@pytest.mark.slow
 def test_each_node_learns_of_an_event_a_join_and_a_death_once() -> None:
     event, join, death, *_ = experiments.convergence(20, 1)
     assert [len(spread.times) for spread in (event, join, death)] == [20, 21, 20]

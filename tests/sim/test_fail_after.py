@@ -58,6 +58,7 @@ def test_all_know_of_a_cut_in_time_and_of_its_end(seed, size, fail_after):
     cluster.run_until(cluster.all_list_all, fail_after)
 
 
+@pytest.mark.slow
 def test_watching_costs_at_most_twelve_packets_a_second():
     cluster, _ = watched()
     before = cluster.packets
@@ -65,6 +66,7 @@ def test_watching_costs_at_most_twelve_packets_a_second():
     assert (cluster.packets - before) / 100 - 2 * 6 <= 12
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 2, 3))
 def test_pauses_loss_and_a_slow_watcher_fail_nobody(seed):
     cluster, watchers = watched(seed=seed)
@@ -175,6 +177,7 @@ def test_neither_a_planned_restart_nor_a_leave_is_a_failure():
     assert not cluster.happened("member-failed")
 
 
+@pytest.mark.slow
 def test_a_member_that_keeps_crashing_falls_back_for_a_while():
     cluster, _ = watched(3)
     for _ in range(3):
@@ -201,6 +204,7 @@ def test_the_work_of_a_watcher_is_limited(ms, watches):
     assert one.node.sizes()["watched members"][0] == 0
 
 
+@pytest.mark.slow
 def test_the_work_of_a_reserve_and_of_a_deputy_is_limited():
     names = [f"n{number}" for number in range(2, 120)]
     one = OneNode(*names)

@@ -52,6 +52,7 @@ def test_two_nodes_that_lost_each_other_meet_after_the_next_reconnect_interval()
     assert isolated(cluster) == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 2))
 @pytest.mark.parametrize(("island", "seconds"), [(2, 25), (4, 70), (3, 200)])
 def test_the_sides_of_a_split_meet_within_ten_seconds(island: int, seconds: int, seed: int) -> None:
@@ -85,6 +86,7 @@ def test_a_node_that_never_returns_is_tried_rarely() -> None:
     assert cluster.statuses("n2") == {Status.NONE}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 2, 3))
 def test_after_a_partition_all_agree_on_members_that_left_or_failed_during_it(seed: int) -> None:
     cluster = make(8, seed)

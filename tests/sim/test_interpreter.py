@@ -44,6 +44,7 @@ def test_a_result_for_a_command_that_was_not_issued_is_a_bug() -> None:
         cluster.run(seconds=5)
 
 
+@pytest.mark.slow
 def test_a_restarted_process_rejoins_by_the_snapshot_of_its_place() -> None:
     cluster = make(3, 1, snapshots=True)
     cluster.kill("n1")

@@ -32,6 +32,7 @@ def suspected_members(cluster: Cluster) -> set[str]:
 # Joining
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(*range(20)))
 def test_thirty_nodes_that_join_one_at_the_same_instant_all_list_all_in_two_seconds(
     seed: int,
@@ -56,6 +57,7 @@ def test_two_hundred_nodes_meet_and_notice_one_that_crashes() -> None:
     assert failed_members(cluster) == {"n77"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_two_clusters_that_join_become_one(seed: int) -> None:
     cluster = make(20, seed, joined=False)
@@ -108,6 +110,7 @@ def test_half_of_a_cluster_may_crash_at_the_same_time() -> None:
     assert failed_members(cluster) == {f"n{number}" for number in range(10)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("profile", ["lan", "local", "wan"])
 def test_a_crash_makes_no_other_node_doubt_its_own_health(profile: str) -> None:
     cluster = make(12, 1, profile)
@@ -119,6 +122,7 @@ def test_a_crash_makes_no_other_node_doubt_its_own_health(profile: str) -> None:
 # Coming back
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("new_address", [False, True], ids=["same-address", "new-address"])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_failed_node_that_comes_back_is_alive_immediately(
@@ -145,6 +149,7 @@ def test_a_node_that_restarts_before_its_crash_was_detected_never_fails(
     assert failed_members(cluster) == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("after", [0.05, 1.0, 3.0])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_new_address_is_believed_without_a_failure_when_the_old_one_is_silent(
@@ -219,6 +224,7 @@ def test_a_peer_that_missed_a_return_makes_no_new_node_leaving() -> None:
     assert cluster.statuses("n3") == ALIVE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 2, 3))
 def test_a_peer_that_missed_a_return_hides_no_crash(seed: int) -> None:
     cluster = make(8, seed)
@@ -285,6 +291,7 @@ def test_forcing_out_an_unknown_member_is_not_an_error() -> None:
 # Tags
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_new_tags_are_seen_by_all(seed: int) -> None:
     cluster = make(20, seed)
@@ -310,6 +317,7 @@ def test_tags_that_are_too_long_are_refused_and_change_nothing() -> None:
 # The network
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_node_cut_off_is_declared_failed_and_returns_when_the_network_heals(seed: int) -> None:
     cluster = make(10, seed)
@@ -337,6 +345,7 @@ def test_both_sides_of_a_partition_find_each_other_again(island: int, seconds: f
     agreed(cluster, limit=3 * cluster.config.reconnect_interval)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("deaf", [True, False], ids=["deaf", "mute"])
 def test_only_the_node_with_a_one_way_network_fails(seed: int, *, deaf: bool) -> None:
@@ -350,6 +359,7 @@ def test_only_the_node_with_a_one_way_network_fails(seed: int, *, deaf: bool) ->
     agreed(cluster, limit=3 * cluster.config.reconnect_interval)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_single_broken_link_causes_no_suspicion(seed: int) -> None:
     cluster = make(12, seed)
@@ -378,6 +388,7 @@ def test_with_twenty_percent_loss_suspects_refute_in_time() -> None:
     assert cluster.happened("raises its incarnation") != []
 
 
+@pytest.mark.slow
 def test_a_slow_node_within_the_probe_timeout_is_not_suspected() -> None:
     cluster = make(10, 1)
     with cluster.slow("n3", 0.2):
@@ -411,6 +422,7 @@ def test_a_node_that_stalls_repeatedly_causes_no_failure_of_others() -> None:
     assert suspected_members(cluster) <= {"n3"}
 
 
+@pytest.mark.slow
 def test_a_third_of_the_cluster_stalls_at_the_same_time_and_no_member_fails() -> None:
     cluster = make(15, 2)
     for number in range(5):

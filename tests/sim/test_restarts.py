@@ -21,6 +21,7 @@ def handled(process):
     return [event.name for _, event in process.events if isinstance(event, UserEvent | Query)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("snapshots", [False, True])
 @pytest.mark.parametrize("restarts", [1, 3])
 def test_a_sender_whose_clock_is_behind_is_heard(snapshots, restarts):
@@ -105,6 +106,7 @@ def test_gossip_reaches_a_node_whose_join_keeps_failing():
     assert [event.ltime for event in one.user_events()] == [8]
 
 
+@pytest.mark.slow
 def test_the_second_answer_to_a_join_tells_new_events_from_past_ones():
     cluster = make(3, 1)
     with cluster.partition(["n2"]):

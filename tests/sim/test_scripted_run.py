@@ -18,6 +18,7 @@ def test_two_of_four_members_get_more_time_to_refute() -> None:
     few_confirmations(1)
 
 
+@pytest.mark.slow
 def test_a_scripted_run_notices_a_node_that_hears_nothing() -> None:
     cluster = Cluster(SCRIPT_NODES, 1, config=SCRIPT_CONFIG, snapshots=True)
     others = [key for key in cluster.processes if key != "n3"]

@@ -107,6 +107,7 @@ def test_tags_can_neither_remove_nor_crowd_out_the_announcement():
     assert seen(cluster, "n0", "n1") == (WEB,)
 
 
+@pytest.mark.slow
 def test_health_identical_hosts_and_idle_time_need_no_fetch():
     cluster = make(4, 1)
     spread(cluster, "n0", WEB, API)
@@ -283,6 +284,7 @@ def test_services_that_nobody_has_do_not_withhold_trust_for_ever(owner, monkeypa
     cluster.run_until(lambda: node.trust, 10)
 
 
+@pytest.mark.slow
 def test_a_member_that_changes_faster_than_a_fetch_takes_is_followed():
     cluster = make(2, 1, latency=0.05)
     for port in range(1, 101):
@@ -336,6 +338,7 @@ def test_a_verdict_after_the_farewell_does_not_bring_the_node_back():
     assert cluster.statuses("n0") == {Status.LEFT}
 
 
+@pytest.mark.slow
 def test_damaged_answers_are_never_shown(monkeypatch):
     cluster, rng = make(2, 1), Random(1)
     services = cluster.processes["n0"].node.layer.services

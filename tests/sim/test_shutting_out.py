@@ -37,6 +37,7 @@ def key_command(cluster, name, query, key=b""):
     return issued.result
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pause", [1, pytest.param(30, marks=pytest.mark.series)])
 @pytest.mark.parametrize("seed", seeds(1, 2))
 def test_the_cluster_keeps_running_while_one_machine_is_shut_out(seed, pause):

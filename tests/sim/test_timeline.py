@@ -52,6 +52,7 @@ def test_a_healthy_node_that_repeats_an_excused_accusation_is_wrong() -> None:
 # The command
 
 
+@pytest.mark.slow
 def test_the_command_prints_the_timeline_of_one_run_and_succeeds(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
@@ -61,6 +62,7 @@ def test_the_command_prints_the_timeline_of_one_run_and_succeeds(
         assert part in printed
 
 
+@pytest.mark.slow
 def test_the_command_prints_a_line_for_each_of_many_seeds(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
@@ -70,6 +72,7 @@ def test_the_command_prints_a_line_for_each_of_many_seeds(
     assert lines[-1].startswith("3 seeds, 0 failed")
 
 
+@pytest.mark.slow
 def test_a_failing_seed_prints_the_command_that_repeats_it_with_the_faults_that_it_needs(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

@@ -21,6 +21,7 @@ def follow(cluster, key):
     return seen
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 2))
 @pytest.mark.parametrize(("size", "seconds"), [(2, 10), (3, 12), (6, 28), (6, 150), (12, 45)])
 @pytest.mark.parametrize("fault", ["cut", "deaf", "mute"])
@@ -47,6 +48,7 @@ def fails_one_of(event, names):
     return event.name == "member-failed" and any(m.name in names for m in event.members)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 2))
 def test_a_mass_failure_takes_effect_on_nodes_that_still_reach_each_other(seed):
     cluster = make(20, seed)
@@ -57,6 +59,7 @@ def test_a_mass_failure_takes_effect_on_nodes_that_still_reach_each_other(seed):
     assert all(trust for trust, _ in seen)
 
 
+@pytest.mark.slow
 def test_packet_loss_does_not_isolate_the_two_survivors_of_a_mass_failure():
     isolated = []
     for seed in range(1, 61):
@@ -81,6 +84,7 @@ def test_a_member_that_died_during_the_isolation_is_dropped_afterwards():
     assert seen[-2:] == [(Trust.RECOVERING, 3), (Trust.TRUSTED, 3)]
 
 
+@pytest.mark.slow
 def test_the_last_node_is_trusted_again_when_the_others_are_forced_out():
     cluster = make(2, 1)
     seen = follow(cluster, "n0")

@@ -50,6 +50,7 @@ print("ö\\udcff", end="")
     assert done.stdout == "ö\\udcff".encode()
 
 
+@pytest.mark.slow
 def test_both_streams_to_one_file_keep_their_order_up_to_the_exit():
     code = """
 for number in range(20_000):

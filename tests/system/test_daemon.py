@@ -156,6 +156,7 @@ def test_a_similar_option_is_suggested():
     assert "did you mean -node?" in run(SERFD, "--nod=a").stderr.lower()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("plugin", "reason"),
     [
@@ -212,6 +213,7 @@ def test_a_join_at_start_without_an_answer_ends_the_daemon(target, reason):
     assert reason in startup_error(*ANYWHERE, f"-join={target}", status=2)
 
 
+@pytest.mark.slow
 def test_retry_join_gives_up_after_the_configured_number_of_attempts():
     options = ("-retry-join=127.0.0.1:1", "-retry-interval=1s", "-retry-max=1")
     line = startup_error(*ANYWHERE, *options, status=2)
@@ -228,6 +230,7 @@ def test_rpc_that_is_open_to_the_network_is_reported_with_a_warning():
     assert "RPC listens on 0.0.0.0 without rpc_auth" in done.stderr
 
 
+@pytest.mark.slow
 def test_a_machine_without_a_private_address_can_check_a_configuration_but_not_start():
     with new_network():
         checked, started = run(SERFD, "--check"), run(SERFD)

@@ -135,6 +135,7 @@ def test_a_plugin_receives_events_sends_queries_and_is_listed(
     assert listed["source"].endswith("diary.py (plugin_dirs)")
 
 
+@pytest.mark.slow
 def test_a_durable_plugin_receives_unhandled_events_after_a_kill(
     agents: Agents, tmp_path: Path
 ) -> None:

@@ -76,6 +76,7 @@ def test_by_default_only_the_owner_may_connect(listening, path):
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
 
+@pytest.mark.slow
 def test_a_socket_left_by_a_crash_is_replaced(listening, path):
     agent = listening()
     agent.kill()
@@ -84,6 +85,7 @@ def test_a_socket_left_by_a_crash_is_replaced(listening, path):
     assert serfctl("members", f"-rpc-addr=unix:{path}").startswith("alone  ")
 
 
+@pytest.mark.slow
 def test_a_second_daemon_does_not_take_over_the_socket(listening, path):
     listening()
     done = run(SERFD, "-bind=127.0.0.1:0", f"-rpc-addr=unix:{path}")
@@ -95,6 +97,7 @@ def test_a_second_daemon_does_not_take_over_the_socket(listening, path):
     assert serfctl("members", f"-rpc-addr=unix:{path}").startswith("alone  ")
 
 
+@pytest.mark.slow
 def test_a_daemon_whose_socket_was_deleted_exits_normally(listening, path):
     agent = listening()
     path.unlink()
@@ -153,6 +156,7 @@ def test_serfctl_uses_tls(encrypted, authority):
     assert "cut off" not in agent.log()
 
 
+@pytest.mark.slow
 def test_certificates_made_as_documented_work(encrypted, tmp_path):
     require("openssl")
     documented = RPC_PAGE.partition("### Certificates\n")[2].replace("10.0.0.7", "127.0.0.1")
@@ -171,6 +175,7 @@ def test_certificates_made_as_documented_work(encrypted, tmp_path):
     assert done.stdout.startswith("secret  ")
 
 
+@pytest.mark.slow
 def test_a_client_without_tls_reports_that_the_daemon_may_use_it(encrypted, authority):
     agent = encrypted(**rpc_tls(authority))
     done = run(SERFCTL, "members", f"-rpc-addr={agent.rpc_addr}")
@@ -178,6 +183,7 @@ def test_a_client_without_tls_reports_that_the_daemon_may_use_it(encrypted, auth
     assert "If it uses TLS, pass -rpc-tls-ca or SERFD_RPC_TLS_CA." in done.stderr
 
 
+@pytest.mark.slow
 def test_a_client_with_tls_reports_that_the_daemon_may_not_use_it(agents, authority):
     agent = agents.start("serfd", "plain")
     done = run(SERFCTL, "members", f"-rpc-addr={agent.rpc_addr}", f"-rpc-tls-ca={authority.file}")
@@ -215,6 +221,7 @@ def test_a_reload_loads_a_new_certificate_or_keeps_the_old_one(encrypted, tmp_pa
     assert "needs a restart" not in agent.log()
 
 
+@pytest.mark.slow
 def test_a_reload_cannot_switch_tls_off(encrypted, authority):
     agent = encrypted(**rpc_tls(authority))
     (agent.folder / "secret.toml").write_text("")
@@ -225,6 +232,7 @@ def test_a_reload_cannot_switch_tls_off(encrypted, authority):
 # Errors are found before a daemon is restarted with them.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("config", "reason"),
     [
@@ -259,6 +267,7 @@ def test_check_reports_the_same_errors_as_a_start(tmp_path, authority, config, r
     assert reported[0] == reported[1]
 
 
+@pytest.mark.slow
 def test_without_the_tls_extra_the_error_says_how_to_install_it(tmp_path, authority):
     settings = {"bind": "127.0.0.1:0", "rpc_addr": "127.0.0.1:0", "rpc_tls": rpc_tls(authority)}
     (tmp_path / "serfd.toml").write_text(toml(settings))
@@ -314,6 +323,7 @@ def test_garbage_is_collected_again_when_plugins_load(tmp_path):
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.slow
 def test_a_plugin_can_still_use_pyopenssl(tmp_path):
     (tmp_path / "loaded.py").write_text(
         "from twisted.internet.endpoints import wrapClientTLS\n"

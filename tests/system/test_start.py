@@ -193,6 +193,7 @@ def test_a_daemon_imports_what_runs_plugins_only_with_its_first_plugin(agents, t
         assert [each["State"] for each in client.plugins()] == ["running"]
 
 
+@pytest.mark.slow
 def test_a_daemon_without_plugins_drops_the_instances_that_one_has_provided(agents, tmp_path):
     def is_offered():
         with Connection(agent.rpc_addr) as client:
@@ -257,6 +258,7 @@ def test_the_log_goes_to_stdout_as_an_agent_and_otherwise_to_stderr(
     assert "Serf agent starting" not in files[other].read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "redirections",
     ["2>&-", "<&- >&- 2>&-", ">/dev/full", ">/dev/full 2>/dev/full"],
@@ -269,6 +271,7 @@ def test_the_daemon_runs_with_closed_or_full_standard_files(agents, redirections
     assert agent.exit_code() == 1
 
 
+@pytest.mark.slow
 def test_the_daemon_survives_the_end_of_its_logs_reader(agents, tmp_path):
     shell = ("bash", "-c", 'echo $$ > pid; exec "$0" "$@" 2> >(head -n 1 > first)', SERFD)
     agent = prepared(agents, "unread", "-log-level=trace", program=shell)
@@ -297,6 +300,7 @@ def test_arguments_after_the_options_are_ignored_as_by_serf_and_logged(agents):
     assert "[WARN] agent: Ignored on the command line: /dev/null -tag=c=d" in agent.log()
 
 
+@pytest.mark.slow
 def test_the_program_runs_agents_and_commands_under_any_name(agents, tmp_path):
     serf = tmp_path / "serf"
     serf.symlink_to(SERFD)
@@ -311,6 +315,7 @@ def test_the_program_runs_agents_and_commands_under_any_name(agents, tmp_path):
         assert (proc / "cmdline").read_bytes().startswith(f"{name}\0agent\0-node=".encode())
 
 
+@pytest.mark.slow
 def test_a_tag_with_the_name_of_a_setting_causes_a_warning(agents, tmp_path):
     config = {"tags": {"snapshot_path": "x", "role": "web"}}
     agent = agents.start("serfd", "tagged", config=config)
@@ -349,6 +354,7 @@ class Plugin:
 """
 
 
+@pytest.mark.slow
 def test_a_plugin_can_use_tls_with_twisted_and_asyncio(agents, tmp_path):
     authority = Authority(tmp_path)
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -396,6 +402,7 @@ def test_start_stop_daemon_finds_the_daemon_by_its_name(agents, tmp_path):
     assert agent.exit_code() == 1
 
 
+@pytest.mark.slow
 def test_a_second_daemon_in_serfs_spelling_changes_no_file(agents, tmp_path):
     first = agents.start("serfd", "first", f"-snapshot={tmp_path / 'snapshot'}")
     before = until("the snapshot is written", (tmp_path / "snapshot").read_bytes)

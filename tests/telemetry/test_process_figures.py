@@ -3,6 +3,8 @@
 import gc
 import threading
 
+import pytest
+
 from serfd.metrics import Metrics
 from serfd.telemetry.process_figures import GarbagePauses, measure_process
 
@@ -16,6 +18,7 @@ def test_the_figures_of_a_process_are_plausible(metrics: Metrics) -> None:
     assert gauges["runtime.total_gc_runs"] == sum(each["collections"] for each in gc.get_stats())
 
 
+@pytest.mark.slow
 def test_each_pause_is_returned_once_and_counts_in_the_total() -> None:
     pauses = GarbagePauses()
     pauses.start()

@@ -187,6 +187,7 @@ def test_the_events_that_a_node_received_can_be_inspected(cluster):
     assert cluster.heard("n4")[-1].payload == b"1"
 
 
+@pytest.mark.slow
 def test_the_same_seed_gives_the_same_run():
     def trace(seed):
         with SerfCluster(4, seed=seed) as cluster:
@@ -208,6 +209,7 @@ def test_user_events_are_sent_by_the_given_node_as_often_as_given(cluster, heard
     assert heard == [("deploy", b"1.2"), *[("tick", b"")] * 3, ("again", b"")]
 
 
+@pytest.mark.slow
 def test_a_query_returns_the_answers_by_node(cluster):
     cluster.load(Answerer)
     assert cluster.query("load") == {"n1": b"0.5"}

@@ -44,6 +44,7 @@ def test_peers_are_the_nodes_that_messages_can_reach(simulation: Cluster, nodes:
         assert [peer.key for peer in nodes.peers(n1)] == ["n3"]
 
 
+@pytest.mark.slow
 def test_nodes_have_parted_when_both_sides_see_the_others_failed(
     simulation: Cluster, nodes: Nodes
 ) -> None:

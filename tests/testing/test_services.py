@@ -59,6 +59,7 @@ class Reader:
         self.listed = [it.member.name for it in self.agent.services("web") if it.is_healthy]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("instance", ["web", ""])
 def test_a_drain_returns_when_the_readers_have_applied_it(serf_cluster, instance):
     cluster = serf_cluster(2, services=WEB)
@@ -67,6 +68,7 @@ def test_a_drain_returns_when_the_readers_have_applied_it(serf_cluster, instance
     assert reader.listed == ["n1"]
 
 
+@pytest.mark.slow
 def test_a_drain_raises_what_serfctl_would_report(serf_cluster):
     cluster = serf_cluster(2, services=WEB)
     cluster.load(Reader).seconds = 1000

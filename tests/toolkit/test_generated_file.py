@@ -148,6 +148,7 @@ def test_the_file_is_written_once_changes_have_paused(generated):
     assert (one.content, one.renders) == ("n1\nn0\nn1\nn2\nn3\nn4\n", 2)
 
 
+@pytest.mark.slow
 def test_continuous_changes_delay_the_file_by_at_most_wait_max(generated):
     one = generated(wait=Seconds(1), wait_max=Seconds(3))
     one.start()
@@ -565,6 +566,7 @@ def test_a_failed_reload_is_retried_even_if_the_next_file_fails_its_check(genera
     assert one.programs.one().argv == list(RELOAD)
 
 
+@pytest.mark.slow
 def test_a_reload_interrupted_by_a_crash_is_repeated_after_the_restart(generated):
     one = generated(reload=RELOAD)
     one.start()
@@ -677,6 +679,7 @@ def test_a_symbolic_link_stays_and_its_target_is_replaced(generated, tmp_path):
     assert [path.name for path in (tmp_path / "real").iterdir()] == ["file"]
 
 
+@pytest.mark.slow
 def test_after_a_crash_at_any_step_the_file_is_whole_and_after_a_kill_it_is_reloaded(
     serf_cluster, tmp_path
 ):

@@ -41,6 +41,7 @@ def balancer(serf_cluster, tmp_path):
     return Balancer(serf_cluster(5), tmp_path)
 
 
+@pytest.mark.slow
 def test_a_kept_list_is_a_problem_until_a_member_is_selected(balancer):
     balancer.withdraw("n2", "critical")
     balancer.withdraw("n3", "critical")
@@ -69,6 +70,7 @@ def test_a_dead_member_gives_way_to_living_ones_outside_maintenance(balancer, n2
     assert balancer.listed() == listed
 
 
+@pytest.mark.slow
 def test_a_dead_list_is_a_problem_and_stays_only_until_maintenance_ends(balancer):
     balancer.withdraw("n2", "maint")
     balancer.withdraw("n2", "critical")
@@ -80,6 +82,7 @@ def test_a_dead_list_is_a_problem_and_stays_only_until_maintenance_ends(balancer
     assert balancer.listed() == ["n2"]
 
 
+@pytest.mark.slow
 def test_a_kept_member_that_dies_later_is_dropped_but_the_last_one_stays(balancer):
     for name in ("n2", "n3", "n4"):
         balancer.withdraw(name, "critical")

@@ -68,6 +68,7 @@ def test_a_file_does_not_wait_for_one_with_another_command(cluster, tmp_path):
     assert files.reloads == [["n1", "a"], ["a", "a"]]
 
 
+@pytest.mark.slow
 def test_a_file_that_its_check_refuses_holds_nothing_back(cluster, tmp_path):
     files = Files(cluster, tmp_path)
     files.check = lambda: deferLater(files.map.agent.reactor, 1, exited, 1)

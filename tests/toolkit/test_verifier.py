@@ -98,6 +98,7 @@ def test_a_reload_that_the_program_has_dropped_is_repeated(cluster, program, sec
     assert (program.is_current, program.drains_wait_for, len(program.reloads)) == (True, "", 3)
 
 
+@pytest.mark.slow
 def test_a_file_that_fails_to_start_is_an_outage_and_reloads_back_off(cluster, program):
     program.fails_to_start = True
     program.generated.settle("a")
@@ -157,6 +158,7 @@ def test_no_answer_is_a_warning_without_reloads_and_holds_drains_for_the_timeout
     assert program.problems == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("answer", [Deferred, lambda: succeed(exited(1))])
 def test_changes_that_keep_coming_do_not_prolong_the_wait_for_an_answer(cluster, program, answer):
     program.answer = answer

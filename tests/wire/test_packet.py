@@ -247,6 +247,7 @@ def test_opening_arbitrary_or_damaged_packets_raises_only_wire_errors(
             continue
 
 
+@pytest.mark.slow
 def test_a_damaged_message_does_not_affect_others_in_its_packet() -> None:
     accepted = 0
 

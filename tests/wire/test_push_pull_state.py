@@ -127,6 +127,7 @@ def test_another_message_is_not_a_state(data: bytes, found: str) -> None:
         next(decode_state_in_steps(data))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", ["StatusLTimes", "LeftMembers"])
 def test_a_state_names_a_limited_number_of_members(key: str) -> None:
     def state(count: int) -> bytes:

@@ -153,6 +153,7 @@ def test_decoding_arbitrary_or_damaged_bytes_raises_only_wire_errors(
                 continue
 
 
+@pytest.mark.slow
 def test_a_damaged_message_is_rejected_or_decodes_to_a_valid_one() -> None:
     accepted = 0
 

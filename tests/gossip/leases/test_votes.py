@@ -302,6 +302,7 @@ def test_an_invalid_list_of_votes_is_refused(payload):
         decode_votes(payload)
 
 
+@pytest.mark.slow
 def test_the_short_path_of_a_renewal_gives_the_votes_of_the_long_one():
     rng, now, short_paths = random.Random(1), 0, 0
     short, long = Voter("v", 0), Voter("v", 0)

@@ -127,6 +127,7 @@ def start(agent):
     assert "[ERR]" not in agent.log()
 
 
+@pytest.mark.slow
 def test_a_file_that_crashes_at_its_import_changes_nothing(start, tmp_path):
     agent = start()
     before = stats(agent)
@@ -153,6 +154,7 @@ def test_load_timeout_limits_the_import_and_the_error_names_it(tmp_path):
     assert "blocked for 2 s in its import; raise load_timeout if it needs longer" in done.stderr
 
 
+@pytest.mark.slow
 def test_a_streamed_response_ends_with_the_child(start):
     address = f"127.0.0.1:{free_port()}"
     agent = start(others={"http": {"listen": [address]}})
@@ -185,6 +187,7 @@ def start(agent): agent.report_problem(NodeProblem("mine", str(os.getpid()), "no
     assert problem["cause"] == str(stats(agent)["Pid"])
 
 
+@pytest.mark.slow
 def test_a_stall_in_the_daemon_is_named_by_serfctl(start):
     agent = start(own_process=False, hook_timeout="200ms")
     send_events(agent, "sleep", "after")

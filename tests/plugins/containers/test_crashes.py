@@ -90,6 +90,7 @@ def test_one_that_has_finished_its_work_is_no_failure(host, engine, either):
     assert host.health() == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts_between", [False, True])
 def test_a_crash_after_a_signal_that_is_no_stop_counts(host, engine, either, restarts_between):
     engine.signal("web-1", 1)
@@ -126,6 +127,7 @@ def test_a_crash_outlasts_a_restart(host, engine, either, is_reboot):
     assert (host.health(), reasons(host)) == (DOWN, ["has ended (exit status 3)"])
 
 
+@pytest.mark.slow
 def test_what_happens_while_serfd_is_down_is_judged_alike(host, engine, either):
     def meanwhile():
         engine.stop("web-1")
@@ -137,6 +139,7 @@ def test_what_happens_while_serfd_is_down_is_judged_alike(host, engine, either):
     assert host.health() == {"crashed": "critical"}
 
 
+@pytest.mark.slow
 def test_one_that_the_engine_does_not_start_after_a_reboot_is_down(host, engine, either):
     restart(host, lambda: engine.end("web-1", 0), is_reboot=True)
     assert reasons(host) == ["has ended (it was not started after the host's reboot)"]
@@ -159,6 +162,7 @@ def test_a_stop_lasts_if_the_shutdown_is_called_off(host, engine, either):
     assert host.health() == {}
 
 
+@pytest.mark.slow
 def test_one_that_docker_cannot_start_again_is_down_with_the_reason(host, engine):
     host.use_docker()
     engine.run("web-1", WEB, policy="unless-stopped")
@@ -238,6 +242,7 @@ def test_one_with_a_check_is_critical_even_if_its_port_was_never_seen(host, engi
     assert [each.kind for each in host.agent.problems()] == ["check"]
 
 
+@pytest.mark.slow
 def test_a_restart_loop_is_critical_throughout_until_a_run_lasts(host, engine, either):
     seen = []
     for _ in range(8):
@@ -266,6 +271,7 @@ def test_after_a_single_crash_it_is_served_as_soon_as_it_is_healthy(
         assert host.health(after=1.5) == SERVED
 
 
+@pytest.mark.slow
 def test_a_crash_whose_event_is_lost_is_found(host, engine):
     host.use_docker()
     engine.is_silent = True

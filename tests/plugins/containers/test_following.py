@@ -90,6 +90,7 @@ def test_a_restart_at_another_port_and_a_new_name_are_followed(host, engine):
     assert host.instances().keys() == {"web-2"}
 
 
+@pytest.mark.slow
 def test_lost_events_are_made_up_for_by_the_next_event_or_the_interval(host, engine):
     engine.is_docker = engine.is_silent = True
     engine.run("web-1", WEB, health="starting")
@@ -186,6 +187,7 @@ def test_an_idle_docker_is_only_pinged_and_a_change_reads_only_its_container(hos
     assert engine.requests == [LIST, f"/containers/{engine.containers['new']['id']}/json"]
 
 
+@pytest.mark.slow
 def test_a_flood_of_events_causes_few_comparisons_and_the_last_state_counts(host, engine):
     for _ in range(300):
         engine.run("looping", WEB)

@@ -25,6 +25,7 @@ def restart(host, *, after=0.0, is_crash=False):
     host.cluster.restart("n1")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_crash", [False, True])
 def test_others_notice_nothing_while_the_engine_takes_its_time(host, engine, is_crash):
     engine.answers["/health"] = 200, b""
@@ -43,6 +44,7 @@ def test_others_notice_nothing_while_the_engine_takes_its_time(host, engine, is_
         assert [host.health(after=0.1) for _ in range(10)] == [before] * 10
 
 
+@pytest.mark.slow
 def test_the_engines_answer_replaces_what_was_known(host, engine):
     engine.run("stays", WEB)
     engine.run("ends", WEB)

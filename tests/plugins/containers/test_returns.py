@@ -94,6 +94,7 @@ def is_in_maintenance(host):
     return host.cluster.member("n1").tags.get("health") == "maint"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("own_process", [False, True])
 @pytest.mark.parametrize("is_started_late", [False, True])
 def test_a_reboots_maintenance_lasts_until_the_container_is_healthy(
@@ -128,6 +129,7 @@ def test_so_it_does_if_the_service_is_held_back_for_a_missed_deploy(host, engine
     assert (host.health(after=3), is_in_maintenance(host)) == ({"web-1": "passing"}, False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("containers", ["none", "an old crash", "no engine"])
 def test_a_reboots_maintenance_does_not_wait_for_what_will_never_be_healthy(
     host, engine, tmp_path, containers

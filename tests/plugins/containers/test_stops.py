@@ -65,6 +65,7 @@ def test_a_paused_container_that_docker_wakes_to_stop_it_stays_away(host, engine
     assert host.health() == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("begins_before", [False, True])
 def test_a_stop_is_not_lost_in_a_restart_of_serfd(host, engine, begins_before):
     host.use_docker()
