@@ -144,6 +144,21 @@ def test_retries_outlast_a_restart_but_not_an_operator_who_returns_the_member(si
     assert ("n2" in site.served(), len(site.runs)) == (True, 2 if is_returned else 3)
 
 
+@pytest.mark.parametrize("retries", [False, True])
+def test_with_retries_a_member_that_crashes_before_its_job_returns_by_itself(site, retries):
+    site = site(2, converge=True, converge_retry=retries, drain_delay="5s")
+    site.deploy(1, seconds=40)
+    site.deploy(2, seconds=0)
+    run_until(site, lambda: "n2" not in site.served())
+    run(site, 1)
+    with site.cluster.errors_allowed():
+        site.cluster.fail("n2")
+        site.cluster.restart("n2")
+    assert site.problems("n2"), "the deploy has failed all the same"
+    run(site, HOLD_TIME + 5)
+    assert (site.runs, site.served().get("n2")) == ([], 1 if retries else None)
+
+
 @pytest.mark.parametrize(("how", "name"), [("leave", "n2"), ("leave", "n4"), ("restart", "n4")])
 def test_a_member_that_is_drained_and_goes_away_does_not_fail_a_good_deploy(site, how, name):
     site = site(converge=True, stable_for="10s")

@@ -40,6 +40,11 @@ def at_step(withdrawal: Withdrawal, step: str, *, is_catch_up: bool = False) -> 
     )
 
 
+def _held(withdrawal: Withdrawal) -> Withdrawal:
+    reason = "it may have missed a deploy, and returns when it has the right version"
+    return replace(withdrawal, run="", step=HELD, reason=reason)
+
+
 def named(instances: Iterable[str]) -> str:
     """Return the ids of instances as a list for people, in which `NODE` reads "the node"."""
     return ", ".join(each or "the node" for each in instances)
@@ -118,8 +123,7 @@ class Withdrawals:
         Does nothing if a deploy has withdrawn the service already.
         """
         if not self.of(self._services[job]):
-            reason = "it may have missed a deploy, and returns when it has the right version"
-            self.put(replace(self.new("", job), step=HELD, reason=reason))
+            self.put(_held(self.new("", job)))
 
     def is_held(self, service: str) -> bool:
         """Whether a service is kept out of use because this member may have missed a deploy."""
@@ -135,16 +139,19 @@ class Withdrawals:
             if each.step == HELD:
                 self.release(each)
 
-    def mark_interrupted(self) -> dict[str, list[str]]:
+    def mark_interrupted(self, may_return: Callable[[str], bool]) -> dict[str, list[str]]:
         """At the plugin's start, mark the withdrawals of unfinished runs as interrupted.
 
-        Return the names of what each such run has withdrawn, by the run's id.
+        If `may_return` is true of a withdrawal's job, the service is only held, as by `hold`.
+        Return the names of what each of the other runs has withdrawn, by the run's id.
         """
         found: dict[str, list[str]] = {}
         for each in self._all():
             if each.step == HELD:
                 if each.job not in self._services:
                     self.release(each)
+            elif each.step not in ENDINGS and may_return(each.job):
+                self.put(_held(each))
             elif each.step not in ENDINGS:
                 found.setdefault(each.run, []).append(each.scope.name)
                 self.put(at_step(each, INTERRUPTED))
