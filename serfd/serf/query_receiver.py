@@ -174,6 +174,7 @@ class QueryReceiver:
         if is_internal and not self._internal.of(asked.addr).take(self._context.time.now):
             raise CommandError("too many answers to one address")
         heard.answered = True
+        heard.repeated = 0  # Requests that came before the answer could not repeat it.
         self._heard.answered((heard.message.ltime, heard.message.id))
         self._send(heard, encoded)
 

@@ -366,6 +366,16 @@ def test_a_query_sent_directly_again_gets_the_same_answer_again_at_most_twice() 
         assert [m.flags for _, m in again] == [IS_ACK, 0][: len(again)]
 
 
+def test_an_answer_that_took_long_is_sent_again_too() -> None:
+    one = OneNode("n2", "n3")
+    event = emitted(one, query())
+    for _ in range(2):
+        one.hear_serf(query(flags=NO_BROADCAST))
+    respond(one, event, b"x")
+    one.hear_serf(query(flags=NO_BROADCAST))
+    assert [m.payload for _, m in one.take_serf(QueryResponse)] == [b"x"]
+
+
 def test_the_answers_of_the_latest_queries_are_kept_to_be_sent_again() -> None:
     one = OneNode("n2", "n3")
     for number in range(REPEATABLE_MAX + 1):
