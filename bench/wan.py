@@ -20,7 +20,7 @@ from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
-from cluster import BIN, LIMIT, say, until
+from cluster import BIN, LIMIT, Streams, say, until
 
 from scripts.agent_process import command_of
 from serfd.client.connection import Connection
@@ -82,6 +82,8 @@ LINKS = {
 class Member:
     """An agent on its host. Its hooks write a line for each leave and failure."""
 
+    rpc = "127.0.0.1:7373"
+
     def __init__(self, kind: str, number: int, host: Host, folder: Path, settings: str) -> None:
         self.name = f"n{number}"
         self._host = host
@@ -95,7 +97,6 @@ class Member:
             *command_of("serf" if kind == "serf" else "serfd", BIN),
             f"-node={self.name}",
             f"-event-handler=member-leave,member-failed={script}",
-            "-event-handler=query:load=echo 1",
             "-retry-interval=1s",
         ]
         if kind == "init":
@@ -118,7 +119,11 @@ class Member:
             )
 
     def connect(self) -> Connection:
-        return self._host.call(Connection, "127.0.0.1:7373")
+        return self._host.call(Connection, self.rpc)
+
+    def answering(self) -> Streams:
+        """Return a client that answers every query."""
+        return self._host.call(lambda: Streams([self], "query", answer=b"yes"))
 
     def lists_all(self) -> bool:
         assert self._process.poll() is None, (self._folder / "log").read_text()
@@ -190,12 +195,15 @@ class Site:
     def answers(self, queries: int, interval: float = 4.0) -> float:
         """Let each host ask in turn; return the percentage of the others' answers that arrive."""
         arrived = 0
-        for number in range(queries):
-            member, next_at = self.members[number % len(NAMES)], time.monotonic() + interval
-            with member.connect() as client:
-                senders = {each["From"] for each in client.query("load")}
-            arrived += len(senders - {member.name})
-            time.sleep(max(0.0, next_at - time.monotonic()))
+        with ExitStack() as stack:
+            for member in self.members:
+                stack.enter_context(member.answering())
+            for number in range(queries):
+                member, next_at = self.members[number % len(NAMES)], time.monotonic() + interval
+                with member.connect() as client:
+                    senders = {each["From"] for each in client.query("load")}
+                arrived += len(senders - {member.name})
+                time.sleep(max(0.0, next_at - time.monotonic()))
         return 100 * arrived / (queries * (len(NAMES) - 1))
 
     def leave(self, leaver: Member, pool: ThreadPoolExecutor) -> float:
