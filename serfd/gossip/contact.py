@@ -193,7 +193,8 @@ class Contact:
         if now < self._checked_at + config.probe_timeout:
             return
         self._count_checks()
-        is_unanswered = self._prober.missed_at > self._prober.acked_at
+        # A late node waits so long for an ack that it would seem cut off before it misses one.
+        is_unanswered = self._prober.missed_at > self._prober.acked_at or self._lag.is_late
         if self.doubtful or (is_unanswered and self._silent_intervals > CHECK_AFTER_INTERVALS):
             self._check_connectivity()
         is_due = self.standing.wants_state and now >= self._state_asked_at + config.tcp_timeout

@@ -4,15 +4,16 @@ Lifeguard (Dadgar, Phillips, Currey 2017): a slow node should first suspect itse
 """
 
 import math
+from typing import Any
 
-from serfd.timers import Time
+from serfd.context import Context
 
 LATE_MIN = 0.2
 """Seconds after its deadline from which a timer counts as late."""
 HOLD_FACTOR = 4
-"""For how many times the delay of a late timer this node holds back afterwards."""
+"""How many times its delay each late timer adds to the time for which this node holds back."""
 HOLD_MAX = 5.0
-"""Seconds for which one late timer makes this node hold back, at most."""
+"""Seconds after its last late timer for which this node holds back, at most."""
 _TIMEOUT_STEPS = 1000
 """Steps in a second to which timeouts are rounded down, as in memberlist."""
 
@@ -42,10 +43,12 @@ class Lag:
     those pings alone fill the CPU, the overload outlasts its cause (spec/heartbeats 6).
     """
 
-    __slots__ = ("_repeat_by", "_time", "_until")
+    __slots__ = ("_noted_at", "_repeat_by", "_time", "_timers", "_until")
 
-    def __init__(self, time: Time) -> None:
-        self._time = time
+    def __init__(self, context: Context[Any]) -> None:
+        self._time = context.time
+        self._timers = context.timers
+        self._noted_at = -math.inf
         self._repeat_by = -math.inf
         """A late timer that was due before this time is not the first. One alone is a stall that
         is over, after which this node has CPU time again."""
@@ -56,15 +59,22 @@ class Lag:
         now = self._time.now
         if due is None or now - due < LATE_MIN:
             return
+        self._noted_at = now
         is_repeated = due < self._repeat_by
-        self._repeat_by = max(self._repeat_by, now + min(HOLD_FACTOR * (now - due), HOLD_MAX))
+        self._repeat_by = min(max(self._repeat_by, now) + HOLD_FACTOR * (now - due), now + HOLD_MAX)
         if is_repeated:
             self._until = self._repeat_by
 
     @property
     def is_late(self) -> bool:
-        """Whether this node holds back."""
-        return self._time.now < self._until
+        """Whether this node holds back.
+
+        After a stall, it reads its packets first, so a late timer counts before it has fired.
+        """
+        now, due = self._time.now, self._timers.earliest
+        if due is not None and self._noted_at <= due < min(self._repeat_by, now - LATE_MIN):
+            return True
+        return now < self._until
 
     def stretch(self, pause: float) -> float:
         """Return the seconds until a message is repeated: `pause`, or more in a late node."""

@@ -122,7 +122,7 @@ class Memberlist:
         context.sizes.add("bytes of streams", lambda: self._held.total, HELD_MAX)
         self._acks = acks = AwaitedAcks(context)
         self.symptoms = Symptoms(context)
-        self.lag = Lag(context.time)
+        self.lag = Lag(context)
         self.table = table = MemberTable(
             self.local,
             reclaim_time=config.dead_node_reclaim_time,
@@ -167,10 +167,11 @@ class Memberlist:
             delegate=delegate,
             dropped=self._dropped,
             symptoms=self.symptoms,
+            lag=self.lag,
             heard_again=self._heard_again,
             suspect_reached=self._suspect_reached,
         )
-        self.state_requests = StateRequests(context, config, table, self._exchanges)
+        self.state_requests = StateRequests(context, config, table, self._exchanges, self.lag)
         self.contact = Contact(
             context,
             config,

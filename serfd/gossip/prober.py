@@ -12,7 +12,7 @@ from serfd.effects import Address
 from serfd.gossip.acks import AwaitedAcks
 from serfd.gossip.deadlines import AckOverdue, Due, GossipContext, ProbeOverdue, RelayOverdue
 from serfd.gossip.dropped_input import DroppedInput
-from serfd.gossip.lifeguard import Awareness
+from serfd.gossip.lifeguard import Awareness, Lag
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.pacing import Pacing
 from serfd.gossip.peer import ADDRESS_SIZES, Peer, State, socket_address
@@ -72,6 +72,7 @@ class Prober:
         delegate: ProbeDelegate,
         dropped: DroppedInput,
         symptoms: Symptoms,
+        lag: Lag,
         heard_again: Callable[[], None],
         suspect_reached: Callable[[Peer], None],
     ) -> None:
@@ -89,6 +90,7 @@ class Prober:
         self._delegate = delegate
         self._dropped = dropped
         self._symptoms = symptoms
+        self._lag = lag
         self._heard_again = heard_again
         self._suspect_reached = suspect_reached
         self.awareness = Awareness(config.awareness_max_multiplier)
@@ -129,7 +131,10 @@ class Prober:
         peer = self._table.next_probed(now, self._context.rng)
         if peer is None:
             return
-        interval = self.awareness.scale(self._config.probe_interval)
+        # A late node reads the ack late, and to ask others would cost over ten packets more.
+        timeout = self._lag.stretch(self._config.probe_timeout)
+        extra = timeout - self._config.probe_timeout
+        interval = self.awareness.scale(self._config.probe_interval) + extra
         self._probe = probe = Probe(peer, self._probed.open(peer), now, interval)
         self._pacing.sent(probe.seq, peer, is_probe=True)
         if self.awareness.score:
@@ -138,7 +143,7 @@ class Prober:
             self.ping_suspect(probe.seq, peer)
         else:
             self.ping(probe.seq, peer.name, peer.address, with_gossip=True)
-        self._context.timers.set(AckOverdue(probe.seq), now + self._config.probe_timeout)
+        self._context.timers.set(AckOverdue(probe.seq), now + timeout)
 
     def unsent(self, to: Address) -> None:
         """A packet could not be sent there: do not wait for the ack of a ping that never left."""
@@ -251,8 +256,8 @@ class Prober:
     def _probe_acked(self, peer: Peer, ack: Ack) -> None:
         probe, now = self._probe, self._context.time.now
         assert probe is not None
-        if ack.payload and AckOverdue(ack.seq) in self._context.timers:
-            # Only a direct answer measures the distance between the two nodes.
+        if ack.payload and AckOverdue(ack.seq) in self._context.timers and not self._lag.is_late:
+            # Only a direct answer that is read in time measures the distance between the two nodes.
             self._delegate.ping_completed(peer, now - probe.started, ack.payload)
         self.acked_at = now
         peer.is_known = True

@@ -8,6 +8,7 @@ from serfd.config.settings import GossipConfig
 from serfd.effects import Address
 from serfd.gossip.deadlines import Due, GossipContext
 from serfd.gossip.exchanges import Exchanges
+from serfd.gossip.lifeguard import Lag
 from serfd.gossip.member_table import MemberTable
 from serfd.limits import Bucket
 
@@ -33,12 +34,19 @@ class StateRequests:
     """
 
     def __init__(
-        self, context: GossipContext, config: GossipConfig, table: MemberTable, exchanges: Exchanges
+        self,
+        context: GossipContext,
+        config: GossipConfig,
+        table: MemberTable,
+        exchanges: Exchanges,
+        lag: Lag,
     ) -> None:
         self._context = context
         self._config = config
         self._table = table
         self._exchanges = exchanges
+        self._lag = lag
+        self._started_at = -math.inf
         self._allowed = Bucket(REQUESTS_RATE, REQUESTS_BURST)
         self._asked_at: BoundedMap[Address, float] = context.sizes.mapping(
             "members asked for their state", ASKED_MAX
@@ -58,7 +66,8 @@ class StateRequests:
         """Exchange state now with the member at this address."""
         now = self._context.time.now
         is_repeated = now < self._asked_at.get(address, -math.inf) + self._config.probe_timeout
-        if not is_repeated and self._allowed.take(now):
+        if not is_repeated and now >= self._held_until and self._allowed.take(now):
+            self._started_at = now
             self._asked_at.renew(address, now)
             self._exchanges.push_pull(address, member=name)
 
@@ -83,14 +92,20 @@ class StateRequests:
             peer = min(chosen, key=lambda peer: peer.name in self._partners)
             self._partners.append(peer.name)
             self._allowed.charge(now, 1.0)
+            self._started_at = now
             self._exchanges.push_pull(peer.address, member=peer.name)
 
     def _bring_forward(self, delay: float) -> None:
         now, timers = self._context.time.now, self._context.timers
-        due = now + max(delay, self._allowed.missing(now) / REQUESTS_RATE)
+        due = max(now + max(delay, self._allowed.missing(now) / REQUESTS_RATE), self._held_until)
         planned = timers.deadline(Due.PUSH_PULL)
         if planned is None or due < planned:
             timers.set(Due.PUSH_PULL, due)
+
+    @property
+    def _held_until(self) -> float:
+        """When a node that holds back may start the next exchange, which is its costliest work."""
+        return self._started_at + self._config.tcp_timeout if self._lag.is_late else -math.inf
 
     @property
     def _interval_scale(self) -> int:

@@ -11,6 +11,8 @@ TIME_SLICE = 0.003
 """Seconds of CPU time after which a process gives way to the next, as in Linux."""
 INPUTS_BEFORE_ALARM = 64
 """Waiting inputs that a process handles before its timers, as in the daemon."""
+BYTES_LIKE_A_PACKET = 500
+"""Bytes on a stream that take as long to encode, compress and decode as one packet takes."""
 
 
 class SharedCpu:
@@ -51,9 +53,9 @@ class SharedCpu:
             self._alarms[process] = step
             inputs.insert(INPUTS_BEFORE_ALARM, step)
 
-    def charge(self) -> None:
-        """Count the CPU time of one input or one sent packet."""
-        self.used += self._cost
+    def charge(self, packets: float = 1) -> None:
+        """Count the CPU time of this many inputs or sent packets."""
+        self.used += packets * self._cost
 
     def _inputs_of(self, process: Process) -> deque[Step]:
         if not self._inputs:

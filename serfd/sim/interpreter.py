@@ -27,7 +27,7 @@ from serfd.effects import (
 from serfd.events import MemberEvent
 from serfd.sim import checks
 from serfd.sim.agenda import Agenda, Step
-from serfd.sim.cpu import SharedCpu
+from serfd.sim.cpu import BYTES_LIKE_A_PACKET, SharedCpu
 from serfd.sim.faults import Network
 from serfd.sim.process import End, IssuedCommand, Process
 from serfd.sim.record import Record
@@ -144,7 +144,7 @@ class Interpreter:
         if process.end is not None:
             return
         if process.backlog is not None:
-            process.backlog.append((self._give, (process, step, *args)))
+            process.backlog.append((self._handle, (process, step, *args)))
             return
         step(process, *args)
         self.settle(process)
@@ -240,6 +240,8 @@ class Interpreter:
                 sealed = process.sealed_part(data)
                 if sealed is not None:
                     record.fail_on(checks.stream_secrecy(sealed, self.processes))
+                if self.cpu is not None:
+                    self.cpu.charge(len(data) / BYTES_LIKE_A_PACKET)
                 self.streams.write(process, stream, data)
             case Close(stream):
                 record.effect(process, b"c", b"%d" % stream)

@@ -5,13 +5,14 @@ import math
 import pytest
 
 from serfd.ctl.agent_output import status_of, status_text
+from serfd.effects import Connect
 from serfd.events import Status
 from serfd.gossip import lifeguard
 from serfd.gossip.disputes import Dispute
 from serfd.gossip.lifeguard import HOLD_MAX
-from serfd.wire.swim_messages import Ping
+from serfd.wire.swim_messages import IndirectPing, Ping
 from serfd.wire.watch_messages import Heartbeat, Inquiry, encode
-from tests.one_node import OneNode
+from tests.one_node import OneNode, address
 from tests.ownership.test_many_leases import with_keys
 from tests.sim.clusters import make, seeds
 from tests.sim.test_correlated_failure import fast_cluster, keys
@@ -63,7 +64,7 @@ def late_node(*others, probe_interval=100.0):
     one.run_until(3, answering=others)
     one.node.wake(3)
     for _ in range(2):
-        one.node.memberlist.lag.note(one.now - 0.5)
+        one.node.memberlist.lag.note(one.now - 0.25)
     one.take(Ping)
     return one
 
@@ -198,13 +199,26 @@ def test_ballots_do_not_prolong_an_overload(serf_cluster):
 
 @pytest.mark.parametrize(
     ("stalls", "held"),
-    [([], 0), ([60], 0), ([0.19] * 5, 0), ([0.25, 0.25], 1), ([0.25, 60], HOLD_MAX)],
+    [([], 0), ([60], 0), ([0.19] * 5, 0), ([0.25, 60], HOLD_MAX)],
 )
 def test_a_node_holds_back_after_two_late_timers_for_a_limited_time(stalls, held):
     one = OneNode("n2")
     for seconds in stalls:
         stall(one, seconds)
     assert one.node.memberlist.lag.stretch(0) == pytest.approx(held)
+
+
+def test_the_delays_of_late_timers_add_up():
+    assert late_node("n2").node.memberlist.lag.stretch(0) == 4 * (0.25 + 0.25)
+
+
+def test_a_second_stall_counts_while_the_node_reads_what_has_arrived_meanwhile():
+    one = OneNode("n2")
+    stall(one, 1)
+    assert not one.node.memberlist.lag.is_late
+    one.now += 30
+    one.hear(Ping(1, "n1"))
+    assert one.node.memberlist.lag.is_late
 
 
 def test_stalls_that_are_far_apart_do_not_add_up():
@@ -244,6 +258,36 @@ def test_a_late_node_pings_a_disputed_member_less_often():
     for until, pings in ((4.99, 1), (6, 4)):
         one.run_until(until)
         assert [ping.seq for _, ping in one.take(Ping)].count(dispute.seq) == pings
+
+
+def test_a_late_node_waits_longer_for_an_ack_before_it_asks_others():
+    one = late_node("n2", "n3", probe_interval=1.0)
+    one.run_until(4.99)
+    assert not one.take(IndirectPing)
+    one.run_until(5.01)
+    assert one.take(IndirectPing)
+
+
+def test_a_late_node_whose_probe_waits_for_a_dead_member_does_not_seem_cut_off():
+    one = late_node("n2", "n3", probe_interval=1.0)
+    for tenth in range(31, 120):
+        one.run_until(tenth / 10, answering=["n3"])
+        one.node.memberlist.lag.note(one.now - 1)
+        assert not one.node.memberlist.contact.is_lost
+
+
+def test_a_late_node_exchanges_state_with_one_member_at_a_time():
+    one = late_node(*(others := ["n2", "n3", "n4"]))
+    requests = one.node.memberlist.state_requests
+    for name in others:
+        requests.ask(address(name))
+    requests.ask_any()
+    one.run_until(4.99)
+    assert len(one.take_effects(Connect)) == 1
+    one.node.wake(5.1)
+    for name in others:
+        requests.ask(address(name))
+    assert len(one.take_effects(Connect)) == 3
 
 
 def test_status_shows_that_a_node_holds_back_while_it_does():
