@@ -160,8 +160,10 @@ def test_a_member_that_is_late_itself_repeats_a_request_less_often(shop):
     assert timed(cluster, lambda: request(asker, "n2", ECHO, 1)) == (NoAnswer.SILENT, 2)
     assert len(arrived) == 5
     arrived.clear()
-    for _ in range(2):  # two late timers
-        cluster.simulation.processes["n1"].node.memberlist.lag.note(cluster.now - 1)
+    node = cluster.simulation.processes["n1"].node
+    node.wake(cluster.now)
+    for _ in range(2):  # two late timers, after which it holds back for 1.7 s
+        node.memberlist.lag.note(cluster.now - 0.21)
     assert timed(cluster, lambda: request(asker, "n2", ECHO, 1)) == (NoAnswer.SILENT, 2)
     assert len(arrived) < 5
     assert arrived[1] - arrived[0] > 1
