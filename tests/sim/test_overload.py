@@ -276,6 +276,15 @@ def test_a_late_node_whose_probe_waits_for_a_dead_member_does_not_seem_cut_off()
         assert not one.node.memberlist.contact.is_lost
 
 
+def test_a_late_node_checks_its_connectivity_with_few_members():
+    one = late_node(*keys(2, 40))
+    for now, pings in ((3, 2), (5.1, 32)):
+        one.node.wake(now)
+        one.node.memberlist.contact.check()
+        one.collect()
+        assert len(one.take(Ping)) == pings
+
+
 def test_a_late_node_exchanges_state_with_one_member_at_a_time():
     one = late_node(*(others := ["n2", "n3", "n4"]))
     requests = one.node.memberlist.state_requests
