@@ -154,7 +154,6 @@ def test_with_retries_a_member_that_crashes_before_its_job_returns_by_itself(sit
     with site.cluster.errors_allowed():
         site.cluster.fail("n2")
         site.cluster.restart("n2")
-    assert site.problems("n2"), "the deploy has failed all the same"
     run(site, HOLD_TIME + 5)
     assert (site.runs, site.served().get("n2")) == ([], 1 if retries else None)
 

@@ -173,6 +173,9 @@ class CatchUp:
         if self._withdrawals.is_held(service) and not keeps_hold(facts):
             self._withdrawals.end_hold(service)
             facts = self._facts(target)  # its instances may serve now
+        if facts.is_informed and self._needs_no_job(target):
+            retrying = [name for name, job in self._jobs.items() if job.converge_retry]
+            self._withdrawals.end_failed(service, retrying)
         self._facts_then = facts
         self._course = decided = course(facts)
         if decided is Course.SERVE and target.job:
@@ -189,6 +192,16 @@ class CatchUp:
         elif decided is Course.STOP and target.job and (left := self._recovery_left(target.job)):
             self._timer.set_within(left)
         self._act(target, decided, facts)
+
+    def _needs_no_job(self, target: _Target) -> bool:
+        """Whether this member has the wanted version, so that no catch-up will end a withdrawal.
+
+        A run leaves one nevertheless if serfd crashes before the job, or if the instances turn
+        critical while they return.
+        """
+        if target.record is None or target.difference or self._is_attempting:
+            return False
+        return self.standing(target.record.id) is Standing.CURRENT
 
     def _act(self, target: _Target, decided: Course, facts: Facts) -> None:
         if self._is_attempting:

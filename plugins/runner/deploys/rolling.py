@@ -341,7 +341,7 @@ class Deploys:
         agent, ledger = self._agent, self._ledger
         texts = {
             run: f"serfd has restarted; {named(instances)} stays in maintenance"
-            for run, instances in self._withdrawals.mark_interrupted(self._may_return).items()
+            for run, instances in self._withdrawals.mark_interrupted().items()
         }
         for run, text in texts.items():
             agent.logger.error("Deploy %s was interrupted: %s", run, text)
@@ -357,20 +357,9 @@ class Deploys:
                 ledger.note(run, agent.name, entry)
                 self._interrupted[run] = entry, run in texts
                 if record.job in self._jobs:
-                    withdrawals = self._withdrawals.of(record.service)
-                    is_withdrawn = any(each.step != HELD for each in withdrawals)
+                    is_withdrawn = bool(self._withdrawals.of(record.service))
                     cause = failure_text(record, why, rollback=ledger.rollback_of(record))
                     self._outcomes.deploy_failed(record.job, cause, is_problem=not is_withdrawn)
-
-    def _may_return(self, name: str) -> bool:
-        """Whether a service that this job had withdrawn at a crash returns without an operator.
-
-        If the crash has come before or after the job, no catch-up would end that withdrawal.
-        """
-        job = self._jobs.get(name)
-        if job is None or not job.converge_retry:
-            return False
-        return self._ledger.installed(job.drain.lower()).is_complete
 
     def _report_interrupted(self, trust: Trust) -> None:
         while trust and self._interrupted:

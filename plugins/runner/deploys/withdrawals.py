@@ -4,7 +4,7 @@ serfd stores each withdrawal with its run and its step, so no crash can leave an
 without saying why.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -38,11 +38,6 @@ def at_step(withdrawal: Withdrawal, step: str, *, is_catch_up: bool = False) -> 
     return replace(
         withdrawal, step=str(step), reason=f"deploy {withdrawal.run} {how} (job {withdrawal.job})"
     )
-
-
-def _held(withdrawal: Withdrawal) -> Withdrawal:
-    reason = "it may have missed a deploy, and returns when it has the right version"
-    return replace(withdrawal, run="", step=HELD, reason=reason)
 
 
 def named(instances: Iterable[str]) -> str:
@@ -123,7 +118,8 @@ class Withdrawals:
         Does nothing if a deploy has withdrawn the service already.
         """
         if not self.of(self._services[job]):
-            self.put(_held(self.new("", job)))
+            reason = "it may have missed a deploy, and returns when it has the right version"
+            self.put(replace(self.new("", job), step=HELD, reason=reason))
 
     def is_held(self, service: str) -> bool:
         """Whether a service is kept out of use because this member may have missed a deploy."""
@@ -139,19 +135,22 @@ class Withdrawals:
             if each.step == HELD:
                 self.release(each)
 
-    def mark_interrupted(self, may_return: Callable[[str], bool]) -> dict[str, list[str]]:
+    def end_failed(self, service: str, jobs: Collection[str]) -> None:
+        """End the withdrawals of a service that failed or interrupted runs of these jobs left."""
+        for each in self.of(service):
+            if each.step in ENDINGS and each.job in jobs:
+                self.release(each)
+
+    def mark_interrupted(self) -> dict[str, list[str]]:
         """At the plugin's start, mark the withdrawals of unfinished runs as interrupted.
 
-        If `may_return` is true of a withdrawal's job, the service is only held, as by `hold`.
-        Return the names of what each of the other runs has withdrawn, by the run's id.
+        Return the names of what each such run has withdrawn, by the run's id.
         """
         found: dict[str, list[str]] = {}
         for each in self._all():
             if each.step == HELD:
                 if each.job not in self._services:
                     self.release(each)
-            elif each.step not in ENDINGS and may_return(each.job):
-                self.put(_held(each))
             elif each.step not in ENDINGS:
                 found.setdefault(each.run, []).append(each.scope.name)
                 self.put(at_step(each, INTERRUPTED))
