@@ -153,7 +153,7 @@ class QuerySender:
         self._context.timers.set(
             QueryOver(message.ltime), self._context.time.now + max(0.0, timeout)
         )
-        self._ask_again_later(message)
+        self._ask_again_in(_pause(timeout), message.ltime)
         self._receiver.heard(message)
         if memberlist.table.anyone_else:
             memberlist.outbox.add(Topic.QUERY, encoded)
@@ -207,10 +207,11 @@ class QuerySender:
             if record is not None and name != self._own_name:
                 self._memberlist.send_user(again, record.peer.address)
         asked.asked_again += 1
+        pause = _pause(message.timeout_ns / 1e9)
         if asked.asked_again < ASKED_AGAIN_MAX:
-            self._ask_again_later(message)
-        elif asked.asked_again < ASKED_AGAIN_LOSSY_MAX and self._may_insist:
-            self._ask_again_later(message, share=0.5)
+            self._ask_again_in(pause, ltime)
+        elif asked.asked_again < ASKED_AGAIN_LOSSY_MAX and self._memberlist.is_lossy:
+            self._ask_again_in(self._memberlist.lag.stretch(pause / 2), ltime)
 
     def over(self, ltime: int) -> None:
         """End a query of this node: all members have answered, or its deadline has passed."""
@@ -232,14 +233,8 @@ class QuerySender:
             if asked.is_answered:
                 self.over(ltime)
 
-    @property
-    def _may_insist(self) -> bool:
-        """Whether answers are probably missing because of loss, and not for lack of CPU time."""
-        return self._memberlist.is_lossy and not self._memberlist.lag.is_late
-
-    def _ask_again_later(self, message: QueryMessage, *, share: float = 1.0) -> None:
-        pause = min(ASK_AGAIN_AFTER, max(0.0, message.timeout_ns / 1e9) / 4)
-        self._context.timers.set(AskAgain(message.ltime), self._context.time.now + share * pause)
+    def _ask_again_in(self, seconds: float, ltime: int) -> None:
+        self._context.timers.set(AskAgain(ltime), self._context.time.now + seconds)
 
     def _close(self, ltime: int) -> OpenQuery:
         self._context.timers.cancel(QueryOver(ltime))
@@ -263,3 +258,8 @@ class QuerySender:
     def _compile_for_owner(self, pattern: bytes) -> bool:
         self._receiver.compile_budget.allow(pattern)
         return True
+
+
+def _pause(timeout: float) -> float:
+    """Return the seconds after which a query with this timeout is sent again."""
+    return min(ASK_AGAIN_AFTER, max(0.0, timeout) / 4)

@@ -323,7 +323,7 @@ def test_members_that_have_not_answered_are_asked_again_twice() -> None:
 
 
 @pytest.mark.parametrize(
-    ("lateness", "expected"), [(0.0, [0.75, 1.5, 1.875, 2.25, 2.625]), (0.2, [0.75, 1.5])]
+    ("lateness", "expected"), [(0.0, [0.75, 1.5, 1.875, 2.25, 2.625]), (2.0, [0.75, 1.5])]
 )
 def test_a_node_that_loses_packets_asks_more_often_unless_it_is_late(lateness, expected) -> None:
     one = OneNode("n2", "n3")
@@ -334,7 +334,7 @@ def test_a_node_that_loses_packets_asks_more_often_unless_it_is_late(lateness, e
     times = []
     while one.now < began + 2.9:
         one.run_until(one.now + 0.01, answering=["n2", "n3"])
-        one.node.memberlist.lag.note(one.now - lateness - 0.01 if lateness else None)
+        one.node.memberlist.lag.note(one.now - lateness)
         times += [
             one.now - began for to, m in one.take_serf(QueryMessage) if m.flags and to == "n2"
         ]
