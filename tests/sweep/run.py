@@ -20,7 +20,7 @@ from serfd.sim.process import MET, End
 from serfd.sim.truth import Shares, Spell, Truth
 from serfd.testing.virtual_machine import EPOCH
 from tests.sweep import deploy_audits, mirrors, operators
-from tests.sweep.audits import REACTION, RECOVERY, Audit, Complaint
+from tests.sweep.audits import REACTION, RECOVERY, STARTUP, Audit, Complaint
 from tests.sweep.fitness import Fitness
 from tests.sweep.fleet import Fleet
 from tests.sweep.mishaps import DISK, MAINTENANCE
@@ -188,9 +188,10 @@ class Run:
 
     def _backends(self):
         def cannot_list(reader, now):
-            return any(who == reader and since <= now <= until for who, since, until in spoiled)
+            return any(who == reader and since <= now <= until for who, since, until in excused)
 
-        fleet, audit, spoiled = self.fleet, self._new_audit(self.shares), list(self._spoiled())
+        fleet, audit = self.fleet, self._new_audit(self.shares)
+        excused = [*self._spoiled(), *self._early_joins()]
         for one in fleet.mishaps.all:
             if one.kind == MAINTENANCE:  # such a backend is not healthy
                 audit.truth.spells.append(Spell(Kind.MUTE, (one.who,), one.since, one.until))
@@ -207,6 +208,17 @@ class Run:
         for one in self.fleet.mishaps.all:
             if one.kind == DISK and isinstance(self.fleet.machines[one.who].output, File):
                 yield one.who, one.since, self._restored_by(one.who, one.until)
+
+    def _early_joins(self):
+        """Yield the daemons that have met others before a slow member, and the time in between.
+
+        Say n1 and n2 restart, and meet each other. Neither can tell whether n0 is dead or slow.
+        """
+        fleet = self.fleet
+        for slow, process in product(fleet.slow_links, fleet.started):
+            met_at, (key,) = fleet.met_at(process), slow.who
+            if process.key != key and slow.since <= met_at <= slow.until:
+                yield process.key, met_at, min(fleet.met_at(process, key), met_at + STARTUP)
 
     def _restored_by(self, key, since):
         """Return when a daemon has had the time to write its file; it has none while paused."""
