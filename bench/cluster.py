@@ -191,7 +191,7 @@ class Streams:
 class _Connection:
     """One RPC connection with one stream."""
 
-    _STREAM, _STOP = 1, 2
+    _STREAM, _STOP, _RESPOND = 1, 2, 3
 
     def __init__(self, agent: Agent, wanted: str, answer: bytes | None) -> None:
         self.told: list[Told] = []
@@ -219,10 +219,11 @@ class _Connection:
                 self._record_follows = False
                 self.told.append(Told(now, value))
                 if self._answer is not None:
-                    self._ask("respond", 3, {"ID": value["ID"], "Payload": self._answer})
+                    answer = {"ID": value["ID"], "Payload": self._answer}
+                    self._ask("respond", self._RESPOND, answer)
             elif value["Seq"] == self._STREAM and self._STREAM in self._answered:
                 self._record_follows = True
-            else:
+            elif value["Seq"] != self._RESPOND:  # The asker notices if an answer was too late.
                 assert not value["Error"], value
                 self._answered.add(value["Seq"])
         return bool(data)
