@@ -27,14 +27,20 @@ def is_user_event(name: str) -> Callable[[dict[str, Any]], bool]:
 def test_an_event_from_serf_is_on_the_streams_of_all_agents(agents):
     four = agents.cluster(FOUR)
     streams = {name: Records(agent) for name, agent in four.items()}
-    sent = run("serf", "event", f"-rpc-addr={four['s1'].rpc_addr}", "deploy", "v 1.2")
-    assert (sent.returncode, sent.stdout) == (
-        0,
-        "Event 'deploy' dispatched! Coalescing enabled: true\n",
-    )
-    for name, records in streams.items():
-        got = records.wait(f"deploy on {name}", is_user_event("deploy"))
-        assert (bytes(got["Payload"]), got["Coalesce"]) == (b"v 1.2", True)
+    # An exchange of state may overtake the gossip, and does not carry the flag (spec/serf).
+    without_flag = set(streams)
+    for event in ("deploy", "deploy2", "deploy3"):
+        sent = run("serf", "event", f"-rpc-addr={four['s1'].rpc_addr}", event, "v 1.2")
+        assert (sent.returncode, sent.stdout) == (
+            0,
+            f"Event '{event}' dispatched! Coalescing enabled: true\n",
+        )
+        for name, records in streams.items():
+            got = records.wait(f"{event} on {name}", is_user_event(event))
+            assert bytes(got["Payload"]) == b"v 1.2"
+            if got["Coalesce"]:
+                without_flag.discard(name)
+    assert not without_flag
 
 
 def test_a_query_between_serf_agents_is_answered_in_a_cluster_with_serfd(agents):
