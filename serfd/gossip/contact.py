@@ -20,8 +20,9 @@ from serfd.gossip.acks import AwaitedAcks
 from serfd.gossip.deadlines import GossipContext
 from serfd.gossip.lifeguard import Lag
 from serfd.gossip.member_table import MemberTable
+from serfd.gossip.pacing import Pacing
 from serfd.gossip.peer import Peer, State
-from serfd.gossip.prober import SILENCE_INTERVALS, Prober
+from serfd.gossip.prober import Prober
 from serfd.gossip.standing import Standing
 from serfd.gossip.state_requests import StateRequests
 from serfd.limits import Bucket
@@ -62,6 +63,7 @@ class Contact:
         table: MemberTable,
         *,
         acks: AwaitedAcks,
+        pacing: Pacing,
         prober: Prober,
         requests: StateRequests,
         lag: Lag,
@@ -69,6 +71,7 @@ class Contact:
         self._context = context
         self._config = config
         self._table = table
+        self._pacing = pacing
         self._prober = prober
         self._requests = requests
         self._lag = lag
@@ -91,13 +94,12 @@ class Contact:
     @property
     def is_lost(self) -> bool:
         """Whether nobody has answered for so long that a connectivity check has failed too."""
-        return self._silent_intervals > SILENCE_INTERVALS
+        return self._context.time.now - self._prober.answered_at > self._prober.silence_max
 
     @property
     def is_deaf(self) -> bool:
         """Whether no packet has arrived for as long, so that no refutation can have either."""
-        silence = self._context.time.now - self._prober.packet_at
-        return silence > SILENCE_INTERVALS * self._config.probe_interval
+        return self._context.time.now - self._prober.packet_at > self._prober.silence_max
 
     def expect_state(self) -> None:
         """This node belongs to a cluster that it has not met since it started."""
@@ -202,6 +204,14 @@ class Contact:
             self._state_asked_at = now
             self._requests.ask_any()
 
+    def acked_late(self, peer: Peer, ack: Ack) -> None:
+        """A member has answered a ping whose probe or check is over, so this node is still heard.
+
+        A node that is short of CPU time reads refutations as late, and must doubt its verdicts.
+        """
+        if not self._lag.is_late:
+            self._acked(peer, ack)
+
     def _acked(self, peer: Peer, _: Ack) -> None:
         self._prober.answered(peer)
         if self.standing.wants_state or peer.name in self.doubtful:
@@ -245,8 +255,12 @@ class Contact:
         if (last := prober.answered_by) is not None and last.is_present and last not in present:
             present.append(last)
         for peer in present * min(REPEATS_MAX, max(1, count // max(1, len(present)))):
-            prober.ping(self._pings.open(peer), peer.name, peer.address)
+            prober.ping(self._open_ping(peer), peer.name, peer.address)
         for peer, _ in islice(self.doubtful.values(), count):
-            prober.ping_suspect(self._pings.open(peer), peer)
+            prober.ping_suspect(self._open_ping(peer), peer)
             if self.is_deaf and not self.is_lost:
                 self._requests.ask(peer.address, peer.name)
+
+    def _open_ping(self, peer: Peer) -> int:
+        self._pacing.sent(seq := self._pings.open(peer), peer)
+        return seq

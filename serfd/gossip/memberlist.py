@@ -177,6 +177,7 @@ class Memberlist:
             config,
             table,
             acks=acks,
+            pacing=self.pacing,
             prober=self._prober,
             requests=self.state_requests,
             lag=self.lag,
@@ -545,7 +546,9 @@ class Memberlist:
                 self.contact.pinged_by(ping.source_node, source)
 
     def _acked(self, ack: Ack, source: Address) -> None:
-        self.pacing.acked(ack)
+        peer = self.pacing.acked(ack)
+        if peer is not None and ack.seq not in self._acks.by_seq:
+            self.contact.acked_late(peer, ack)
         try:
             self._acks.received(ack)
         except WireError as error:  # The answer in its payload is invalid.

@@ -63,6 +63,11 @@ class Pacing:
             return 0.0
         return max(peer.round_trip if peer and peer.is_present else 0.0, self._of_last_probe)
 
+    def ack_delay(self, peer: Peer | None) -> float:
+        """Return the seconds of a member's round trip if that outlasts a probe; otherwise 0."""
+        seconds = 0.0 if peer is None or self._lag.is_late else peer.round_trip
+        return seconds if seconds > self._config.probe_interval else 0.0
+
     def sent(self, seq: int, peer: Peer, *, is_probe: bool = False) -> None:
         """Measure the round trip of a ping that its receiver acks at once."""
         now, timed = self._time.now, self._timed
@@ -70,19 +75,21 @@ class Pacing:
             timed.popitem(last=False)
         timed[seq] = peer, now, is_probe
 
-    def acked(self, ack: Ack) -> None:
-        """An ack has arrived, in time or not."""
+    def acked(self, ack: Ack) -> Peer | None:
+        """An ack has arrived, in time or not. Return the member whose round trip it measures."""
         if (timed := self._timed.get(ack.seq)) is None:
-            return
+            return None
         peer, sent_at, is_probe = timed
         seconds, config = self._time.now - sent_at, self._config
         # The direct ping was lost, and another member has relayed this ack, which drops a payload.
         is_relayed = not ack.payload and config.probe_timeout <= seconds < config.probe_interval
-        if seconds <= MEASURED_MAX and not is_relayed:
-            del self._timed[ack.seq]
-            self.measured(peer.name, seconds)
-            if is_probe:
-                self._of_last_probe = seconds
+        if seconds > MEASURED_MAX or is_relayed:
+            return None
+        del self._timed[ack.seq]
+        self.measured(peer.name, seconds)
+        if is_probe:
+            self._of_last_probe = seconds
+        return peer
 
     def measured(self, name: str, seconds: float) -> None:
         """A round trip to a member has taken this long."""

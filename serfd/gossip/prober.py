@@ -239,6 +239,15 @@ class Prober:
 
     # Answers to this node's pings.
 
+    @property
+    def silence_max(self) -> float:
+        """Seconds without an answer after which this node assumes that it was not heard.
+
+        The member that answered last may be the only one left, so its acks get the time they need.
+        """
+        delay = self._pacing.ack_delay(self.answered_by)
+        return SILENCE_INTERVALS * self._config.probe_interval + delay
+
     def nacked(self, seq: int) -> None:
         """A member reports that it could not reach the probed one either."""
         if self._probe is not None and self._probe.seq == seq:
@@ -250,7 +259,7 @@ class Prober:
         silence = self._context.time.now - self.answered_at
         self.answered_at = self._context.time.now
         self.answered_by = peer or self.answered_by
-        if silence > SILENCE_INTERVALS * self._config.probe_interval:
+        if silence > self.silence_max:
             self._heard_again()
 
     def _probe_acked(self, peer: Peer, ack: Ack) -> None:

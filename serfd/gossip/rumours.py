@@ -473,7 +473,8 @@ class Rumours:
         assert peer is not None
         self._questions.close(suspicion.question)
         question = self._questions.open(name)
-        suspicion.ask(question, self._context.time.now, patience=self._config.probe_timeout)
+        patience = self._config.probe_timeout + self._pacing.ack_delay(peer)
+        suspicion.ask(question, self._context.time.now, patience=patience)
         self._prober.ping_suspect(question, peer)
         self._set_suspicion_timer(name, suspicion)
 

@@ -7,6 +7,8 @@ from serfd.agent.problem_list import ProblemList
 from serfd.events import Status
 from serfd.serf.service_fetches import PAUSE_MAX
 from serfd.serf.services import WAIT_MAX
+from serfd.wire.swim_messages import Suspect
+from tests.one_node import OneNode
 from tests.sim.clusters import make, seeds
 from tests.sim.test_services import API, WEB, publish, seen, spread
 
@@ -43,6 +45,48 @@ def test_a_member_that_returns_on_a_slow_link_is_believed_and_not_failed_again(s
         for _ in range(15):
             assert {each.node.member("n2").status for each in cluster.running} == {Status.ALIVE}
             cluster.pass_time(1)
+
+
+@pytest.mark.parametrize("slow_for", [0, 10, 11, 12, 13])
+@pytest.mark.parametrize("seed", seeds(1, 2, 3))
+def test_a_member_whose_only_living_peer_is_slow_keeps_trusting_its_view(seed, slow_for):
+    cluster = make(3, seed)
+    with cluster.slow("n2", 1.0):
+        cluster.pass_time(slow_for)
+        cluster.kill("n1")
+        cluster.pass_time(5)
+        for _ in range(100):
+            for each in cluster.running:
+                assert each.node.trust
+                assert not each.node.memberlist.contact.is_lost
+            cluster.pass_time(0.2)
+        assert cluster.statuses("n1") == {Status.FAILED}
+
+
+@pytest.mark.parametrize("seed", seeds(1, 2, 3))
+def test_a_slow_member_that_is_cut_off_distrusts_its_view_before_it_lists_a_failure(seed):
+    cluster = make(3, seed)
+    node, others = cluster.processes["n2"].node, ["n0", "n1"]
+
+    def lists_a_failure():
+        return any(node.member(name).status is Status.FAILED for name in others)
+
+    with cluster.slow("n2", 1.0):
+        cluster.pass_time(10)
+        with cluster.cut(["n2"], others):
+            cluster.run_until(lists_a_failure, 30, every=0.05)
+            assert not node.trust
+
+
+@pytest.mark.parametrize(("round_trip", "verdict_after"), [(0.001, 4.0), (2.0, 6.0)])
+def test_the_last_ping_to_a_suspect_waits_for_a_slow_round_trip(round_trip, verdict_after):
+    one = OneNode("n2", "n3")
+    one.node.memberlist.pacing.measured("n2", round_trip)
+    one.hear(Suspect(1, "n2", "n3"))
+    one.run_until(verdict_after - 0.1, answering=["n3"])
+    assert one.node.member("n2").status is Status.ALIVE
+    one.run_until(verdict_after + 0.1, answering=["n3"])
+    assert one.node.member("n2").status is Status.FAILED
 
 
 def test_on_a_lan_a_member_that_cannot_be_fetched_from_is_waited_for_no_longer():
