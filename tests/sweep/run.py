@@ -20,9 +20,10 @@ from serfd.sim.process import MET, End
 from serfd.sim.truth import Shares, Spell, Truth
 from serfd.testing.virtual_machine import EPOCH
 from tests.sweep import deploy_audits, mirrors, operators
-from tests.sweep.audits import REACTION, RECOVERY, STARTUP, Audit, Complaint
+from tests.sweep.audits import REACTION, RECOVERY, Audit, Complaint
 from tests.sweep.fitness import Fitness
 from tests.sweep.fleet import Fleet
+from tests.sweep.links import ROUND_TRIP
 from tests.sweep.mishaps import DISK, MAINTENANCE
 from tests.sweep.outputs import File
 from tests.sweep.ownership import TIMEOUT, Outage, Ownership
@@ -212,13 +213,14 @@ class Run:
     def _early_joins(self):
         """Yield the daemons that have met others before a slow member, and the time in between.
 
-        Say n1 and n2 restart, and meet each other. Neither can tell whether n0 is dead or slow.
+        Say n1 and n2 restart, and meet each other. Neither can tell whether n0 is dead or slow
+        until its state can have arrived: TCP takes one round trip to connect, and one to ask.
         """
         fleet = self.fleet
         for slow, process in product(fleet.slow_links, fleet.started):
             met_at, (key,) = fleet.met_at(process), slow.who
             if process.key != key and slow.since <= met_at <= slow.until:
-                yield process.key, met_at, min(fleet.met_at(process, key), met_at + STARTUP)
+                yield process.key, met_at, min(fleet.met_at(process, key), met_at + 2 * ROUND_TRIP)
 
     def _restored_by(self, key, since):
         """Return when a daemon has had the time to write its file; it has none while paused."""
