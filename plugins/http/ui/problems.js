@@ -38,10 +38,10 @@ export class ClusterProblems extends HTMLElement {
         h("span", {}, `${status.answered} of ${counted(asked, "member")} answered`)),
       status.doubt && finding("warning", "This node cannot tell what is down", `${status.doubt}. Wait, or open another member.`),
       section("Services", services, (each) => service(each, instancesOf(each, status.outages).flatMap(resultsOf))),
-      section("Failed members", status.failed, (name) => failed(name, store, resultsOf(`member ${name}`))),
-      section("Problems", status.problems.filter((each) => !each.due_to), (each) => problem(each, resultsOf(`${each.kind} ${each.subject}`))),
+      section("Failed members", status.failed, (name) => failed(name, store, resultsOf(problemId("member", name)))),
+      section("Problems", status.problems.filter((each) => !each.due_to), (each) => problem(each, resultsOf(problemId(each.kind, each.subject)))),
       section("Not heard", unheard(status), ([state, names, text]) => finding(state, [members(names), `: ${text}`])),
-      section("Switched off during maintenance", status.switched_off, (name) => switchedOff(name, resultsOf(`member ${name}`))),
+      section("Switched off during maintenance", status.switched_off, (name) => switchedOff(name, resultsOf(problemId("member", name)))),
       section("In maintenance", status.maintenance, maintenance),
       section("Deploys under way", status.deploys, deploy),
     ].filter(Boolean);
@@ -62,6 +62,9 @@ const finding = (state, text, remedy, ...buttons) =>
 
 const members = (names) => some(names, (member) => link({ view: "problems", member }, member));
 
+/** Return the `due_to` of the problems that follow from this one, as serfd/problem_ids.py builds it. */
+const problemId = (kind, subject) => `${kind} ${subject}`;
+
 /** Return a function that draws the problems which follow from a cause, the first time it is named. */
 function resultsIn(problems) {
   const byCause = Map.groupBy(problems, (each) => each.due_to);
@@ -80,7 +83,7 @@ function problem({ severity, cause, remedy, members: names, nodes, is_outage: is
 /** Return the names by which problems refer to a service's instances that are down. */
 const instancesOf = ({ name }, outages) =>
   outages.filter((each) => each.instance && each.service === name.toLowerCase())
-    .map(({ service: key, instance, member }) => `instance ${key}/${instance} on ${member}`);
+    .map(({ service: key, instance, member }) => problemId("instance", `${key}/${instance} on ${member}`));
 
 function service({ name, count, isDown, critical }, results) {
   const places = some(critical, ({ node, id }) =>
