@@ -221,8 +221,9 @@ class LeaseProblems:
             remedy = "start another member, or let the setting `alone_after` end the wait"
         elif state.phase is Phase.LOOKING and len(answering) < quorum:
             kind = "quorum"
-            verb = "answers" if len(answering) == 1 else "answer"
-            why = f"its quorum is {quorum}, and of its voters only {', '.join(answering)} {verb}"
+            who = f"only {', '.join(answering)}" if answering else "none"
+            verb = "answer" if len(answering) > 1 else "answers"
+            why = f"its quorum is {quorum}, and of its voters {who} {verb}"
             remedy = "start the other voters, or check that UDP reaches them: run serfctl doctor"
             failed = down.intersection(view.voters)
             if max(len(view.voters), state.known.terms.members) - len(failed) < quorum:

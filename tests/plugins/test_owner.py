@@ -1,11 +1,13 @@
 """The plugin `owner` on all nodes of simulated clusters."""
 
 from itertools import product
+from unittest import mock
 
 import pytest
 
 from serfd.config.settings import Config
 from serfd.hooks import ConfigError, Holder, HolderError, OwnedSettings, Status, Trust, hookimpl
+from serfd.ownership.protocol.knowledge import Knowledge
 from serfd.sim.cluster import Cluster
 from tests.plugins.http_clients import TOKENS, get
 from tests.sim.clusters import seeds
@@ -465,6 +467,19 @@ def test_a_majority_takes_over_from_a_holder_that_only_other_members_reach(serf_
         assert story[1][1] - began < 9
         assert problems(cluster, "n1") == [
             "quick x has no holder: its quorum is 2, and of its voters only n1 answers"
+        ]
+
+
+def test_a_candidate_whose_own_vote_is_stale_too_says_that_no_voter_answers(serf_cluster):
+    cluster = serf_cluster(3)
+    quick(cluster)
+    cluster.fail("n2")
+    cluster.fail("n3")
+    cluster.run(30)
+    with mock.patch.object(Knowledge, "is_fresh", return_value=False):
+        cluster.run(5)
+        assert problems(cluster, "n1") == [
+            "quick x has no holder: its quorum is 2, and of its voters none answers"
         ]
 
 
