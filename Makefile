@@ -28,6 +28,8 @@ FEW_EXAMPLES = --hypothesis-profile fast
 check test: export BRIEF = --brief $(FEW_EXAMPLES)
 # The files that use a mark. To collect all tests would take each of pytest's processes several seconds.
 marked = $(sort $(shell grep -rlw --include 'test_*.py' 'mark\.$(1)' tests))
+# Of those, the ones that are not marked `long` or `interop` as a whole.
+short = $(shell grep -LE '^pytestmark = .*mark\.(long|interop)' $(call marked,$(1)))
 
 # The stages, which scripts/stages runs in turn. Targets that are joined by + run at the same time, and so
 # do the lanes that a / separates. `wheel` and `test-site` share a lane, because both build in dist.
@@ -119,7 +121,7 @@ test-fast: .venv/dev
 	$(BIN)/pytest $(COMPUTE) $(FAST) $(BRIEF)
 
 test-daemons: .venv/dev
-	@$(BIN)/pytest $(WAIT) -m "daemon and not interop and not long and not series" $(BRIEF) $(call marked,daemon)
+	@$(BIN)/pytest $(WAIT) -m "daemon and not interop and not long and not series" $(BRIEF) $(call short,daemon)
 
 test-slow: .venv/dev
 	$(BIN)/pytest $(COMPUTE) -m "slow and $(NO_PROGRAMS) and not series"

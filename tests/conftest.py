@@ -2,8 +2,10 @@
 
 import gc
 import logging
+import re
 import signal
 import sys
+from pathlib import Path
 
 import pytest
 from hypothesis import settings
@@ -14,12 +16,15 @@ settings.register_profile("serfd", deadline=None, max_examples=100, derandomize=
 settings.register_profile("fast", deadline=None, max_examples=25, derandomize=True)  # make test
 settings.load_profile("serfd")
 
+NOT_BRIEF = re.compile(r"^pytestmark = .*\bmark\.(slow|long|interop)\b", re.MULTILINE)
+"""Finds the line that keeps a whole file out of `make test`."""
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--brief",
         action="store_true",
-        help="leave out the tests marked slow, and the further cases of each test of a cluster",
+        help="leave out slow tests, files of long ones, and the further cases of a cluster's tests",
     )
 
 
@@ -40,6 +45,13 @@ def pytest_collection():
         gc.enable()
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """With `--brief`, do not import a file whose tests are all left out."""
+    if config.getoption("brief") and collection_path.match("test_*.py"):
+        return bool(NOT_BRIEF.search(collection_path.read_text())) or None
+    return None
+
+
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
     """Apply `--brief` to the tests that `-m` and `-k` have selected."""
@@ -47,7 +59,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Func
         return
     kept, left_out, seen = [], [], set()
     for item in items:
-        test = item.nodeid.partition("[")[0]
+        mode = item.callspec.params.get("both_modes") if hasattr(item, "callspec") else None
+        test = item.nodeid.partition("[")[0], mode
         if item.get_closest_marker("slow") or (test in seen and _starts_a_cluster(item)):
             left_out.append(item)
         else:
@@ -59,7 +72,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Func
 
 def _starts_a_cluster(item: pytest.Function) -> bool:
     """Whether a test runs daemons, real or simulated."""
-    is_simulated = "serf_cluster" in item.fixturenames or item.path.parent.name == "sim"
+    has_fixture = not {"serf_cluster", "both_modes"}.isdisjoint(item.fixturenames)
+    is_simulated = has_fixture or item.path.parent.name == "sim"
     return is_simulated or item.get_closest_marker("daemon") is not None
 
 
@@ -81,6 +95,17 @@ def _quick_garbage_collections():
 def _freeze_survivors() -> None:
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _few_loggers():
+    """Drop the loggers of a file's nodes and plugin modules: pytest visits all in every test."""
+    loggers = logging.root.manager.loggerDict
+    before = set(loggers)
+    yield
+    for name in loggers.keys() - before:
+        if name.startswith(("serfd.serf.", "serfd.memberlist.", "serfd_plugin_")):
+            del loggers[name]
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -146,6 +146,7 @@ def test_a_comparison_succeeds_only_if_every_row_is_not_worse(trial, status, lin
     assert (done.returncode, line in done.stdout.splitlines()) == (status, True), done
 
 
+@pytest.mark.slow
 def test_the_runs_of_a_pair_keep_step_and_a_failed_one_releases_the_other(tmp_path) -> None:
     command = [sys.executable, "-c", PAIRS, tmp_path]
     done = subprocess.run(

@@ -108,6 +108,7 @@ def test_every_listener_receives_every_event_until_it_unsubscribes() -> None:
     assert dict(agent.tags) == {"x": "2"}
 
 
+@pytest.mark.slow
 def test_a_flood_of_events_is_cut_short_in_the_log_and_so_are_long_names(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -291,6 +291,7 @@ def test_names_are_resolved_rarely_while_other_members_are_alive(pair):
     assert pair.network.connected["10.0.0.1"] == 1
 
 
+@pytest.mark.slow
 def test_a_name_with_a_new_address_is_joined_while_others_are_alive(pair):
     pair.network.agent("n3", "10.0.0.3")
     pair.network.names["seed"] = ["10.0.0.3"]
@@ -353,6 +354,7 @@ def test_a_stop_ends_the_search(pair):
     assert pair.network.looked_up["seed"] == 0
 
 
+@pytest.mark.slow
 def test_a_stop_during_an_attempt_ends_the_search_without_an_error(pair, caplog, monkeypatch):
     unanswered: list[object] = []
     monkeypatch.setattr(
@@ -473,6 +475,7 @@ def test_a_corrected_list_is_tried_at_once_and_the_old_one_never_again(network):
     assert (network.connected["10.0.0.7"], agent.problems()) == (1, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("before", [[], ["old"]])
 def test_a_node_that_runs_joins_a_new_list_without_giving_up_and_forgets_the_old(network, before):
     network.agent("n1", "10.0.0.1")

@@ -74,6 +74,7 @@ def test_consuls_providers_point_to_exec(join):
         join("provider=aws tag_key=a tag_value=b")
 
 
+@pytest.mark.slow
 def test_a_command_that_hangs_is_given_up(join, monkeypatch):
     monkeypatch.setattr("serfd.agent.seed_command.TIMEOUT", 0.1)
     assert "longer than 0.1 s" in join("exec=sleep 60 | cat").getErrorMessage()

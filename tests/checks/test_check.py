@@ -199,6 +199,7 @@ def test_a_name_is_reached_behind_an_address_that_refuses_and_one_that_is_silent
         assert HttpTarget(f"http://localhost:{port}/200").post(1.5).run(b"").status == 200
 
 
+@pytest.mark.slow
 def test_a_name_whose_addresses_all_refuse_at_once_is_reported_like_one_address(run, monkeypatch):
     with socket() as stopped:
         stopped.bind(("127.0.0.1", 0))
@@ -217,6 +218,7 @@ def test_a_name_whose_addresses_all_refuse_at_once_is_reported_like_one_address(
             assert "refused" in finding.note
 
 
+@pytest.mark.slow
 def test_a_server_that_answers_byte_by_byte_or_not_at_all_has_failed_in_time(run):
     for answers in ([b"%c" % byte for byte in OK * 20], []):
         with server(*answers) as address:
@@ -329,6 +331,7 @@ def test_a_port_with_tls_must_complete_the_handshake(run, tmp_path):
         assert "unable to get local issuer" in run(tcp=address, tls=True).note
 
 
+@pytest.mark.slow
 def test_a_server_that_accepts_no_more_connections_has_failed_in_time(run):
     with ExitStack() as sockets:
         listener = sockets.enter_context(socket(AF_INET, SOCK_STREAM))
@@ -385,6 +388,7 @@ def test_the_exit_status_of_a_program_is_its_health(run, command, finding):
     assert note.startswith(finding[1])
 
 
+@pytest.mark.slow
 def test_a_program_that_hangs_and_ignores_signals_has_failed_in_time(run):
     started = monotonic()
     finding = run(timeout=0.5, command="trap '' TERM; sleep 5")

@@ -100,6 +100,7 @@ def test_only_a_complete_answer_that_says_serving_passes(answer, note):
     assert next(filter(None, findings)) == (PASSING if note == "SERVING" else CRITICAL, note)
 
 
+@pytest.mark.slow
 def test_no_damaged_answer_raises():
     rng, notes = Random(1), set()
     for _ in range(300):

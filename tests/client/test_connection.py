@@ -357,6 +357,7 @@ def test_the_client_does_not_wait_longer_for_the_handshake():
     assert caught.value.reason == f"no answer from {agent.address} to `members` within 0.05 s"
 
 
+@pytest.mark.slow
 def test_a_query_has_its_own_timeout_in_addition_to_the_limit():
     with (
         RecordedAgent(HELLO + reply(2)) as agent,
@@ -384,6 +385,7 @@ def test_the_agent_can_be_reached_over_a_unix_socket(tmp_path):
         assert client.members() == []
 
 
+@pytest.mark.slow
 def test_a_write_to_a_unix_socket_has_a_time_limit(tmp_path):
     path = str(tmp_path / "rpc.sock")
     with socket.create_server(path, family=socket.AF_UNIX):

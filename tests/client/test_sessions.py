@@ -328,6 +328,7 @@ def test_a_view_follows_the_members_that_match() -> None:
     run(work())
 
 
+@pytest.mark.slow
 def test_a_view_asks_again_when_it_has_missed_events() -> None:
     async def work() -> None:
         async with (

@@ -107,6 +107,7 @@ def test_an_agent_that_hangs_up_has_closed_the_connection(good, tls):
             client.members()
 
 
+@pytest.mark.slow
 def test_a_write_has_a_time_limit(good, tls):
     with RecordedAgent(b"", tls=good, after=1) as agent:
         agent.released.clear()  # it reads no more after the first bytes

@@ -68,6 +68,7 @@ run(main)
     assert out.splitlines() == ["n1", "deploy b'1'", "n1 True", "0", "1", "failed"]
 
 
+@pytest.mark.slow
 def test_unusable_addresses_are_reported_as_by_the_other_clients(tmp_path) -> None:
     addresses = ["127.0.0.1:1", "127.0.0.1:nosuch", "::1:7373", "unix:none", "nosuch.invalid"]
     out = run(
@@ -132,6 +133,7 @@ def test_the_agent_can_be_reached_over_tls(tmp_path) -> None:
     assert "`tls.authority`: none: No such file" in run(MEMBERS, "127.0.0.1:1", "none")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", [-3600, 3600])
 def test_a_step_of_the_wall_clock_does_not_move_a_time_limit(step) -> None:
     code = """

@@ -351,6 +351,7 @@ def test_output_is_utf_8_in_every_locale():
     assert done.stdout == "ü\\xff  10.0.0.1:1  alive\n".encode()
 
 
+@pytest.mark.slow
 def test_at_a_terminal_a_long_wait_is_explained_and_can_be_interrupted():
     terminal, other_end = pty.openpty()
     with RecordedAgent(HELLO) as agent:

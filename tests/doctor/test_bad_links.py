@@ -116,6 +116,7 @@ def test_loss_is_blamed_on_the_member_whose_link_has_it(network):
     assert blamed(network.examine(1).findings) == {("loss", "n3")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("round_trip", "loss"), [(2.0, 0), pytest.param(0, 0.3, marks=pytest.mark.slow)]
 )

@@ -71,6 +71,7 @@ def test_a_plugin_can_have_its_own_hook_timeout_and_knows_it(
     assert stats(host, "slow").timeouts == 1
 
 
+@pytest.mark.slow
 def test_events_dropped_from_a_full_mailbox_are_counted_logged_once_and_reported_to_the_plugin(
     agent, clock, host, plugins, caplog
 ):

@@ -160,6 +160,7 @@ while_loading = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.slow
 @while_loading
 def test_a_slow_start_is_named_in_a_warning_and_succeeds(
     agent, clock, plugins, monkeypatch, caplog, what, source
@@ -195,6 +196,7 @@ def test_a_start_without_a_limit_does_not_feed_the_watchdog_forever(caplog, load
     assert (70.0 in fed) == is_fed
 
 
+@pytest.mark.slow
 @while_loading
 def test_code_that_blocks_while_its_plugin_is_loaded_is_interrupted(
     agent, clock, plugins, monkeypatch, what, source
@@ -211,6 +213,7 @@ def test_code_that_blocks_while_its_plugin_is_loaded_is_interrupted(
         host.attach(load(config, agent, watchdog=host.watchdog))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_signal", [True, False])
 def test_the_service_managers_watchdog_is_fed_until_the_step_is_due_to_be_interrupted(has_signal):
     now, fed, looks = 0.0, [], []

@@ -99,6 +99,7 @@ def test_closing_ends_what_is_due_and_drops_the_rest() -> None:
     assert called == ["now"]
 
 
+@pytest.mark.slow
 def test_the_global_reactor_of_the_application_stays_its_own() -> None:
     code = """
 import asyncio, sys

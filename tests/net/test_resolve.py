@@ -228,6 +228,7 @@ def test_a_name_server_without_an_answer_is_skipped(resolved, reactor, name_serv
     port.stopListening()
 
 
+@pytest.mark.slow
 def test_a_silent_name_server_is_skipped(resolved, name_server):
     name_server.add("_serf._tcp.example.org", (1, 1, 7001, "127.0.0.1"))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as silent:

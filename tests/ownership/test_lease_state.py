@@ -261,6 +261,7 @@ def test_without_a_quorum_nobody_waits_for_a_silent_member_that_has_said_it_take
     assert world.run(20) == ["b", "c"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("order", "settled"), [(("a", "b"), NAMES), (("b", "a"), ["a"])])
 def test_without_a_quorum_a_broken_link_to_the_holder_makes_no_second_one(order, settled):
     world = World(quorum=0)

@@ -100,6 +100,7 @@ def test_a_wrong_table_is_explained(start, table, message):
     assert "sesame" not in str(caught.value)
 
 
+@pytest.mark.slow
 def test_what_is_configured_can_only_be_put_into_maintenance(start):
     cluster = start(web={"check": {"command": "true"}})
     put(cluster, "instances/web", {"port": 1}, status=409)
@@ -334,6 +335,7 @@ def test_on_consuls_paths_the_id_of_a_check_moves_to_the_instance_that_names_it_
     put(cluster, REGISTER, {"Name": "app", "Check": TTL | {"id": "service:web"}}, status=409)
 
 
+@pytest.mark.slow
 def test_without_its_extra_a_grpc_check_is_refused_and_a_stored_one_fails(start, monkeypatch):
     pytest.importorskip("h2")
     cluster = start()

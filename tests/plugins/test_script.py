@@ -428,6 +428,7 @@ def test_the_result_of_a_script_is_logged(outcome, lines, caplog):
     ] == lines
 
 
+@pytest.mark.slow
 def test_scripts_that_cannot_be_started_are_logged_and_delay_no_others(caplog):
     running = Running("x", queue=2000)
     running.agent.refuse = OSError(11, "Resource temporarily unavailable")

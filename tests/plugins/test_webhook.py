@@ -238,6 +238,7 @@ def test_a_rejected_post_is_not_retried(status, hosted, receiver, caplog):
     ]
 
 
+@pytest.mark.slow
 def test_delays_between_attempts_double_up_to_a_minute_and_are_random(host, receiver):
     receiver.answer = (503, {})
     hosted = host(f"http://{receiver.address}", timeout=1.0)

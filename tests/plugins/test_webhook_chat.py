@@ -80,6 +80,7 @@ def test_instances_that_fail_within_a_check_interval_are_one_message(serf_cluste
     assert [[line[:5] for line in it] for it in headlines(receiver)] == [["Ended", "Ended"]]
 
 
+@pytest.mark.slow
 def test_an_instance_that_fails_alone_waits_no_longer_than_a_round(serf_cluster, receiver, table):
     cluster = serf_cluster(3)
     lose_the_database(cluster, table | {"format": "slack"}, ["n2"])

@@ -103,6 +103,7 @@ def test_members_that_reap_at_different_times_post_it_once(serf_cluster, receive
     assert sorted(changes(receiver.posts())) == [(f"n{n}", "member-reap") for n in (6, 7, 8)]
 
 
+@pytest.mark.slow
 def test_a_reporter_asks_the_member_that_it_has_told_it_knew_nothing(start, receiver):
     cluster = start(8, ["member-update"])
     *others, last = ranked(cluster, "member-update", "n8")
@@ -165,6 +166,7 @@ def test_a_join_that_waited_on_disk_is_posted_though_the_member_is_known_at_the_
     assert {("n2", "member-join"), ("n3", "member-join")} <= set(changes(receiver.posts()))
 
 
+@pytest.mark.slow
 def test_only_members_with_the_once_tags_report(start, receiver):
     cluster = start(3, ["user"], once_tags={"role": "a"})
     cluster.update_tags("n2", role="a")
@@ -209,6 +211,7 @@ def test_what_a_reporter_has_not_posted_is_taken_over_once_with_its_time(fault, 
     assert len({post["time"][:18] for post in posts}) == 1
 
 
+@pytest.mark.slow
 def test_what_a_reporter_has_posted_is_not_posted_again_when_it_fails(start, receiver):
     cluster = start(4, ["user"])
     send(cluster)
@@ -218,6 +221,7 @@ def test_what_a_reporter_has_posted_is_not_posted_again_when_it_fails(start, rec
     assert numbers(receiver.posts()) == NUMBERS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(1, 5))
 def test_a_reporter_that_gets_an_event_late_leaves_it_to_the_member_that_took_over(
     start, receiver, seed
@@ -231,6 +235,7 @@ def test_a_reporter_that_gets_an_event_late_leaves_it_to_the_member_that_took_ov
     assert numbers(receiver.posts()) == NUMBERS
 
 
+@pytest.mark.slow
 def test_a_second_failure_is_not_taken_for_the_first(start, receiver):
     cluster = start(4, ["member-failed"])
     first, second, _ = ranked(cluster, "member-failed", "n4")

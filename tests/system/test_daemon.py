@@ -271,6 +271,7 @@ def test_the_help_lists_every_option():
     assert (short.returncode, short.stdout, short.stderr) == (0, done.stdout, "")
 
 
+@pytest.mark.slow
 def test_negative_numbers_and_durations_are_accepted_as_serf_accepts_them(tmp_path):
     (tmp_path / "serfd.toml").write_text("retry_max_attempts = 5")
     odd = ("-retry-max=-1", "-protocol=-1", "-retry-interval=-1s", "-broadcast-timeout", "-1s")

@@ -54,6 +54,7 @@ def test_a_reload_closes_rpc_to_other_users_and_grants_rights(agents, tmp_path):
     assert as_nobody(agent, "keys", "-list").returncode == 1
 
 
+@pytest.mark.slow
 def test_check_warns_of_open_rpc_in_a_cluster_with_a_key(tmp_path):
     for settings, warns in ({}, True), ({"rpc_anonymous": "none"}, False):
         config = {"bind": "127.0.0.1:0", "encrypt_key": KEY, **settings}

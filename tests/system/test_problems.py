@@ -21,6 +21,7 @@ def serfctl(capsys):
     return serfctl
 
 
+@pytest.mark.slow
 def test_each_file_that_cannot_be_written_is_named(agents, serfctl, tmp_path):
     def named():
         status = serfctl(agent, "status", "-format=json")

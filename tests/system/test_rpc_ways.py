@@ -141,6 +141,7 @@ def encrypted(agents):
     return encrypted
 
 
+@pytest.mark.slow
 def test_serfctl_uses_tls(encrypted, authority):
     agent = encrypted(**rpc_tls(authority))
     how = (f"-rpc-addr={agent.rpc_addr}", f"-rpc-tls-ca={authority.file}")

@@ -174,6 +174,7 @@ def test_a_daemon_without_a_key_imports_no_large_library_that_it_does_not_use(
     assert imported & unused == set()
 
 
+@pytest.mark.slow
 def test_a_daemon_imports_what_runs_plugins_only_with_its_first_plugin(agents, tmp_path):
     def imported():
         lines = (line for line in agent.log().splitlines() if line.startswith("import time:"))
@@ -213,6 +214,7 @@ def test_a_daemon_without_plugins_drops_the_instances_that_one_has_provided(agen
     )
 
 
+@pytest.mark.slow
 def test_a_failed_start_leaves_no_socket(tmp_path):
     path = tmp_path / "rpc.sock"
     (tmp_path / "mine.py").write_text("1 / 0")
@@ -285,6 +287,7 @@ def test_the_daemon_survives_the_end_of_its_logs_reader(agents, tmp_path):
     assert agent.exit_code() == 0
 
 
+@pytest.mark.slow
 def test_a_log_in_json_contains_nothing_else(agents):
     agent = agents.start("serfd", "json", config={"log_format": "json"})
     agent.signal(signal.SIGTERM)
@@ -293,6 +296,7 @@ def test_a_log_in_json_contains_nothing_else(agents):
     assert any(" running! Node name: 'json'; Bind addr: " in message for message in messages)
 
 
+@pytest.mark.slow
 def test_arguments_after_the_options_are_ignored_as_by_serf_and_logged(agents):
     agent = prepared(agents, "slip", "-tag=a=b", "/dev/null", "-tag=c=d", program=(SERFD, "agent"))
     agents.launch(agent)

@@ -148,6 +148,7 @@ def test_the_log_can_be_written_as_json(agents):
     assert "[INFO]" not in agent.log()
 
 
+@pytest.mark.slow
 def test_changing_the_log_format_needs_a_restart(agents, tmp_path):
     agent = agents.start("serfd", "objects", config={"log_format": "json"})
     (tmp_path / "objects.toml").write_text('log_format = "text"\nenable_syslog = true\n')
@@ -197,6 +198,7 @@ def test_the_log_in_syslog_looks_like_serfs_and_survives_a_restart_of_syslog(age
         assert not any("Reload complete" in line for line in syslog.lines())
 
 
+@pytest.mark.slow
 def test_a_missing_syslog_is_an_error_that_says_what_to_do(tmp_path):
     path = tmp_path / "log"
     anywhere = ("-bind=127.0.0.1:0", "-rpc-addr=127.0.0.1:0")

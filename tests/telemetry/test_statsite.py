@@ -87,6 +87,7 @@ def test_lines_reach_statsite_over_one_connection(
     assert metrics.counters == {}
 
 
+@pytest.mark.slow
 def test_a_statsite_that_starts_later_receives_the_lines_that_waited(
     metrics: Metrics,
     reactor: MonotonicReactor,
@@ -128,6 +129,7 @@ def test_a_lost_connection_is_opened_again(
     statsite.stop()
 
 
+@pytest.mark.slow
 def test_a_statsite_that_does_not_read_costs_bounded_memory(
     server: Server, metrics: Metrics, reactor: MonotonicReactor, run_until: RunUntil
 ) -> None:

@@ -208,6 +208,7 @@ def test_a_thread_has_finished_when_in_thread_returns(daemon: VirtualDaemon) -> 
     assert isinstance(result_of(daemon.agent.in_thread(int, "x")), ValueError)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "wait",
     [

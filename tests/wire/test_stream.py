@@ -379,6 +379,7 @@ def items_or_fault(data: bytes, envelope: Envelope, step: int) -> object:
         return WireError
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ENVELOPES)
 def test_a_damaged_stream_has_the_same_items_in_pieces_of_any_size(name: str) -> None:
     accepted = 0

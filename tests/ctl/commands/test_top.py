@@ -137,6 +137,7 @@ def wait_for(condition):
         time.sleep(0.01)  # between two looks at the condition
 
 
+@pytest.mark.slow
 def test_the_members_are_requested_again_only_after_a_change():
     def members(seq, *names):
         return reply(seq, "", {"Members": [*map(member_map, names)]})
@@ -247,6 +248,7 @@ def terminal(answers, **options):
 CLOSED = b"\x1b[?7h\x1b[?25h\x1b[?1049l"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["q", signal.SIGINT, signal.SIGTERM])
 def test_the_terminal_is_as_before_at_the_end(end):
     with terminal(ANSWERS) as screen:
@@ -274,6 +276,7 @@ def test_the_screen_follows_keys_and_size_while_the_agent_is_silent():
         screen.read_until(b"NAME 2-30/30")
 
 
+@pytest.mark.slow
 def test_the_end_of_the_agent_is_reported_after_the_terminal_is_restored():
     with terminal(ANSWERS, hangs_up=True) as screen:
         assert CLOSED in screen.read_until(b"Remote side ended the connection!")

@@ -165,6 +165,7 @@ def test_a_streamed_response_ends_with_the_child(start):
         assert response.read() == b""
 
 
+@pytest.mark.slow
 def test_a_signal_to_all_processes_stops_the_plugin_and_a_hanging_stop_is_ended(start):
     agent = start("@hookimpl\ndef stop(): spin_in_c()", hook_timeout="1s")
     for pid in (stats(agent)["Pid"], agent.pid):

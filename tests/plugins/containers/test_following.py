@@ -297,6 +297,7 @@ def test_containers_that_have_ended_with_their_engine_are_withdrawn(host, engine
     assert host.health(after=3) == {"web-1": "passing"}
 
 
+@pytest.mark.slow
 def test_a_lack_of_room_for_checks_withdraws_nothing_in_an_outage(host, engine):
     checks = [{"ttl": "1h"}] * 1024
     host.agent.registry.register("greedy", {"checks": checks})
