@@ -29,6 +29,9 @@ if TYPE_CHECKING:
 RECORDS_EARLY_MAX = 512
 """Records kept while another request waits for its reply; further records are dropped, as Go's
 client does."""
+_SIGNAL_DELAY_MAX = 1.0
+"""Seconds after which a wait without a limit returns to Python. A Ctrl-C that arrives just before
+the system call does not interrupt it, and Python handles the signal only when the call returns."""
 
 
 class Connection:
@@ -289,12 +292,13 @@ class Connection:
                 notice()
                 limit = None if limit is None else limit - self._patience
         while True:
-            self._socket.settimeout(limit)
+            self._socket.settimeout(_SIGNAL_DELAY_MAX if limit is None else limit)
             try:
                 return self._receive_now()
             except TimeoutError:
                 limit = self._limit
-            assert limit is not None
+            if limit is None:
+                continue
             if self._keeps_waiting is None or not self._keeps_waiting():
                 raise self._protocol.failure(no_answer(self._address, self._awaited, limit))
 

@@ -1,8 +1,10 @@
 """The RPC client, tested with recorded conversations between real agents and clients."""
 
+import _thread
 import itertools
 import os
 import re
+import signal
 import socket
 import struct
 import subprocess
@@ -13,6 +15,7 @@ from collections.abc import Generator
 import msgpack
 import pytest
 
+from scripts.agent_process import until
 from serfd.client.connection import RECORDS_EARLY_MAX, Connection
 from serfd.client.errors import CannotConnect, ConnectionClosed, NoAnswer, RpcError
 from serfd.client.refusals import KeyCommandFailed, UnsupportedCommand
@@ -520,3 +523,25 @@ def test_a_waiting_client_can_be_interrupted():
             assert child.stdout.readline() == "waiting\n"
             child.send_signal(2)
             assert child.stdout.read() == "interrupted\n"
+
+
+@pytest.mark.slow
+def test_ctrl_c_ends_a_wait_for_records_even_if_it_has_not_interrupted_the_system_call():
+    """`interrupt_main` acts like a signal that arrives just before the call begins."""
+    main, has_ended, was_in_time = threading.get_ident(), threading.Event(), []
+
+    def interrupt():
+        until("it waits", lambda: sys._current_frames()[main].f_code.co_name == "_receive_now")
+        _thread.interrupt_main()
+        was_in_time.append(has_ended.wait(20))
+        if not has_ended.is_set():
+            signal.pthread_kill(main, signal.SIGINT)
+
+    with RecordedAgent(HELLO + reply(2)) as agent, Connection(agent.address) as client:
+        client.start("stream", {"Type": "*"})
+        (thread := threading.Thread(target=interrupt)).start()
+        with pytest.raises(KeyboardInterrupt):
+            next(client.records())
+        has_ended.set()
+        thread.join()
+    assert was_in_time == [True]
