@@ -7,7 +7,7 @@ from select import POLLIN, poll
 from time import monotonic, sleep  # noqa: TID251 - a client that blocks is what its user asked for
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from .dial import RECEIVE_SIZE, dial, write_failure
+from .dial import RECEIVE_SIZE, SIGNAL_DELAY_MAX, dial, write_failure
 from .errors import CannotConnect, SerfError
 from .link import Link
 
@@ -139,5 +139,10 @@ class _Waiter:
 
     def __await__(self) -> Generator[Any, None, None]:
         while not self._is_woken:
-            self._driver.read(self._driver.silence_max)
+            limit = self._driver.silence_max
+            try:
+                self._driver.read(SIGNAL_DELAY_MAX if limit is None else limit)
+            except TimeoutError:
+                if limit is not None:
+                    raise
         yield from ()

@@ -10,7 +10,7 @@ from collections import deque
 
 from . import commands
 from .commands import method
-from .dial import RECEIVE_SIZE, dial, login_hint, write_failure
+from .dial import RECEIVE_SIZE, SIGNAL_DELAY_MAX, dial, login_hint, write_failure
 from .errors import ConnectionClosed, no_answer
 from .protocol import Protocol
 
@@ -29,9 +29,6 @@ if TYPE_CHECKING:
 RECORDS_EARLY_MAX = 512
 """Records kept while another request waits for its reply; further records are dropped, as Go's
 client does."""
-_SIGNAL_DELAY_MAX = 1.0
-"""Seconds after which a wait without a limit returns to Python. A Ctrl-C that arrives just before
-the system call does not interrupt it, and Python handles the signal only when the call returns."""
 
 
 class Connection:
@@ -292,7 +289,7 @@ class Connection:
                 notice()
                 limit = None if limit is None else limit - self._patience
         while True:
-            self._socket.settimeout(_SIGNAL_DELAY_MAX if limit is None else limit)
+            self._socket.settimeout(SIGNAL_DELAY_MAX if limit is None else limit)
             try:
                 return self._receive_now()
             except TimeoutError:

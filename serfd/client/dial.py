@@ -28,6 +28,9 @@ SOCKET_PATH_MAX = 107
 """Bytes of a unix socket's path. The kernel needs one more for the final NUL (unix(7))."""
 RECEIVE_SIZE = 1 << 16
 """Bytes that a blocking connection reads in one call."""
+SIGNAL_DELAY_MAX = 1.0
+"""Seconds after which a wait without a limit returns to Python. A Ctrl-C that arrives just before
+the system call does not interrupt it, and Python handles the signal only when the call returns."""
 PAUSE_MAX = 10.0
 """Seconds between two attempts to reconnect, when the agent has been away for a while."""
 

@@ -10,17 +10,19 @@ import struct
 import subprocess
 import sys
 import threading
+import traceback
 from collections.abc import Generator
 
 import msgpack
 import pytest
 
 from scripts.agent_process import until
+from serfd.client.blocking import Client
 from serfd.client.connection import RECORDS_EARLY_MAX, Connection
 from serfd.client.errors import CannotConnect, ConnectionClosed, NoAnswer, RpcError
 from serfd.client.refusals import KeyCommandFailed, UnsupportedCommand
 from serfd.client.values import Coordinate
-from tests.fake_agent import HELLO, RecordedAgent, frames, reply
+from tests.fake_agent import HELLO, FakeAgent, RecordedAgent, frames, reply
 
 KEY = "T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s="
 OLD_KEY = "HvY8ubRZMgafUOWvrOadwOckVa1wN3QWAo46FVKbVN8="
@@ -525,23 +527,40 @@ def test_a_waiting_client_can_be_interrupted():
             assert child.stdout.read() == "interrupted\n"
 
 
+def wait_like_serfctl():
+    with RecordedAgent(HELLO + reply(2)) as agent, Connection(agent.address) as client:
+        client.start("stream", {"Type": "*"})
+        next(client.records())
+
+
+def wait_like_a_program():
+    with (
+        FakeAgent() as agent,
+        Client(agent.address, "", None, 30.0).stream() as events,
+    ):
+        next(events)
+
+
 @pytest.mark.slow
-def test_ctrl_c_ends_a_wait_for_records_even_if_it_has_not_interrupted_the_system_call():
+@pytest.mark.parametrize("wait", [wait_like_serfctl, wait_like_a_program])
+def test_ctrl_c_ends_a_wait_for_records_even_if_it_has_not_interrupted_the_system_call(wait):
     """`interrupt_main` acts like a signal that arrives just before the call begins."""
     main, has_ended, was_in_time = threading.get_ident(), threading.Event(), []
 
+    def is_waiting():
+        stack = [each.line for each in traceback.extract_stack(sys._current_frames()[main])]
+        return ".recv(" in stack[-1] and any(line.startswith("next(") for line in stack)
+
     def interrupt():
-        until("it waits", lambda: sys._current_frames()[main].f_code.co_name == "_receive_now")
+        until("the client waits for a record", is_waiting)
         _thread.interrupt_main()
         was_in_time.append(has_ended.wait(20))
         if not has_ended.is_set():
             signal.pthread_kill(main, signal.SIGINT)
 
-    with RecordedAgent(HELLO + reply(2)) as agent, Connection(agent.address) as client:
-        client.start("stream", {"Type": "*"})
-        (thread := threading.Thread(target=interrupt)).start()
-        with pytest.raises(KeyboardInterrupt):
-            next(client.records())
-        has_ended.set()
-        thread.join()
+    (thread := threading.Thread(target=interrupt)).start()
+    with pytest.raises(KeyboardInterrupt):
+        wait()
+    has_ended.set()
+    thread.join()
     assert was_in_time == [True]
