@@ -276,10 +276,6 @@ class Resources:
         failed = f"{report.name} has not moved to {to}"
         awaited: Report | None = report
         while awaited is not None:
-            if awaited.state == TAKING and awaited.problem:
-                what = "it" if awaited is report else awaited.name
-                why = awaited.problem
-                raise CommandError(f"{to} has {report.name}, but cannot start {what}: {why}")
             if report.hindrance and report.state != HELD:
                 raise CommandError(f"{failed}: {report.hindrance}")
             if agent.reactor.seconds() >= deadline:
@@ -296,6 +292,11 @@ class Resources:
                 raise CommandError(f"{failed}: it is no longer configured for it")
             report = max(own, key=lambda each: each.state != RELEASED)
             awaited = _unfinished(report, found.reports[to])
+            # The member has now been told of the move, so it keeps the resource while it retries.
+            if awaited is not None and awaited.state == TAKING and awaited.problem:
+                what = "it" if awaited is report else awaited.name
+                why = awaited.problem
+                raise CommandError(f"{to} has {report.name}, but cannot start {what}: {why}")
         return conclude({to: report}, agent.wall_clock())
 
     async def _find(self, name: str, to: str) -> Report:

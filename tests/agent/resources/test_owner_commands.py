@@ -281,6 +281,21 @@ def test_a_move_names_the_program_that_fails(lamps, failing, cause):
         move(cluster, "n3", timeout=5)
 
 
+def test_a_move_to_a_member_whose_start_already_fails_keeps_the_resource_there(lamps):
+    cluster = lamps(tags={"role": "lamp", "health": ""})
+    FAILING.add(("n2", "gained"))
+    for name in ("n3", "n1"):
+        cluster.update_tags(name, health="critical")
+        cluster.run(10)
+    with pytest.raises(CommandError, match="n2 has lamp, but cannot start it"):
+        move(cluster, "n2")
+    cluster.update_tags("n1", health="")
+    cluster.run(60)
+    FAILING.clear()
+    cluster.run(70)
+    assert sorted(RUNNING) == ["n2"]
+
+
 def test_the_move_of_a_group_waits_for_its_followers(serf_cluster):
     cluster = serf_cluster(3)
     programs = Programs(cluster)
