@@ -71,9 +71,12 @@ class StateRequests:
             self._asked_at.renew(address, now)
             self._exchanges.push_pull(address, member=name)
 
-    def ask_any(self) -> None:
-        """Exchange state now with any member."""
-        self._bring_forward(0.0)
+    def ask_any(self, *, is_urgent: bool = False) -> None:
+        """Exchange state now with any member.
+
+        An urgent exchange starts even while this node holds back, so its caller limits the rate.
+        """
+        self._bring_forward(0.0, is_urgent=is_urgent)
 
     def ask_any_soon(self, *, with_another: bool = False) -> None:
         """Exchange state within a second; `with_another` member than the latest partners."""
@@ -95,9 +98,11 @@ class StateRequests:
             self._started_at = now
             self._exchanges.push_pull(peer.address, member=peer.name)
 
-    def _bring_forward(self, delay: float) -> None:
+    def _bring_forward(self, delay: float, *, is_urgent: bool = False) -> None:
         now, timers = self._context.time.now, self._context.timers
-        due = max(now + max(delay, self._allowed.missing(now) / REQUESTS_RATE), self._held_until)
+        due = now + max(delay, self._allowed.missing(now) / REQUESTS_RATE)
+        if not is_urgent:
+            due = max(due, self._held_until)
         planned = timers.deadline(Due.PUSH_PULL)
         if planned is None or due < planned:
             timers.set(Due.PUSH_PULL, due)

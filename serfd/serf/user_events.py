@@ -207,7 +207,8 @@ class EventReceiver:
         self._context.timers.set(Due.MISSING_EVENT, self._context.time.now + ASKED_WAIT)
         if self._asks.take(self._context.time.now):
             self._asked += 1
-            self._memberlist.state_requests.ask_any()
+            # In a burst, the other members forget the event within a second.
+            self._memberlist.state_requests.ask_any(is_urgent=True)
         else:
             self._asked = ASKED_MAX
 

@@ -42,6 +42,22 @@ def test_a_burst_of_a_thousand_events_reaches_all_nodes_once_and_in_order(loss: 
 
 
 @pytest.mark.slow
+def test_a_node_that_holds_back_fetches_the_events_that_it_has_missed_in_a_burst():
+    cluster = make(4, 1)
+    cluster.run(3)
+    for i in range(1000):
+        cluster.user_event("n0", f"e{i}", b"x" * 100)
+    for _ in range(2):
+        cluster.processes["n3"].machine.lag.note(cluster.now - 2)
+    for pause in (0.1, 0.2):
+        cluster.run(pause)
+        with cluster.cut(["n0", "n1", "n2"], ["n3"]):
+            cluster.run(0.06)
+    cluster.run(60)
+    assert [event.name for event in heard(cluster, "n3")] == [f"e{i}" for i in range(1000)]
+
+
+@pytest.mark.slow
 def test_events_of_each_sender_stay_in_order_while_others_send_too() -> None:
     cluster = make(10, 1)
     senders = ["n0", "n1", "n2", "n3", "n4"]
