@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 import sys
 
+from serfd.config.toml import value_text
 from serfd.installation import install_command
 
 _PLUGIN = '''\
@@ -63,18 +64,18 @@ def test_it_does_not_answer_other_queries(serf_cluster):
 '''
 
 _NEXT_STEPS = """\
-Wrote @FILES@.
+Wrote {files}.
 
 See its hooks run among simulated members:
-    serfctl plugin try @FILE@
+    serfctl plugin try {file}
 Run its tests with pytest, which must be installed next to serfd once:
-    @INSTALL@
-    @PYTHON@ -m pytest @TEST@
+    {install}
+    {test}
 In serfd's drop_in_dir, such as /etc/serfd/plugins.d, it runs after `serfctl reload`.
 Anywhere else, enable it in serfd's configuration first:
-    plugin_dirs = ["@DIR@"]
+    plugin_dirs = {directories}
 
-    [plugins.@NAME@]
+    [plugins.{name}]
     own_process = true
 """
 
@@ -90,8 +91,11 @@ def next_steps(name: str, directory: str, paths: list[str]) -> str:
 
     `paths` are those of `files`; `directory` is an absolute path.
     """
-    text = _NEXT_STEPS.replace("@FILES@", " and ".join(paths)).replace("@TEST@", paths[-1])
-    text = text.replace("@FILE@", shlex.quote(paths[0]))
-    text = text.replace("@PYTHON@", shlex.quote(sys.executable or "python3"))
-    text = text.replace("@INSTALL@", install_command("pytest"))
-    return text.replace("@DIR@", directory).replace("@NAME@", name)
+    return _NEXT_STEPS.format(
+        files=" and ".join(paths),
+        file=shlex.quote(paths[0]),
+        install=install_command("pytest"),
+        test=shlex.join([sys.executable or "python3", "-m", "pytest", paths[-1]]),
+        directories=value_text([directory]),
+        name=name,
+    )

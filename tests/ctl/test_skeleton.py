@@ -1,10 +1,12 @@
 """`serfctl plugin new`: the tests of the new plugin pass, and find bugs."""
 
+import shlex
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+import tomli
 
 
 def pytest_of(folder: Path) -> subprocess.CompletedProcess[str]:
@@ -23,6 +25,16 @@ def test_a_new_plugin_has_two_files_and_the_next_steps_are_printed(run, tmp_path
     assert f"\n    {sys.executable} -m pytest {files[1]}\n" in out
     assert f'\n    plugin_dirs = ["{tmp_path}"]\n\n    [plugins.{name}]\n' in out
     assert "@" not in out + "".join(file.read_text() for file in files).replace("@hookimpl", "")
+
+
+@pytest.mark.parametrize("name", ["my plugins", 'a "b" \\ $c', "@NAME@ {name}"])
+def test_the_next_steps_can_be_pasted_whatever_the_folder_is_called(run, tmp_path, name):
+    folder = tmp_path / name
+    _, out, _ = run("plugin", "new", "-dir", str(folder), "notes")
+    trial, _, tests, *settings = (line for line in out.splitlines() if line.startswith(" "))
+    assert shlex.split(trial)[-1] == str(folder / "notes.py")
+    assert shlex.split(tests)[-1] == str(folder / "test_notes.py")
+    assert tomli.loads("\n".join(settings))["plugin_dirs"] == [str(folder)]
 
 
 @pytest.mark.slow

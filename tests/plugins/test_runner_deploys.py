@@ -156,6 +156,17 @@ def test_a_failure_stops_the_deploy_and_the_next_one_repairs_that_member_first(s
     assert (site.listed(), site.problems("n3")) == ("n2 n3 n4", [])
 
 
+def test_the_command_that_ends_a_failed_deploys_maintenance_quotes_the_service(site):
+    site = site(1, drain="web shop", healthy_min=0)
+    _ = site.agent("n2").registry.register("web shop", {"port": 81, "check": {"ttl": "1h"}})
+    site.cluster.run(3)
+    site.effects["n2"] = "fails"
+    with site.cluster.errors_allowed():
+        site.deploy()
+    (remedy,) = (each.remedy for each in site.agent("n2").problems() if each.kind == "deploy")
+    assert "serfctl maint -disable -service 'web shop'" in remedy
+
+
 @pytest.mark.parametrize("ids", [("web",), ("a", "b")])
 def test_nothing_is_drained_below_the_minimum(site, ids):
     site = site(2, ids=ids, healthy_min=len(ids) + 1)

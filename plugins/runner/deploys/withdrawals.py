@@ -4,6 +4,7 @@ serfd stores each withdrawal with its run and its step, so no crash can leave an
 without saying why.
 """
 
+import shlex
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
 
@@ -204,7 +205,7 @@ class Withdrawals:
         problems = []
         for each, why in left:
             name, is_missing = each.scope.name, each.service in missing
-            command = "serfctl maint -disable" + (f" -service {name}" if name else "")
+            command = "serfctl maint -disable" + (f" -service {shlex.quote(name)}" if name else "")
             cause = f"{named([name])} stays in maintenance: {why}"
             if is_missing:
                 remedy = f"it has no instance now: run the job again, or give it up with {command}"

@@ -6,6 +6,7 @@ withdrawal has lasted for `return_timeout`, it is *overdue*, and what it covers 
 withdrawal itself stays, so that readers get no instance that has not passed its checks.
 """
 
+import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from math import inf
 from typing import NamedTuple
@@ -148,7 +149,7 @@ class ReturnLimit:
             why, action = "serfd has not been restarted", "restart serfd or the host"
         else:
             why, action = withdrawal.reason or "a deploy has withdrawn it", "complete the deploy"
-        option = f" -service {name}" if name else ""
+        option = f" -service {shlex.quote(name)}" if name else ""
         return NodeProblem(
             "return",
             f"{name or 'this member'} has not returned from maintenance within "

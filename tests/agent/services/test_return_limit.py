@@ -186,3 +186,11 @@ def test_a_critical_check_of_the_member_is_an_outage_except_in_maintenance(host,
     assert host.outages() == {}
     host.registry.set_maintenance("", enable=False)
     assert [*host.outages()] == [("check", "disk")]
+
+
+def test_the_command_that_ends_overdue_maintenance_quotes_the_instance(host):
+    host.registry.register("web shop", TTL)
+    host.registry.set_maintenance("web shop", enable=True, until_restart=True)
+    host.cluster.run(LIMIT + 1)
+    (problem,) = (it for it in host.cluster.plugin("idle").agent.problems() if it.kind == "return")
+    assert "serfctl maint -disable -service 'web shop'" in problem.remedy
