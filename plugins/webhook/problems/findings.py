@@ -79,6 +79,7 @@ class Findings:
         self._as_alerts = as_alerts
         self._subscriptions = subscriptions_of(events, as_alerts=as_alerts)
         self.wants_problems = self._subscriptions[PROBLEM].is_wanted
+        self.wants_drained_members = self._subscriptions[DRAINED_MEMBER].is_wanted
         self._at_start: set[tuple[str, str, str, str]] | None = None
         """The keys of the outages that have lasted since the start: no event has told of them."""
 
@@ -92,8 +93,7 @@ class Findings:
         missing = {each.name: each for each in self._agent.missing_members()}
         wanted = [each for each in outages if self._subscriptions[_NAMES[each.kind]].is_wanted]
         found = [self._of_outage(each, missing.get(each.member)) for each in wanted]
-        if self._subscriptions[DRAINED_MEMBER].is_wanted:
-            found += map(self._of_member, filter(is_withdrawn, missing.values()))
+        found += self.of_drained_members()
         if self._as_alerts:
             return found
         # An instance that fails just after many others of its service is no second message.
@@ -105,6 +105,22 @@ class Findings:
         for notice, _ in found:
             if notice.name == INSTANCE and crowds[notice.labels["service"]] >= PLACES_MAX:
                 notice.is_muted = True
+        return found
+
+    def of_drained_members(self) -> list[Finding]:
+        """Return the findings about members that have failed during maintenance, if wanted.
+
+        The missing members include those that have left for a reboot, which raise no alert. After
+        its own restart, this node cannot tell whether a rebooting member has left or failed, so it
+        only continues an alert that was raised earlier.
+        """
+        missing = self._agent.missing_members() if self.wants_drained_members else ()
+        found = []
+        for member in filter(is_withdrawn, missing):
+            listed = self._agent.member(member.name)
+            if listed is None or listed.status is Status.FAILED:
+                is_sure = listed is not None or not member.unattended
+                found.append(self._of_member(member)._replace(is_due=is_sure))
         return found
 
     def of_missing_members(self) -> list[Finding]:

@@ -17,7 +17,7 @@ import math
 from enum import Enum, auto
 from functools import partial
 
-from serfd.hooks import Agent, Timer
+from serfd.hooks import Agent, MemberEvent, Timer
 from serfd.hooks._bundled import may_act, situation_of
 
 from ..formats.alertmanager import Alerts
@@ -94,6 +94,8 @@ class Rounds:
         if findings.wants_problems:
             agent.follow_problems(self.changed)
             agent.follow(lambda _: None if agent.trust else self.changed())  # it has no outages
+        if findings.wants_drained_members:  # their failures do not change the list of outages
+            agent.follow(lambda event: self.changed() if isinstance(event, MemberEvent) else None)
 
     def changed(self) -> None:
         """Something may have changed. Members further back in the order look, and so ask, later."""
@@ -149,7 +151,7 @@ class Rounds:
         agent = self._agent
         if (outages := agent.outages()) is not None:
             self._findings.note(outages)
-        if outages or self.told.open or self._unheld:
+        if outages or self.told.open or self._unheld or self._findings.of_drained_members():
             return True
         return self._findings.wants_problems and (outages is None or agent.has_member_problems())
 
