@@ -16,6 +16,7 @@ COMMITS = {
     "0.5.0": "5657c834",
     "0.6.0": "673aac37",
     "0.7.0": "bf87fccc",
+    "0.8.0": "4f392a8e",
 }
 LAST = list(COMMITS)[-1]
 """The version of the last release."""
