@@ -6,9 +6,9 @@ types and checks: `serfd.config.load` reads files, `serfd.config.serf_json` thos
 """
 
 from collections.abc import Mapping
-from typing import Annotated, Any
+from typing import Annotated, Any, TypeVar
 
-from msgspec import Meta, Struct, field
+from msgspec import Meta, Struct, field, structs
 
 from serfd.address import RPC_ADDR, RPC_SOCKET_MODE, split_address, split_service, unix_path
 from serfd.config.durations import Seconds, SignedSeconds
@@ -52,7 +52,11 @@ ABOVE_TABLES = "Settings belong above the first [table] of the file"
 EXPECTED_MAX = 256
 """The most services in `expected_instances`."""
 
+T = TypeVar("T")
+
 Positive = Annotated[int, Meta(ge=1)]
+Reloadable = Annotated[T, "reloadable"]
+"""Marks a setting that a reload applies. A change of any other setting needs a restart."""
 
 
 def _check_expected(counts: dict[str, int]) -> None:
@@ -207,7 +211,7 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     node_name: str = ""
     """This node's name, unique in the cluster. Empty: the host's name."""
 
-    role: str = ""
+    role: Reloadable[str] = ""
     """Sets the tag `role`; deprecated in Serf in favour of [tags]."""
 
     tags_file: str = ""
@@ -242,11 +246,11 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     rpc_auth: str = ""
     """RPC clients must present this token. Empty: they need none."""
 
-    rpc_anonymous: str = "admin"
+    rpc_anonymous: Reloadable[str] = "admin"
     """The right of this host's users over RPC: "none", "read", "register", "write" or "admin".
     Root and serfd's own user always have "admin". `serfctl init` writes "none"."""
 
-    rpc_users: dict[str, str] = field(default_factory=dict)
+    rpc_users: Reloadable[dict[str, str]] = field(default_factory=dict)
     """Higher rights for users of this host, by name or number, and for groups, as "@NAME"."""
 
     rpc_socket_mode: str = RPC_SOCKET_MODE
@@ -259,7 +263,7 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     start_join: list[str] = field(default_factory=list)
     """Join these addresses at start; the start fails if none of them answers."""
 
-    retry_join: list[str] = field(default_factory=list)
+    retry_join: Reloadable[list[str]] = field(default_factory=list)
     """Join these addresses in the background, and try again until one of them answers.
     "exec=COMMAND" stands for the addresses that a shell command prints."""
 
@@ -315,7 +319,7 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     enable_compression: bool = True
     """Compress state exchanges of 14 kB to 128 KiB; compressed messages are always accepted."""
 
-    log_level: str = "INFO"
+    log_level: Reloadable[str] = "INFO"
     """Log lines of this level and above: TRACE, DEBUG, INFO, WARN or ERR."""
 
     log_format: str = "text"
@@ -337,10 +341,10 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     statsite_addr: str = ""
     """Send metrics to the statsite at this "host:port" over TCP. Empty: send none."""
 
-    leave_on_terminate: bool = False
+    leave_on_terminate: Reloadable[bool] = False
     """Leave the cluster on SIGTERM, instead of just stopping."""
 
-    skip_leave_on_interrupt: bool = False
+    skip_leave_on_interrupt: Reloadable[bool] = False
     """Just stop on SIGINT, instead of leaving the cluster."""
 
     broadcast_timeout: SignedSeconds = SignedSeconds(5.0)
@@ -398,14 +402,14 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """With user_coalesce_period: deliver the event as soon as no other has arrived for this
     long."""
 
-    event_handlers: list[str] = field(default_factory=list)
+    event_handlers: Reloadable[list[str]] = field(default_factory=list)
     """Serf's event scripts, "FILTER=SCRIPT", which the bundled plugin `script` runs."""
 
-    drop_in_dir: str = ""
+    drop_in_dir: Reloadable[str] = ""
     """Directory whose plugins all run, and need a table only for settings. A relative path begins
     beside this file. Empty: none."""
 
-    plugin_dirs: list[str] = field(default_factory=list)
+    plugin_dirs: Reloadable[list[str]] = field(default_factory=list)
     """Directories with plugins, one per file, in addition to the bundled ones. A relative path is
     looked up first beside this file, then in the working directory."""
 
@@ -419,29 +423,31 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     load_timeout: Seconds = Seconds(0.0)
     """Fail the start or reload if a plugin's import, `__init__` or `first_tags` takes this long.
     0: no limit, except with own_process: 30s, or hook_timeout if that is longer."""
-    own_process: bool = False
+    own_process: Reloadable[bool] = False
     """Give each plugin that is not bundled its own process, unless its table says otherwise."""
-    resync_members: bool = False
+    resync_members: Reloadable[bool] = False
     """Make up for the joins, leaves and failures that a plugin has missed or failed to handle. This
     applies to each plugin that is not bundled, unless its table says otherwise."""
 
-    tags: dict[str, str] = field(default_factory=dict)
+    tags: Reloadable[dict[str, str]] = field(default_factory=dict)
     """What this node announces about itself."""
 
-    remote_maint: bool = False
+    remote_maint: Reloadable[bool] = False
     """Whether other members may begin and end this node's maintenance: `serfctl maint -node`."""
 
-    return_timeout: Seconds = Seconds(600.0)
+    return_timeout: Reloadable[Seconds] = Seconds(600.0)
     """Maintenance that no person began, as for a reboot, counts as an outage after this long."""
 
-    expected_instances: dict[str, Annotated[int, Meta(ge=0)]] = field(default_factory=dict)
+    expected_instances: Reloadable[dict[str, Annotated[int, Meta(ge=0)]]] = field(
+        default_factory=dict
+    )
     """How many instances each service should have in the cluster. Fewer are a problem, and none is
     an outage."""
 
-    serve_when_all_fail: bool = False
+    serve_when_all_fail: Reloadable[bool] = False
     """If all instances of a service fail their checks, this node's readers serve them anyway."""
 
-    services: dict[str, ServiceSettings] = field(default_factory=dict)
+    services: Reloadable[dict[str, ServiceSettings]] = field(default_factory=dict)
     """The services on this node, each instance a table."""
 
     gossip: GossipConfig = field(default_factory=GossipConfig)
@@ -450,11 +456,11 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     mdns: MdnsConfig = field(default_factory=MdnsConfig)
     """How `discover` uses the network."""
 
-    rpc_tls: TlsFiles = field(default_factory=TlsFiles)
+    rpc_tls: Reloadable[TlsFiles] = field(default_factory=TlsFiles)
     """Encrypts RPC over TCP. A relative path is looked up like those of plugin_dirs. Without a
     certificate, RPC is not encrypted."""
 
-    plugins: dict[str, dict[str, Any]] = field(default_factory=dict)
+    plugins: Reloadable[dict[str, dict[str, Any]]] = field(default_factory=dict)
     """A table [plugins.NAME] switches a plugin on and contains its settings."""
 
     def __post_init__(self) -> None:
@@ -544,6 +550,12 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     def rpc_socket(self) -> str | None:
         """The path of a unix `rpc_addr`; None if it is a host and port."""
         return unix_path(self.rpc_addr)
+
+
+def reloadable_settings() -> set[str]:
+    """Return the names of the top-level settings that are marked as `Reloadable`."""
+    fields = structs.fields(Config)
+    return {each.name for each in fields if "reloadable" in getattr(each.type, "__metadata__", ())}
 
 
 def is_misplaced(tag: str) -> bool:

@@ -2,15 +2,8 @@
 
 import logging
 
-from serfd.config.settings import Config
+from serfd.config.settings import Config, reloadable_settings
 from serfd.problems import NodeProblem, ProblemSlot, Report
-
-_RELOADABLE = frozenset(
-    {"log_level", "tags", "role", "leave_on_terminate", "skip_leave_on_interrupt", "plugins",
-     "plugin_dirs", "own_process", "event_handlers", "rpc_tls", "services", "serve_when_all_fail",
-     "retry_join", "remote_maint", "return_timeout", "drop_in_dir", "rpc_anonymous", "rpc_users",
-     "expected_instances"}
-)  # fmt: skip
 
 _log = logging.getLogger("serfd.agent")
 
@@ -25,10 +18,11 @@ class PendingRestart:
 
     def review(self, config: Config, *, switches_tls: bool) -> list[str]:
         """Take the configuration of a reload; return the names of the settings that wait."""
+        applied = reloadable_settings()
         waiting = [
             key
             for key in config.__struct_fields__
-            if key not in _RELOADABLE and getattr(config, key) != getattr(self._running, key)
+            if key not in applied and getattr(config, key) != getattr(self._running, key)
         ]
         for key in waiting:
             _log.warning("%s has changed: needs a restart", key)
