@@ -46,7 +46,7 @@ def test_a_folder_is_loaded_left_alone_replaced_and_removed(agents, tmp_path, ow
     (mail / "body.txt").write_text("old")
     assert f"Plugin mail: loaded (hooks: start)\n{DEAD_HOOK}" in reload()
     assert f"Plugin mail: unchanged (hooks: start)\n{DEAD_HOOK}" in reload()
-    assert serfctl(agent, "plugins")[2] == "Hooks of mail: start\n"
+    assert serfctl(agent, "plugins")[2] == ""
 
     (mail / "body.txt").write_text("new")
     said = reload()

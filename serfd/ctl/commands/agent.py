@@ -55,7 +55,8 @@ def plugins(given: Parsed) -> str:
         return render(json_text, {"plugins": [_snake_case(plugin) for plugin in found]})
     say(render(plugins_text, found) if found else "No plugins are running.\n")
     # Not in the table, in which scripts look for words such as "fail".
-    sys.stderr.write(render(hooks_text, found))
+    if sys.stderr.isatty():
+        sys.stderr.write(render(hooks_text, found))
     return ""
 
 
@@ -65,7 +66,8 @@ def reload(given: Parsed) -> str:
     with connect(given, "the agent to reload") as client:
         reply = client.call_patiently("reload", _LateReload(given).look)
     outcome = render(_reload_outcome, reply)
-    sys.stderr.write(render(changes_text, reply.get("Plugins", ())))  # which older agents lack
+    changes = reply.get("Plugins", ())  # which older agents lack
+    sys.stderr.write(render(changes_text if sys.stderr.isatty() else _news_text, changes))
     say(render(json_text if as_json else _reload_text, outcome))
     if failing := outcome["failing"]:
         raise Failure(f"serfctl reload: {len(failing)} plugin(s) failing")
@@ -109,6 +111,11 @@ def _awaited_plugins(found: Sequence[Mapping[str, Any]]) -> str:
         f"plugin {it['Name']} to {verbs[it['State']]}" for it in found if it["State"] in verbs
     )
     return escape_line(" and ".join(awaited))
+
+
+def _news_text(changes: Sequence[Mapping[str, Any]]) -> str:
+    """Format only the plugins that have changed or have a warning, since cron mails any output."""
+    return changes_text([it for it in changes if it["Change"] != "unchanged" or it["Warnings"]])
 
 
 def _reload_outcome(reply: Mapping[str, Any]) -> dict[str, Any]:

@@ -1,6 +1,7 @@
-"""`serfctl plugins` and `status`."""
+"""`serfctl plugins`, `reload` and `status`."""
 
 import json
+import sys
 
 import pytest
 
@@ -61,3 +62,35 @@ def test_a_status_says_whether_there_is_a_problem(run, members, code, message):
         found, out, err = run("status", "-format=json", "-rpc-addr", agent.address)
     assert (found, err) == (code, message)
     assert len(json.loads(out)["problems"]) == code
+
+
+@pytest.mark.parametrize("at_terminal", [False, True])
+def test_hooks_are_listed_only_at_a_terminal_and_in_json(run, monkeypatch, at_terminal):
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: at_terminal)
+    answers = HELLO + reply(2, "", {"Plugins": [PLUGIN | {"Hooks": ["member_failed"]}]})
+    with RecordedAgent(answers) as agent:
+        _, _, err = run("plugins", "-rpc-addr", agent.address)
+    assert err == ("Hooks of hosts: member_failed\n" if at_terminal else "")
+    with RecordedAgent(answers) as agent:
+        _, out, err = run("plugins", "-format=json", "-rpc-addr", agent.address)
+    assert (json.loads(out)["plugins"][0]["hooks"], err) == (["member_failed"], "")
+
+
+@pytest.mark.parametrize("at_terminal", [False, True])
+def test_a_reload_names_an_unchanged_plugin_only_at_a_terminal_or_with_a_warning(
+    run, monkeypatch, at_terminal
+):
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: at_terminal)
+    same = {"Name": "same", "Change": "unchanged", "Hooks": ["start"], "Warnings": []}
+    edited = same | {"Name": "edited", "Change": "replaced"}
+    odd = same | {"Name": "odd", "Warnings": ["look"]}
+    body = {"NeedsRestart": [], "Failing": {}, "Plugins": [same, edited, odd]}
+    with RecordedAgent(HELLO + reply(2, "", body)) as agent:
+        code, out, err = run("reload", "-rpc-addr", agent.address)
+    assert (code, out) == (0, "Reload complete\n")
+    assert err.splitlines() == [
+        *(["Plugin same: unchanged (hooks: start)"] if at_terminal else []),
+        "Plugin edited: replaced (hooks: start)",
+        "Plugin odd: unchanged (hooks: start)",
+        "  Warning for odd: look",
+    ]
