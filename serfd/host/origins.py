@@ -2,15 +2,17 @@
 
 A thread's own stack does not tell: that of an MQTT client runs only the library's code. So the two
 `start` methods are wrapped as soon as a user's plugin is loaded, and look at who calls them.
+The same wrapper sends a thread's traceback to the log, which hides secrets.
 """
 
+import logging
 import sys
 import threading
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
-from functools import cache, wraps
+from functools import cache, partial, wraps
 from typing import Any
 from weakref import WeakSet
 
@@ -100,6 +102,20 @@ def _current() -> Origin | None:
     return inherited
 
 
+def _thread_raised(show: Callable[[threading.Thread], None], thread: threading.Thread) -> None:
+    """Log the exception that ends a thread, where Python's `show` would print it with its secrets.
+
+    A `threading.excepthook` of a plugin or of pytest still gets the exception, and a program that
+    has its own log keeps Python's output.
+    """
+    if threading.excepthook is not threading.__excepthook__ or logging.getLogger("serfd").propagate:
+        show(thread)
+    elif not isinstance(error := sys.exception(), SystemExit):
+        origin = origin_of(thread)
+        log = logging.getLogger(f"serfd.plugins.{origin.plugin}" if origin else "serfd.plugins")
+        log.error("Exception in thread %s", thread.name, exc_info=error)
+
+
 @cache
 def _wrap_starts() -> None:
     def wrap(kind: Any) -> None:
@@ -110,6 +126,8 @@ def _wrap_starts() -> None:
             setattr(self, _ATTRIBUTE, origin := _current())
             if origin is not None and kind is LoopingCall:
                 looping_calls.add(self)
+            if kind is threading.Thread and hasattr(self, "_invoke_excepthook"):
+                self._invoke_excepthook = partial(_thread_raised, self._invoke_excepthook)
             return original(self, *args, **kwargs)
 
         kind.start = start

@@ -6,6 +6,7 @@ from typing import Any
 
 from serfd.config import files, toml
 from serfd.config.load import check
+from serfd.config.redaction import redacted
 from serfd.ctl.invocation import Failure, Misuse, say
 from serfd.daemon.stop_deadline import EXIT_TIME, end_within
 from serfd.errors import ConfigError
@@ -36,7 +37,8 @@ def plugin_try(given: Parsed) -> str:
     status = 1
     try:
         if failures := try_plugin(file, name, table, settings, say):
-            raise Failure(f"\nFailed calls: {len(failures)}. The first: {failures[0]}")
+            first = redacted(str(failures[0]))
+            raise Failure(f"\nFailed calls: {len(failures)}. The first: {first}")
         status = 0
         return "\nNo hook has failed.\n"
     except ConfigError as error:

@@ -52,6 +52,37 @@ def test_a_hook_that_raises_gets_its_traceback_and_status_1(tried, hook):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("call", ["fail(settings)", "in_thread(fail, settings)"])
+def test_no_line_has_the_secret_that_a_hook_or_its_thread_raises(tried, call):
+    done = tried(
+        "import threading\nclass Settings(Struct):\n token: str\n"
+        "def fail(settings): raise OSError(f'{settings.token} has expired')\n"
+        "def in_thread(function, *args):\n"
+        " (thread := threading.Thread(target=function, args=args)).start()\n thread.join()\n"
+        f"@hookimpl\ndef member_leave(settings): {call}\n",
+        *("-set", "token=opensesame"),
+    )
+    assert "OSError: <hidden> has expired" in done.stdout
+    assert "opensesame" not in done.stdout + done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("statement", "raised", "is_told"),
+    [
+        ("threading.excepthook = lambda _: print('told')", "OSError", True),
+        ("", "SystemExit", False),
+    ],
+)
+def test_a_thread_keeps_its_own_excepthook_and_exits_silently(tried, statement, raised, is_told):
+    done = tried(
+        f"import threading\n{statement}\ndef fail(): raise {raised}\n@hookimpl\ndef start():\n"
+        " (thread := threading.Thread(target=fail)).start()\n thread.join()\n"
+    )
+    assert ("\ntold\n" in done.stdout, "Traceback" in done.stdout + done.stderr) == (is_told, False)
+
+
+@pytest.mark.slow
 def test_settings_come_from_a_configuration_and_from_options(tried, tmp_path):
     (tmp_path / "serfd.toml").write_text(
         'state_dir = "real"\nown_process = true\n[tags]\nrole = "web"\n[plugins.other]\n'
