@@ -31,6 +31,7 @@ HAS_DRAINS = HAS_SERVICES and serfd.__version__ != "0.3.0"
 HAS_WITHDRAWALS = HAS_DRAINS and serfd.__version__ != "0.4.0"
 HAS_OUTAGES = HAS_WITHDRAWALS and serfd.__version__ != "0.5.0"
 HAS_BRAKES = HAS_OUTAGES and serfd.__version__ != "0.6.0"
+HAS_RESYNC = HAS_BRAKES and serfd.__version__ != "0.7.0"
 KEYS = ["MDEyMzQ1Njc4OWFiY2RlZg==", "ZmVkY2JhOTg3NjU0MzIxMA=="]
 RUNNER = """
 [plugins.runner]
@@ -314,6 +315,41 @@ def record_details_of_instances(folder):
         shutil.rmtree(other)
 
 
+def record_resync(folder):
+    """n1 stops at second 200. Its plugin knows of n2 and n3, and the expected `shop` is down."""
+    with SerfCluster(3, state_dir=str(folder), expected_instances={"shop": 1}) as cluster:
+        cluster.update_tags("n3", city="Köln")
+        cluster.set_service("n2", "shop", port=80)
+        cluster.load(Listener, resync_members=True)
+        cluster.run(100)
+        cluster.set_service("n2", "shop", None)
+        cluster.run(200 - cluster.now)
+        cluster.stop()
+    for other in folder.glob("n[23]"):
+        shutil.rmtree(other)
+
+
+def record_outdated_file(folder):
+    """n1 stops at second 100. A start of 0.5.0 has outdated its file; then n3 has failed."""
+    from serfd.problems import HistoryEntry
+    from serfd.storage.history_file import HistoryFile
+
+    with SerfCluster(4, state_dir=str(folder)) as cluster:
+        cluster.leave("n4")
+        cluster.run(20)
+        cluster.stop()
+        history = HistoryFile(folder / "history.sqlite")
+        history.append([HistoryEntry(0.0, "start", "", "serfd 0.5.0 started")])
+        history.close()
+        cluster.restart("n1")
+        cluster.run(20)
+        cluster.fail("n3")
+        cluster.run(100 - cluster.now)
+        cluster.stop()
+    for other in folder.glob("n[2-4]"):
+        shutil.rmtree(other)
+
+
 def record_crash(folder):
     """n1 stops at second 100. Of its two containers, one has crashed and one was stopped."""
     from tests.plugins.containers.mock_engine import SOCKET, MockEngine
@@ -469,4 +505,7 @@ if __name__ == "__main__":
         if HAS_BRAKES:
             record_stopped_deploy(stored / "stopped")
             record_details_of_instances(stored / "details")
+        if HAS_RESYNC:
+            record_resync(stored / "resync")
+            record_outdated_file(stored / "outdated")
         shutil.copytree(stored, HERE / "stored")

@@ -3,6 +3,7 @@
 import hmac
 import json
 import shutil
+from base64 import b64decode
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
@@ -493,3 +494,31 @@ def test_a_missing_instance_keeps_its_tags_and_a_check_its_show_body(restarted, 
     (missing,) = read_state(tmp_path / "state/members.json")["missing"]
     (instance,) = missing["instances"]
     assert (instance["tags"], instance["meta"]) == (["primary"], {"city": "Köln"})
+
+
+@since("0.8.0")
+def test_a_plugin_is_told_of_the_end_of_a_recorded_member(restarted):
+    cluster = restarted("resync", {Listener: {"resync_members": True}})
+    cluster.run(60)
+    heard = cluster.plugin().heard
+    assert ("n2", "alive", {}) in heard
+    assert [each for each in heard if each[0] == "n3"] == [("n3", "failed", {"city": "Köln"})]
+
+
+@since("0.8.0")
+def test_an_expected_service_stays_down(restarted):
+    cluster = restarted("resync", {Bystander: {}}, expected_instances={"shop": 1})
+    cluster.run(5)
+    causes = [each.cause for each in cluster.plugin().agent.problems() if each.is_outage]
+    assert causes == ["shop has no healthy instance"]
+
+
+@since("0.8.0")
+def test_a_file_that_was_outdated_once_stays_in_use(restarted, stored, tmp_path):
+    cluster = restarted("outdated", {Bystander: {}})
+    cluster.run(5)
+    cluster.stop()
+    (missing,) = read_state(tmp_path / "state/members.json")["missing"]
+    assert b64decode(missing["name"]) == b"n3"
+    copy = (stored / "outdated/members.json.outdated").read_bytes()
+    assert (tmp_path / "state/members.json.outdated").read_bytes() == copy
