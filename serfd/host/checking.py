@@ -33,6 +33,18 @@ PROCESS_KEYS = ("own_process", "memory_limit", "event_retries", "resync_members"
 _BYTES = {"MB": 10**6, "GB": 10**9, "MiB": 1 << 20, "GiB": 1 << 30}
 
 
+class UnknownKeys(ConfigError):
+    """A plugin's table has keys that the plugin does not take.
+
+    The arguments are the message and then those of the keys that have a value. Unlike attributes,
+    arguments arrive from a plugin's own process.
+    """
+
+    def __str__(self) -> str:
+        """Return only the message."""
+        return str(ConfigError(self.args[0]))
+
+
 class HostKeys(NamedTuple):
     """The values of the keys that are serfd's own."""
 
@@ -232,9 +244,10 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
     if kind is None:
         if table:
             key = next(iter(table))
-            raise ConfigError(
+            raise UnknownKeys(
                 f"plugin {name!r}: takes no settings, found {key!r} in {section}"
-                f"{_settings_hint(definition) or _key_hint(key, HOST_KEYS + PROCESS_KEYS)}"
+                f"{_settings_hint(definition) or _key_hint(key, HOST_KEYS + PROCESS_KEYS)}",
+                *filter(table.get, table),
             )
         return None
     if not (isinstance(kind, type) and issubclass(kind, Struct)):
@@ -251,15 +264,16 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
         error = unknown_keys.all_of(
             unknown, lambda key: f"unknown key {key!r} in {section}{_key_hint(key, allowed)}"
         )
-        raise ConfigError(f"plugin {name!r}: {error}")
+        raise UnknownKeys(f"plugin {name!r}: {error}", *filter(table.get, unknown))
     try:
         _check_defaults(kind)
         return msgspec.convert(table, kind, dec_hook=_seconds)
     except msgspec.ValidationError as error:
         invalid = msgspec_errors.parse(error, table, kind, _seconds)
-        raise ConfigError(
-            f"plugin {name!r}: {without_secrets(_explain(invalid, section))}"
-        ) from None
+        why = f"plugin {name!r}: {without_secrets(_explain(invalid, section))}"
+        if invalid.unknown_key:  # in a table below the plugin's own
+            raise UnknownKeys(why, invalid.unknown_key) from None
+        raise ConfigError(why) from None
     except ConfigError as error:
         raise ConfigError(f"plugin {name!r}: {redacted(str(error))}") from None
     except (TypeError, ValueError, NameError, NotImplementedError) as error:

@@ -17,6 +17,7 @@ INIT = "__init__.py"
 FOLDER = "drop_in_dir"
 """The name of a refusal that concerns the whole directory."""
 
+_UNSAFE_NAME = re.compile(r"^/|(^|/)\.\.?(/|$)|[\x00-\x1f\x7f-\x9f]")
 _IGNORED_FILE = re.compile(r"([._#]|~\$|test_|flycheck_).*|(conftest|.*_test|.*_flymake)\.py", re.S)
 """Hidden and private modules, tests, and the locks and copies that editors make while they run."""
 _IGNORED_FOLDER = re.compile(r"[_#].*|.*[.~].*|tests?|venv", re.S)
@@ -31,6 +32,8 @@ class Refusal(NamedTuple):
     why: str
     is_running: bool = False
     """Whether the plugin runs nevertheless: in its previous version, or without its first tags."""
+    unknown_keys: tuple[str, ...] = ()
+    """The keys for which its table is refused, if they have a value."""
 
 
 class DropIns:
@@ -68,9 +71,17 @@ class DropIns:
                 break
 
 
+def is_safe_name(table: str) -> bool:
+    """Whether files can be named after a table: they stay in `state_dir`, and can be listed."""
+    return not _UNSAFE_NAME.search(table)
+
+
 def plugin_names(config: Config) -> list[str]:
-    """Return the names of the plugins that have a table, and of those that were dropped in."""
-    return [*config.plugins, *DropIns(config).tables]
+    """Return the names under which plugins may have a directory in `state_dir`.
+
+    These are the plugins that have a table, and those that were dropped in.
+    """
+    return [*filter(is_safe_name, config.plugins), *DropIns(config).tables]
 
 
 def concerns_plugins(config: Config) -> bool:

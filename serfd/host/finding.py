@@ -19,7 +19,7 @@ from serfd.errors import ConfigError, UnavailableError
 from serfd.host import own_writes
 from serfd.host.checking import Definition, hook_options
 from serfd.host.dead_hooks import classes_with_hooks
-from serfd.host.drop_ins import INIT, PLUGIN_NAME
+from serfd.host.drop_ins import INIT, PLUGIN_NAME, is_safe_name
 from serfd.host.installed_packages import may_have_entry_points
 from serfd.host.other_writers import other_writers
 from serfd.host.plugin_folders import data_hash, entries_of, version_of
@@ -162,6 +162,11 @@ class Places:
 
     def find_dropped(self, name: str, file: str) -> PluginFile:
         """Read the plugin `file` of `drop_in_dir`. Raises ConfigError."""
+        if not is_safe_name(name):
+            raise ConfigError(
+                f"rename the table {name!r}: serfd names files in state_dir after it, so it cannot "
+                "begin with '/', have '.' or '..' as a part, or have a control character"
+            )
         [folder] = self._dropped
         try:
             path = _in_folder(folder, file)

@@ -19,7 +19,13 @@ from serfd.config.settings import ABOVE_TABLES, Config
 from serfd.errors import ConfigError, SerfdError, UnavailableError
 from serfd.host.building import LoadedPlugin as LoadedPlugin
 from serfd.host.building import Prepared, build, prepare
-from serfd.host.checking import HostKeys, split_table, typed_settings, with_process_keys
+from serfd.host.checking import (
+    HostKeys,
+    UnknownKeys,
+    split_table,
+    typed_settings,
+    with_process_keys,
+)
 from serfd.host.drop_ins import DropIns, Refusal
 from serfd.host.finding import Found, Places, UnsafeFile
 from serfd.host.plugin_agent import PluginAgent
@@ -215,7 +221,9 @@ class _Loader:
             why = str(error) if isinstance(error, SerfdError) else repr(error)
             if kept is not None:
                 why = f"its previous version keeps running: {why}"
-            self._refused(Refusal(name, " ".join(why.split()), is_running=kept is not None))
+            unknown = error.args[1:] if isinstance(error, UnknownKeys) else ()
+            why = " ".join(why.split())
+            self._refused(Refusal(name, why, is_running=kept is not None, unknown_keys=unknown))
             return kept
 
     async def _check(

@@ -123,6 +123,23 @@ def test_a_wrong_table_spares_another_table_of_the_same_file(folder):
     assert sys.modules[kept.module_name] is kept.module
 
 
+@pytest.mark.parametrize(
+    "name", ["../../notes", "/etc/a", "a/../..", ".", "..", "a/./b", "a\nb", "a\0", "a\x9b"]
+)
+def test_a_table_whose_name_could_lead_out_of_state_dir_is_refused(folder, name):
+    folder.drop("a.py")
+    assert folder.names(**{name: {"plugin": "a"}}) == []
+    assert f"rename the table {name!r}" in folder.refused[name]
+    # `--check` copies the directories of these names, and a start removes empty ones.
+    assert drop_ins.plugin_names(Config(plugins={name: {}})) == []
+
+
+@pytest.mark.parametrize("name", ["eu/web", "web.eu", "a..b", ".a", "...", "my pool", "Köln"])
+def test_other_names_of_tables_are_taken(folder, name):
+    folder.drop("a.py")
+    assert folder.names(**{name: {"plugin": "a"}}) == [name]
+
+
 def test_a_missing_directory_costs_only_its_plugins(folder):
     folder.path.rmdir()
     assert folder.names(a={}, script={}) == ["script"]
