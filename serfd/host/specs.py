@@ -39,7 +39,11 @@ def first_tags(agent: Agent, settings: Any) -> Mapping[str, str] | None:
 
 @hookspec
 def start(agent: Agent, settings: Any) -> Awaitable[None] | None:
-    """The node is up and has joined. The daemon is ready when every plugin's start has ended."""
+    """The node is up. The daemon is ready when every plugin's start has ended.
+
+    The node has joined `start_join`, but not yet `retry_join`, so it may know no other member. To
+    act on the members, use `member_join`, or `keep_in_step` for the whole list.
+    """
 
 
 @hookspec
