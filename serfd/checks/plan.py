@@ -8,7 +8,7 @@ from importlib import import_module
 from math import fsum
 from typing import NamedTuple, Self
 
-from serfd.config.checks import CheckSettings
+from serfd.config.checks import CheckSettings, has_only_path
 from serfd.http.exchange import Url, tls_context
 from serfd.http.fetch import Request
 from serfd.serf.patterns import matcher
@@ -96,8 +96,9 @@ def request_of(check: CheckSettings) -> Request:
         url = Url.parse(check.http)
     except ValueError:
         shown = re.sub(r"[^/]*@|\?.*", "", check.http[:200])  # without password and token
+        hint = "; a path alone is only for a service with a port" if has_only_path(check) else ""
         raise ValueError(
-            f"http is {shown!r}, expected http://HOST[:PORT]/PATH or https://"
+            f"http is {shown!r}, expected http://HOST[:PORT]/PATH or https://{hint}"
         ) from None
     return Request(url, check.method, check.headers, check.body.encode(), check.server_name)
 

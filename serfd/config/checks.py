@@ -90,3 +90,8 @@ class CheckSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
     successes: Streak | None = None
     """The check's own `successes`."""
+
+
+def has_only_path(check: CheckSettings) -> bool:
+    """Whether a check's `http` is a path, which stands for a URL at its instance's address."""
+    return check.http.startswith("/") and not check.http.startswith("//")

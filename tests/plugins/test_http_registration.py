@@ -376,3 +376,17 @@ def test_checks_and_maintenance_of_the_node_set_its_tag(start, has_plugin):
     assert tag(cluster) == "warning"
     put(cluster, "agent/check/deregister/disk")
     assert tag(cluster) == ("passing" if has_plugin else None)
+
+
+def test_both_apis_take_a_path_alone_only_for_an_instance_with_a_port(start):
+    cluster = start()
+    own, consul = {"check": {"http": "/health"}}, {"HTTP": "/health", "Interval": "1h"}
+    put(cluster, "instances/own", own, status=400)
+    put(cluster, REGISTER, {"Name": "other", "Check": consul}, status=400)
+    put(cluster, "agent/check/register", {"Name": "node", **consul}, status=400)
+    assert health(cluster) == {}
+    ask(cluster, "PUT", "/v1/instances/own", {**own, "port": 8080})
+    put(cluster, REGISTER, {"Name": "other", "Port": 8080, "Check": consul})
+    put(cluster, "agent/check/register", {"Name": "more", "ServiceID": "other", **consul})
+    checks = {each.id: each.checks for each in cluster.member("n1").services}
+    assert checks == {"own": ("service:own",), "other": ("more", "service:other")}

@@ -1,11 +1,13 @@
 """`Definitions`: instances of this node with their checks, as one validated value."""
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple, Self, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
 
+from serfd.config.checks import has_only_path
 from serfd.config.services import ServiceCheck, ServiceSettings
 from serfd.errors import CommandError
 from serfd.text import is_printable
@@ -28,6 +30,9 @@ RATE_MAX = 256.0
 
 _LOCAL_KEYS = ("command", "systemd", "ca_file")
 """Keys of a check that run a program or read a file, so only the configuration may set them."""
+_LONGEST_ORIGIN = f"http://{'a.' * 127}:65535"
+"""Completes a check's path while the check is validated. A path that fits with this origin fits
+into `CHECK_SIZE_MAX` with any address, so serfd can always read the stored URL again."""
 
 
 NewCheck: TypeAlias = tuple[str, str, ServiceCheck]
@@ -40,6 +45,7 @@ class DefinedCheck(NamedTuple):
     instance: str
     settings: ServiceCheck
     plan: "CheckPlan"
+    """If `settings` has only a path, `Definitions.with_urls` puts the full URL here."""
 
 
 class Definitions(NamedTuple):
@@ -133,6 +139,21 @@ class Definitions(NamedTuple):
                 raise CommandError(str(error)) from None
         return self._replace(instances=instances, checks=checks)
 
+    def with_urls(self, member_ip: str) -> Self:
+        """Point each check that has only a path at its instance's announced address and port.
+
+        A check that has outlasted its instance's port keeps its last URL.
+        """
+        changed = {}
+        for check, (instance, settings, plan) in self.checks.items():
+            if has_only_path(settings) and (owner := self.instances.get(instance)) and owner.port:
+                host = owner.address or member_ip
+                url = f"http://{f'[{host}]' if ':' in host else host}:{owner.port}{settings.http}"
+                if url != plan.check.http:
+                    with_url = plan._replace(check=replace(settings, http=url))
+                    changed[check] = DefinedCheck(instance, settings, with_url)
+        return self._replace(checks={**self.checks, **changed}) if changed else self
+
     def _add_checks(
         self, checks: dict[str, DefinedCheck], new: Iterable[NewCheck], *, needs_extras: bool = True
     ) -> None:
@@ -153,6 +174,9 @@ class Definitions(NamedTuple):
         # Only now: with the HTTP client, checks add 0.15 MiB and a tenth to the time of a start.
         from serfd.checks.plan import CheckPlan
 
+        given = check
+        if has_only_path(given):
+            check = replace(given, http=_LONGEST_ORIGIN + given.http)
         if not self.is_configured:
             for key in _LOCAL_KEYS:
                 if getattr(check, key):
@@ -164,7 +188,25 @@ class Definitions(NamedTuple):
         plan = CheckPlan.of(
             check, interval=10.0, timeout=5.0, failures=3, successes=1, needs_extras=needs_extras
         )
-        return plan._replace(timeout=check.timeout or plan.timeout)
+        return plan._replace(check=given, timeout=check.timeout or plan.timeout)
+
+
+def validate_path(check_id: str, check: ServiceCheck, instance: ServiceSettings | None) -> None:
+    """Raise ValueError if a check has only a path, and no URL can be made of that path.
+
+    `instance` is None for a check of the whole node.
+    """
+    if not has_only_path(check):
+        return
+    if instance is None or not instance.port:
+        raise ValueError(
+            f"check {check_id!r}: http is a path alone, which is only for a service with a port; "
+            "write http://HOST[:PORT]/PATH"
+        )
+    if not re.fullmatch("[!-~]+", check.http):
+        raise ValueError(
+            f"check {check_id!r}: the path in http must be ASCII without spaces, as in '/is%20up'"
+        )
 
 
 def changed_keys(before: Mapping[str, object], after: Mapping[str, object]) -> list[str]:
@@ -189,6 +231,8 @@ def _checks_of(instance: str, settings: ServiceSettings) -> list[NewCheck]:
     checks = settings.checks_with_ids(instance)
     if len(dict(checks)) < len(checks):
         raise ValueError("two checks have the same id")
+    for check, each in checks:
+        validate_path(check, each, settings)
     return [(check, instance, each) for check, each in checks]
 
 

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 
 from serfd.agent.running_node import RunningNode
 from serfd.agent.services import last_provisions
-from serfd.agent.services.definitions import Definitions
+from serfd.agent.services.definitions import Definitions, validate_path
 from serfd.agent.services.last_provisions import LastProvisions
 from serfd.agent.services.own_instances import OwnInstances
 from serfd.agent.services.provisions import ProvidedInstance, Provisions
@@ -32,6 +32,8 @@ class Registrations:
         """`changed` is called after each change of `defined` or of a plugin's own verdicts."""
         self._node = node
         self._changed = changed
+        self._ip = ""
+        """The node's IP address, as the URLs of the checks in `defined` have it."""
         self._configured = Definitions()
         self.registered = Definitions()
         """The instances and checks that programs have registered, which must be stored."""
@@ -54,6 +56,11 @@ class Registrations:
     def stop(self) -> Deferred[Any]:
         """Store the provided instances that outlast a restart; fires when that is done."""
         return self._last_provisions.stop()
+
+    def follow_address(self) -> None:
+        """Point the checks that have only a path at the node's address, if that has changed."""
+        if self._member_ip() != self._ip:
+            self._take(self._configured, self.registered)
 
     # The configuration.
 
@@ -103,6 +110,7 @@ class Registrations:
     def register_check(self, instance: str, check: ServiceCheck, *, take_ids: bool) -> None:
         """Add or replace a check of an instance that exists, or of `NODE`."""
         self.provisions.refuse_change({instance}, ())
+        validate_path(check.id, check, self.defined.instances.get(instance))
         self._change(self.registered.with_checks([(check.id, instance, check)], take_ids=take_ids))
 
     def deregister_check(self, check: str) -> None:
@@ -144,10 +152,18 @@ class Registrations:
         for instance in sorted(registered.instances.keys() ^ self.registered.instances.keys()):
             what = "registered" if instance in registered.instances else "deregistered"
             _log.info("instance %r is %s", instance, what)
-        self._configured, self.registered = configured, registered
-        self.defined = self.provisions.admit(registered.together_with(configured))
+        self._configured, self._ip = configured, self._member_ip()
+        self.defined = self.provisions.admit(registered.together_with(configured)).with_urls(
+            self._ip
+        )
+        with_urls = {check: self.defined.checks[check] for check in registered.checks}
+        self.registered = registered._replace(checks=with_urls)
         self.instances = self._instances_of(self.defined)
         self._changed()
+
+    def _member_ip(self) -> str:
+        member = self._node.member(self._node.name)
+        return self._ip if member is None else member.ip
 
     def _check_room(self, wanted: Definitions) -> None:
         self._node.check_services([*self._instances_of(wanted).passing.values()])

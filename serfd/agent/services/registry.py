@@ -476,7 +476,7 @@ class Registry:
         self._tell_of_checks()
 
     def _happened(self, event: Event) -> None:
-        """Update maintenance and health when this node's tags change, as people can edit them."""
+        """Follow changes of this node's address, and of its tags, which people can edit."""
         if (
             isinstance(event, MemberEvent)
             and event.kind is MemberEventKind.UPDATE
@@ -485,6 +485,10 @@ class Registry:
             self._maintenance.follow_tag(remember=self._checks.is_plugin_running)
             self._health.tags_changed()
             self._checks.review_outages()
+            before = self._registrations.registered
+            self._registrations.follow_address()
+            if before != self._registrations.registered:
+                self._file.save_soon()
 
 
 def _logged_already(failure: Any) -> None:

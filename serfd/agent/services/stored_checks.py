@@ -11,6 +11,7 @@ from msgspec import Struct
 from msgspec.structs import asdict, replace
 
 from serfd.agent.services.definitions import NODE, DefinedCheck, Definitions
+from serfd.config.checks import has_only_path
 from serfd.config.durations import Seconds
 from serfd.config.services import ServiceCheck, ServiceSettings
 from serfd.errors import CommandError
@@ -39,11 +40,16 @@ class StoredCheck(Struct, omit_defaults=True):
     """The form for 0.4.0 and 0.5.0."""
     whole: Any = None
     """The check as it was registered."""
+    path: str = ""
+    """The check's `http`, if that is only a path. All forms then have the full URL, which releases
+    up to 0.8.0 need."""
 
 
 def stored_check(defined: DefinedCheck) -> StoredCheck:
     """Return a check in all its forms."""
-    instance, whole, _ = defined
+    instance, whole, plan = defined
+    if path := whole.http if has_only_path(whole) else "":
+        whole = replace(whole, http=plan.check.http)
     exact = ServiceCheck(**{key: it for key, it in asdict(whole).items() if key in _FIRST_KEYS})
     if not any(getattr(exact, kind) for kind in _FIRST_KINDS):
         exact = _stand_in(instance)
@@ -56,6 +62,7 @@ def stored_check(defined: DefinedCheck) -> StoredCheck:
         oldest,
         exact=None if exact == oldest else exact,
         whole=None if whole == exact else whole,
+        path=path,
     )
 
 
@@ -70,7 +77,10 @@ def read_check(
 
     def defined(settings: ServiceCheck) -> DefinedCheck:
         found = Definitions(instances).with_checks([(check, instance, settings)], are_stored=True)
-        return found.checks[check]
+        read = found.checks[check]
+        if stored.path and settings.http.endswith(stored.path):
+            return read._replace(settings=replace(settings, http=stored.path))
+        return read
 
     for form in ("whole", "exact", "check"):
         at, value = ("checks", key, form), getattr(stored, form)
