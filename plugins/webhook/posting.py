@@ -5,8 +5,7 @@ import math
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from functools import partial
-from itertools import count
-from typing import Protocol, TypeAlias, TypeVar
+from typing import NamedTuple, Protocol, TypeAlias, TypeVar
 
 from twisted.internet.defer import Deferred, TimeoutError
 
@@ -25,7 +24,7 @@ from .formats.own import Format
 from .formats.sentences import NAMED_MAX
 from .questions import check_output
 from .reports import Report, new_id
-from .timing import CONNECT_TIME, RETRY
+from .timing import BUSY_TIME, CONNECT_TIME, RETRY
 
 HOOK_SHARE = 0.95
 """The fraction of `hook_timeout` after which a post is given up, so that the hook can still log
@@ -34,6 +33,8 @@ FAILURES_MAX = 3
 """When this many attempts to post have failed in a row, `serfctl status` lists a problem."""
 TOO_LONG = (400, 413, 422)
 """The statuses with which receivers refuse a text for its length."""
+BUSY = (429, 502, 503, 504)
+"""The statuses of a rate limit, or of a receiver that is down. They say nothing about the text."""
 
 T = TypeVar("T")
 Check: TypeAlias = Callable[[Report], Awaitable[Report | None]]
@@ -49,6 +50,18 @@ class Yielded(Exception):
         self.member = member
         """The member that takes over the post; empty if this node was suspended and does not
         know."""
+
+
+class Refusals(NamedTuple):
+    """The failed attempts to post one piece of news."""
+
+    number: int = 0
+    since: float = math.inf
+    """The reactor time of the first one."""
+
+    def and_one_at(self, now: float) -> "Refusals":
+        """Return the attempts after a further one has failed at this reactor time."""
+        return Refusals(self.number + 1, min(self.since, now))
 
 
 class Review(Protocol):
@@ -109,7 +122,8 @@ class Poster:
         if self._not_before > now():
             raise RetryLater(self._not_before - now())
         report = await self._with_outputs(report)
-        for attempts in count(1):
+        refusals = Refusals()
+        while True:
             await self._wait_for_rate()
             reply = None
             if check is not None:
@@ -118,22 +132,23 @@ class Poster:
                     if (checked := await check(report)) is None:
                         return
                     report = checked
-            reply = reply or await self._attempt_report(report, attempts - 1, deadline)
+            reply = reply or await self._attempt_report(report, refusals, deadline)
             self._note(reply)
             if reply.is_accepted:
                 agent.metrics.count("posted")
                 return
+            refusals = refusals.and_one_at(now())
             if review is not None and reply.is_retryable:
                 await review(has_connected=reply.status != 0)
             left = deadline - now()
-            pause = RETRY.pause(attempts, agent.random)
+            pause = RETRY.pause(refusals.number, agent.random)
             if 0 < left - self._timeout < pause:
                 pause = left - self._timeout  # just in time for one more attempt
             pause = max(pause, reply.pause)
             # Only once, or a receiver that always asks for a pause would get no other report.
             is_postponed = reply.pause >= left > 0 and report.id != self._postponed
             if not reply.is_retryable or (pause >= left and not is_postponed):
-                self._give_up(report, attempts, reply)
+                self._give_up(report, refusals.number, reply)
                 return
             agent.logger.warning(
                 "Failed to post %s to %s, retrying in %.1f s: %s",
@@ -147,10 +162,10 @@ class Poster:
             if review is not None and now() > woken_by:  # this process was paused meanwhile
                 raise Yielded
 
-    async def post_once(self, report: Report, refusals: int) -> HttpReply | None:
+    async def post_once(self, report: Report, refusals: Refusals) -> HttpReply | None:
         """Try once to post a report, outside the queue; return None if `Retry-After` forbids it.
 
-        `refusals` is how often the receiver has refused what the report says.
+        `refusals` are the earlier attempts to post what the report says.
         """
         return await self._attempt_once(partial(self._attempt_report, report, refusals), "posted")
 
@@ -259,24 +274,34 @@ class Poster:
         if missing > 0:
             await self._agent.sleep(missing / self._rate)
 
-    async def _attempt_report(self, report: Report, refusals: int, deadline: float) -> HttpReply:
-        """Post a report, in simpler words if the receiver refuses its text.
-
-        No status tells a bad text from a receiver in trouble. So after a status that may pass, the
-        bare text is tried only if the report has been refused before, as `refusals` counts.
-        """
+    async def _attempt_report(
+        self, report: Report, refusals: Refusals, deadline: float
+    ) -> HttpReply:
+        """Post a report, in simpler words if the receiver refuses its text."""
         # A pause may be too long to wait for within one attempt, so the two texts take turns.
-        is_paced = self._refusal is not None and self._refusal.pause > 0
-        if is_paced and refusals and refusals % 2 == 0 and (bare := self.format.bare_body(report)):
+        last = self._refusal
+        is_paced = last is not None and last.pause > 0 and self._blames_text(last, refusals)
+        is_bare_turn = is_paced and refusals.number > 0 and refusals.number % 2 == 0
+        if is_bare_turn and (bare := self.format.bare_body(report)):
             return await self._attempt(bare, report.id, deadline)
         reply = await self._attempt(self.format.body(report), report.id, deadline)
         if reply.status in TOO_LONG and (shorter := self.format.shorter_body(report)):
             reply = await self._attempt_after(reply, shorter, report.id, deadline)
-        is_refused = reply.status != 0 and not reply.is_accepted
-        is_lasting = refusals > 0 or not reply.is_retryable
-        if is_refused and is_lasting and (bare := self.format.bare_body(report)):
+        if self._blames_text(reply, refusals) and (bare := self.format.bare_body(report)):
             reply = await self._attempt_after(reply, bare, report.id, deadline)
         return reply
+
+    def _blames_text(self, reply: HttpReply, earlier: Refusals) -> bool:
+        """Whether a reply may be due to the text, so that the bare text is worth its drawbacks.
+
+        In the bare text, mentions, links and addresses do not work. So a status that may pass
+        counts only if the report has been refused before, and a busy receiver gets `BUSY_TIME`.
+        """
+        if reply.status == 0 or reply.is_accepted:
+            return False
+        if reply.status in BUSY:
+            return bool(self._agent.reactor.seconds() >= earlier.since + BUSY_TIME)
+        return earlier.number > 0 or not reply.is_retryable
 
     async def _attempt_after(
         self, refusal: HttpReply, body: bytes, id_: str, deadline: float

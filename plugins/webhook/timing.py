@@ -10,6 +10,9 @@ CONNECT_TIME = 2.0
 """A member that only tests its connection to the receiver gives up after this long."""
 RETURN_TIME = 5.0
 """A node whose network has returned meets the other members again within this time."""
+BUSY_TIME = 300.0
+"""A receiver that says that it is busy or unavailable gets the same text for this long, before a
+text without markup is tried."""
 
 # Who posts, with `once`.
 

@@ -39,10 +39,7 @@ def start(serf_cluster, receiver):
 
 
 @pytest.mark.parametrize("settings", [MARKDOWN, SLACK])
-@pytest.mark.parametrize(
-    "refusal",
-    [(400, {}), (403, {}), (500, {}), (429, {"Retry-After": "7"}), (400, {"Retry-After": "7"})],
-)
+@pytest.mark.parametrize("refusal", [(400, {}), (403, {}), (500, {}), (400, {"Retry-After": "7"})])
 def test_a_refused_text_is_posted_without_markup_within_20_s(start, receiver, settings, refusal):
     cluster, report = start(settings)
     times = []
@@ -59,13 +56,44 @@ def test_a_refused_text_is_posted_without_markup_within_20_s(start, receiver, se
 
 def test_a_long_pause_delays_the_text_without_markup_but_does_not_prevent_it(start, receiver):
     cluster, report = start(MARKDOWN)
-    receiver.refusal = (503, {"Retry-After": "60"})
+    receiver.refusal = (500, {"Retry-After": "60"})
     receiver.refuses = lambda post: "`" in post["text"]
     report(outage("db"))
     cluster.run(110)
     assert texts(receiver) == []
     cluster.run(30)
     assert "db has failed" in texts(receiver)[0]
+
+
+BUSY = [(429, {"Retry-After": "7"}), (429, {}), (502, {}), (503, {"Retry-After": "60"}), (504, {})]
+
+
+@pytest.mark.parametrize("events", [["problems"], ["user"]])
+@pytest.mark.parametrize("answer", [BUSY[0], BUSY[2], BUSY[4]])
+def test_a_busy_receiver_gets_the_text_as_it_was_configured(start, receiver, answer, events):
+    cluster, report = start(MARKDOWN, events)
+    receiver.answers = [answer] * 3
+    report(outage("shop_db"))
+    cluster.user_event("shop_db", "v2")
+    cluster.run(40)
+    posted = texts(receiver)
+    assert (len(posted), len(set(posted)), "`shop_db`" in posted[0]) == (4, 1, True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("refusal", BUSY)
+def test_a_text_that_meets_a_busy_receiver_for_five_minutes_loses_its_markup(
+    start, receiver, refusal
+):
+    cluster, report = start(MARKDOWN)
+    receiver.refusal, receiver.refuses = refusal, lambda post: "`shop_db`" in post["text"]
+    report(outage("shop_db"))
+    cluster.run(100)
+    report(outage("mail"))  # that this is accepted does not prolong the five minutes
+    cluster.run(195)
+    assert ["mail has failed" in each for each in texts(receiver)] == [True]
+    cluster.run(140)
+    assert "shop＿db has failed" in "".join(texts(receiver))
 
 
 @pytest.mark.parametrize("status", [400, 500])

@@ -10,10 +10,11 @@ from typing import TypeAlias
 
 from ..formats.own import Format
 from ..notices import Notice
+from ..posting import Refusals
 from ..reports import Report
 
 SPLIT_AFTER = 3
-"""The refusals after which a message is split. By then, it has been tried without markup."""
+"""The refusals after which a message is split."""
 
 _State: TypeAlias = tuple[str, bool]
 """A notice's key, and whether the notice goes on."""
@@ -24,17 +25,17 @@ class Backlog:
 
     def __init__(self, format_: Format) -> None:
         self._format = format_
-        self._refusals: dict[_State, int] = {}
+        self._refusals: dict[_State, Refusals] = {}
         self._attempted: dict[_State, Report] = {}
         """The reports that were not accepted, by their first notice."""
 
     def next_post(self, news: Sequence[Notice]) -> list[Notice]:
         """Return the part of the news to post now, and forget all that is no longer news."""
         states = set(map(_state, news))
-        self._refusals = {it: count for it, count in self._refusals.items() if it in states}
+        self._refusals = {it: each for it, each in self._refusals.items() if it in states}
         self._attempted = {it: report for it, report in self._attempted.items() if it in states}
-        fewest = min(map(self.refusals, news), default=0)
-        first = [each for each in news if self.refusals(each) == fewest]
+        fewest = min((self.refusals(each).number for each in news), default=0)
+        first = [each for each in news if self.refusals(each).number == fewest]
         if self._format.is_per_problem:
             return first[:1]
         if not self._format.is_for_people:
@@ -51,19 +52,19 @@ class Backlog:
         self._attempted[states[0]] = report
         return report
 
-    def refusals(self, notice: Notice) -> int:
-        """Return how often the receiver has refused a post with this notice."""
-        return self._refusals.get(_state(notice), 0)
+    def refusals(self, notice: Notice) -> Refusals:
+        """Return how often, and since when, the receiver has refused a post with this notice."""
+        return self._refusals.get(_state(notice), Refusals())
 
-    def refused(self, notices: Sequence[Notice]) -> None:
+    def refused(self, notices: Sequence[Notice], now: float) -> None:
         """Note that the receiver has answered a post of these notices, and not accepted it."""
-        self._refusals |= {_state(each): self.refusals(each) + 1 for each in notices}
+        self._refusals |= {_state(each): self.refusals(each).and_one_at(now) for each in notices}
 
     def accepted(self, notices: Sequence[Notice]) -> None:
         """Note an accepted post. The receiver may have been down, so the rest is tried together."""
         self._attempted.pop(_state(notices[0]), None)
         rest = self._refusals.keys() - set(map(_state, notices))
-        self._refusals = dict.fromkeys(rest, SPLIT_AFTER - 1)
+        self._refusals = {it: self._refusals[it]._replace(number=SPLIT_AFTER - 1) for it in rest}
 
 
 def _state(notice: Notice) -> _State:

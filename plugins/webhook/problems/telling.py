@@ -97,7 +97,7 @@ class MessageTeller:
             backlog.accepted(news)
             self._told.record(news)
         else:
-            backlog.refused(news)
+            backlog.refused(news, agent.reactor.seconds())
         return reply.is_accepted
 
 
