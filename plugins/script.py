@@ -12,7 +12,7 @@ import os
 import re
 import stat
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from typing import Annotated, NamedTuple
 
@@ -26,6 +26,8 @@ from serfd.hooks import (
     Member,
     Meta,
     Needs,
+    NodeProblem,
+    ProblemSet,
     Query,
     QueuedRun,
     RunLimits,
@@ -39,7 +41,7 @@ from serfd.hooks import (
     is_litter,
     last_lines,
 )
-from serfd.hooks._bundled import resync_of
+from serfd.hooks._bundled import FAILURES_MAX, follow_reloads, problem_id, redacted, resync_of
 
 SERVICE_CHANGED, SERVICE_UPDATED = _ONLY_BY_NAME = "service-changed", "service-updated"
 """The events about services. Serf lacks them, so a script runs for them only if its filter or its
@@ -61,6 +63,8 @@ _SHELL_OF_QUERIES = ("/bin/sh", "-c", 'exec /bin/sh -c "$0" 2>&1')
 # A path and words that a shell passes on unchanged: the program is started without the shell.
 _PROGRAM = re.compile(r"[\w.+-]*/[\w./+-]*( +[\w./+:,=@%-]+)*", re.ASCII)
 _BACKUP = re.compile(r"\..*|.*~|#.*#|.*\.(bak|orig|rej|swp|dpkg-\w+|ucf-\w+|rpm\w+)")
+_CANNOT_START = (126, 127)
+"""The statuses with which a shell says that a program is not executable, or was not found."""
 _OPEN = "others may write to it"
 _ESCAPES = str.maketrans({"\t": "\\t", "\n": "\\n"})
 
@@ -94,7 +98,10 @@ class Run(QueuedRun):
     ended: Deferred[None] | None = None
     """For the last script of a query: fires when the script has ended and sent its answer."""
     after: list["Run"] = field(default_factory=list)
-    """The runs for earlier changes of the same members that must end before this one starts."""
+    """The runs for earlier changes of the same members that must end before this one starts.
+
+    Until then, the later runs of its queue pass it.
+    """
     has_succeeded: bool = False
     when_over: list[Callable[..., None]] = field(default_factory=list)
     """Called with `has_succeeded` when the run has ended or was dropped."""
@@ -102,9 +109,13 @@ class Run(QueuedRun):
     @property
     def is_ready(self) -> bool:
         """Whether all runs that this one waits for are over."""
+        return not self._may_be_passed and (self.before is None or self.before.is_over)
+
+    @property
+    def _may_be_passed(self) -> bool:
         while self.after and self.after[-1].is_over:
             self.after.pop()
-        return not self.after and (self.before is None or self.before.is_over)
+        return bool(self.after)
 
     def _end(self) -> None:
         self.is_over, self.after = True, []
@@ -139,21 +150,29 @@ class MemberOrder:
 
     A handler that gets both of two changes, as one for `*` does, sees them in order by itself. So
     it neither waits for another handler nor holds one up.
+
+    In each method, `queues` are those of all the event's runs.
     """
 
     def __init__(self) -> None:
         self._latest: dict[str, dict[tuple[str, str], tuple[Run, Set[str]]]] = {}
         """By member, queue and event: the latest run that is not over, and its event's queues."""
 
+    def split(self, members: Sequence[Member], queues: Set[str]) -> list[list[Member]]:
+        """Group an event's members by the runs that they wait for, so that none delays another."""
+        groups: dict[frozenset[Run], list[Member]] = {}
+        for member in members:
+            awaited = (run for it in queues for run in self._awaited(member.name, it, queues))
+            groups.setdefault(frozenset(awaited), []).append(member)
+        return list(groups.values())
+
     def add(self, run: Run, names: Sequence[str], queues: Set[str]) -> None:
-        """Let a run about these members wait for earlier ones; `queues` are all of its event."""
-        key, earlier = (run.queue, run.event), dict[Run, None]()
+        """Let a run about these members wait for earlier ones, as its `before` does."""
+        key = run.queue, run.event
+        earlier = dict.fromkeys(run.before.after if isinstance(run.before, Run) else ())
         for name in names:
-            latest = self._latest.setdefault(name, {})
-            for other, its_queues in latest.values():
-                if other.queue not in queues and run.queue not in its_queues:
-                    earlier[other] = None
-            latest[key] = run, queues
+            earlier |= dict.fromkeys(self._awaited(name, run.queue, queues))
+            self._latest.setdefault(name, {})[key] = run, queues
         run.after += earlier
 
         def remove(**_: object) -> None:
@@ -164,6 +183,46 @@ class MemberOrder:
                         del self._latest[name]
 
         run.when_over.append(remove)
+
+    def _awaited(self, name: str, queue: str, queues: Set[str]) -> Iterator[Run]:
+        """Yield the runs about a member that a new run in `queue` could overtake, and must not."""
+        for other, its_queues in self._latest.get(name, {}).values():
+            if other.queue == queue:
+                if other._may_be_passed:
+                    yield other
+            elif other.queue not in queues and queue not in its_queues:
+                yield other
+
+
+class FailingScripts:
+    """Lists a problem for each script that keeps failing, until it succeeds or serfd reloads."""
+
+    def __init__(self, agent: Agent) -> None:
+        self._in_a_row: dict[str, int] = {}
+        self._problems = ProblemSet(agent.report_problem)
+        # With `resync_members`, the plugin's own problem may report the same failures.
+        self._due_to = problem_id("plugin", agent.plugin)
+        follow_reloads(agent, self._forget_all)
+
+    def failed(self, run: Run, why: str) -> None:
+        """Count a failure of the run's script."""
+        self._in_a_row[run.script] = count = self._in_a_row.get(run.script, 0) + 1
+        if count >= FAILURES_MAX:
+            shown = redacted(run.script)
+            cause = f"script '{shown}' keeps failing, last for {run.event}: {redacted(why)}"
+            remedy = "correct the script and reload serfd; the log has its output"
+            self._problems.set(
+                run.script, NodeProblem("script", cause, remedy, subject=shown, due_to=self._due_to)
+            )
+
+    def forget(self, script: str) -> None:
+        """Forget the failures of a script, and end its problem."""
+        self._in_a_row.pop(script, None)
+        self._problems.set(script, None)
+
+    def _forget_all(self) -> None:
+        for script in list(self._in_a_row):
+            self.forget(script)
 
 
 class ScriptDirectories:
@@ -210,8 +269,8 @@ class Plugin:
     """Runs scripts; those of one event one after the other, in the order of the configuration.
 
     The scripts of one handler run in the order of their events, those of different events side by
-    side, unless they are about the same member. The scripts for queries have their own queues,
-    because the node that asks does not wait long.
+    side, unless they are about the same member. A run that waits for that reason is passed. The
+    scripts for queries have their own queues, because the node that asks does not wait long.
     """
 
     class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -258,6 +317,7 @@ class Plugin:
         self._events = RunQueues(self._invoke_for_event, settings.for_events, log)
         self._queries = RunQueues(self._invoke_for_query, settings.for_queries, log)
         self._order = MemberOrder()
+        self._failing = FailingScripts(agent)
         self._updates: dict[object, ServiceChange] = {}
         """The last update of each service instance, held back while events wait in the mailbox."""
         self._take(settings)
@@ -398,24 +458,29 @@ class Plugin:
         runs = self._runs(event, name, what)
         if runs:
             runs[-1].ended = ended
-        queues.put(_in_turn(runs))
+        for before, run in pairwise(runs):
+            run.before = before
+        queues.put(runs)
         return bool(runs)
 
     def _put_members(self, event: str, members: Sequence[Member]) -> None:
         """Queue the scripts for a change of members; for a repeated one, those that have failed."""
-        runs = self._runs(event, "", members)
-        queues = {each.queue for each in runs}
-        resync = resync_of(self._agent) if runs else None
+        if not (runs := self._runs(event, "", members)):
+            return
+        queues, resync = {each.queue for each in runs}, resync_of(self._agent)
+        done = {it.script: set(() if resync is None else resync.done_by(it.script)) for it in runs}
         needed = []
-        for run in runs:
-            done = set(() if resync is None else resync.done_by(run.script))
-            run.what = left = [each for each in members if each.name not in done]
-            if names := [each.name for each in left]:
-                needed.append(run)
-                self._order.add(run, names, queues)
-                if resync is not None and (report := resync.begin_script(run.script, names)):
-                    run.when_over.append(report)
-        self._events.put(_in_turn(needed))
+        for group in self._order.split(members, queues):
+            before = None
+            for whole in runs:
+                left = [each for each in group if each.name not in done[whole.script]]
+                if names := [each.name for each in left]:
+                    before = run = replace(whole, what=left, before=before, after=[], when_over=[])
+                    needed.append(run)
+                    self._order.add(run, names, queues)
+                    if resync is not None and (report := resync.begin_script(run.script, names)):
+                        run.when_over.append(report)
+        self._events.put(needed)
 
     def _runs(
         self, event: str, name: str, what: Sequence[Member] | ServiceEvent | UserEvent | Query
@@ -470,7 +535,7 @@ class Plugin:
                 output_max=OUTPUT_MAX,
             )
         except (OSError, ValueError) as error:
-            self._failed(script, str(error))
+            self._failed(run, str(error))
             return b""
         finally:
             if slow.active():
@@ -481,22 +546,28 @@ class Plugin:
         lost_answer = result.stdout if run.event == "query" and not ended_well else b""
         for line in last_lines(lost_answer + result.stderr):
             log.log(logging.INFO if ended_well else logging.WARNING, "'%s': %s", script, line)
-        if result.timed_out:
-            self._failed(script, f"ended after {round(timeout, 1):g}s")
-        elif not ended_well:
-            self._failed(script, result.status_text)
+        if ended_well:
+            self._failing.forget(script)
+        elif result.timed_out:
+            self._failed(run, f"ended after {round(timeout, 1):g}s")
+        else:
+            # A filter such as grep exits with 1 in silence when an event is not for it.
+            is_fault = result.status < 0 or result.status in _CANNOT_START or result.stderr
+            self._failed(run, result.status_text, counts=bool(is_fault))
         return result.stdout if ended_well else b""
 
-    def _failed(self, script: str, why: str) -> None:
-        log.error("Error invoking script '%s': %s", script, why)
-        self._agent.failed(f"script '{script}': {why}")
+    def _failed(self, run: Run, why: str, *, counts: bool = True) -> None:
+        """Report a failed run; `counts` says whether it brings a warning in `status` nearer."""
+        log.error("Error invoking script '%s': %s", run.script, why)
+        self._agent.failed(f"script '{run.script}': {why}")
+        # The waiting runs of a handler that a reload has removed leave no warning behind.
+        if counts and self._is_configured(run.script):
+            self._failing.failed(run, why)
 
-
-def _in_turn(runs: Sequence[Run]) -> Sequence[Run]:
-    """Let each of an event's runs wait for the one before it, and return them."""
-    for before, run in pairwise(runs):
-        run.before = before
-    return runs
+    def _is_configured(self, script: str) -> bool:
+        folder = self._settings.handlers_dir
+        is_in_folder = bool(folder) and script.startswith(os.path.join(folder, ""))
+        return is_in_folder or any(script == each.script for each in self._handlers)
 
 
 def parse_handler(spec: str) -> Handler:

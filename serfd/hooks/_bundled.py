@@ -16,7 +16,9 @@ from serfd.agent.outages.rules import vanished
 from serfd.agent.outages.values import UNMET
 from serfd.agent.view import may_act
 from serfd.agent.view.may_act import Situation
+from serfd.config.redaction import redacted
 from serfd.gossip.pacing import LAN_ANSWER_TIME
+from serfd.host.hook_calls import FAILURES_MAX
 from serfd.host.plugin_agent import PluginAgent
 from serfd.problem_ids import (
     due_to_any,
@@ -33,6 +35,7 @@ if TYPE_CHECKING:
     from serfd.host.resync.resync import Resync
 
 __all__ = [
+    "FAILURES_MAX",
     "LAN_ANSWER_TIME",
     "TIMEOUT",
     "UNMET",
@@ -43,11 +46,13 @@ __all__ = [
     "due_to_any",
     "expect_service",
     "expected_instances",
+    "follow_reloads",
     "is_due_to_absence",
     "is_outdated",
     "may_act",
     "note_template",
     "problem_id",
+    "redacted",
     "resource_subject",
     "request",
     "resync_of",
@@ -90,6 +95,11 @@ def resync_of(agent: PluginAgent) -> "Resync | None":
     """Return what follows the plugin's joins and ends; None if it never had `resync_members`."""
     resync: Resync | None = agent._agent.resync_of(agent.plugin)
     return resync
+
+
+def follow_reloads(agent: PluginAgent, listener: Callable[[], None]) -> None:
+    """Call `listener` at each reload until the plugin stops, even if its settings are the same."""
+    agent._while_running(lambda: agent._agent.watches.reload_listeners.add(listener))
 
 
 def expected_instances(agent: PluginAgent) -> Mapping[str, int]:

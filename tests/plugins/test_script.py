@@ -756,6 +756,18 @@ def test_a_failed_script_is_counted_in_the_plugins_stats():
     assert stats.state == "running"
 
 
+@pytest.mark.parametrize(("handlers", "count"), [(["x", "y"], 1), (["y"], 0)])
+def test_the_waiting_runs_of_a_removed_handler_leave_no_warning(handlers, count):
+    running, problems = Running("x"), []
+    running.agent.report_problem = lambda problem: problems.append(problem) or problems.clear
+    for _ in range(3):
+        running.user("u")
+    running.reload(*handlers)
+    for _ in range(3):
+        running.end("x", result(timed_out=True))
+    assert len(problems) == count
+
+
 def test_the_duration_of_each_script_is_measured():
     running = Running("x --all")
     running.join()

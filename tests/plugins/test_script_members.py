@@ -1,11 +1,15 @@
 """The plugin `script` keeps each member's changes in order, and takes part in `resync_members`."""
 
+from itertools import product
+
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from serfd.events import MemberEventKind
 from tests.plugins.test_script import Running, member
 
-LEAVE, FAILED = MemberEventKind.LEAVE, MemberEventKind.FAILED
+LEAVE, FAILED, UPDATE = MemberEventKind.LEAVE, MemberEventKind.FAILED, MemberEventKind.UPDATE
 PAIR = "member-join=add", "member-leave,member-failed=remove"
 
 
@@ -44,6 +48,89 @@ def test_a_handler_that_gets_both_changes_neither_waits_nor_holds_up():
     slow_add.end("log")
     slow_add.happen(LEAVE, member("a"))
     assert slow_add.running == ["add a", "log a"]
+
+
+def test_a_run_that_waits_for_another_handler_is_passed():
+    plugin = Running(*PAIR)
+    plugin.join(member("a"))
+    for name in "abc":
+        plugin.happen(FAILED, member(name))
+    assert plugin.running == ["add a", "remove b"]
+    plugin.end("add")
+    assert plugin.running == ["remove b"]
+    plugin.end("remove")
+    assert plugin.running == ["remove a"]
+
+
+def test_the_later_scripts_of_an_event_that_waits_are_passed_too():
+    plugin = Running("member-failed=remove", "log", "member-failed=page", "member-join=add")
+    plugin.join(member("a"))
+    plugin.end("log")
+    plugin.happen(FAILED, member("a"))
+    plugin.happen(FAILED, member("b"))
+    plugin.end("remove")
+    plugin.end("log")
+    assert plugin.running == ["add a", "page b"]
+
+
+def test_no_run_passes_one_about_the_same_member():
+    plugin = Running("member-failed=remove", "log", "member-join=add")
+    plugin.join(member("a"))
+    plugin.end("log")
+    plugin.happen(FAILED, member("a"))
+    plugin.happen(UPDATE, member("a"))
+    plugin.user("deploy", b"v1")
+    assert plugin.running == ["add a", "log v1"]
+    for script in ("log", "add", "remove", "log"):
+        plugin.end(script)
+    events = [each.env["SERF_EVENT"] for each in plugin.agent.started if each.script == "log"]
+    assert events == ["member-join", "user", "member-failed", "member-update"]
+
+
+def test_an_event_is_split_only_if_some_of_its_members_wait():
+    plugin = Running(*PAIR, "member-failed=page")
+    plugin.join(member("a"))
+    plugin.happen(FAILED, *map(member, "bac"))
+    for script in ("remove", "page", "add", "remove", "page"):
+        plugin.end(script)
+    plugin.happen(LEAVE, *map(member, "de"))
+    assert [(each.script, names_of(each)) for each in plugin.agent.started] == [
+        ("add", "a"),
+        ("remove", "bc"),
+        ("page", "bc"),
+        ("remove", "a"),
+        ("page", "a"),
+        ("remove", "de"),
+    ]
+
+
+def names_of(started):
+    return "".join(line[0] for line in started.stdin.decode().splitlines())
+
+
+KINDS = [MemberEventKind.JOIN, FAILED, UPDATE]
+FILTERS = st.sets(st.sampled_from([kind.value for kind in KINDS]), min_size=1).map(sorted)
+CHANGES = st.tuples(st.sampled_from(KINDS), st.sets(st.sampled_from("abc"), min_size=1).map(sorted))
+
+
+@pytest.mark.slow
+@given(st.lists(FILTERS, min_size=2, max_size=4), st.lists(CHANGES | st.integers(0, 3), min_size=8))
+def test_each_handler_gets_all_changes_of_each_member_in_order(filters, steps):
+    plugin = Running(*(f"{','.join(each)}=s{number}" for number, each in enumerate(filters)))
+    changes = [step for step in steps if not isinstance(step, int)]
+    for step in steps:
+        if not isinstance(step, int):
+            plugin.happen(step[0], *map(member, step[1]))
+        elif running := [each.split()[0] for each in plugin.running]:
+            assert len(set(running)) == len(running)
+            plugin.end(running[step % len(running)])
+    while plugin.running:
+        plugin.end(plugin.running[-1].split()[0])
+    for (number, wanted), name in product(enumerate(filters), "abc"):
+        runs = [it for it in plugin.agent.started if it.script == f"s{number}"]
+        assert [it.env["SERF_EVENT"] for it in runs if name in names_of(it)] == [
+            kind.value for kind, names in changes if name in names and kind.value in wanted
+        ]
 
 
 def test_a_run_that_was_dropped_holds_up_nothing():

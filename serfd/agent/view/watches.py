@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 from twisted.internet.defer import Deferred
 
+from serfd.agent.listeners import Listeners
 from serfd.agent.view.catalog import ServiceRule
 from serfd.events import Member
 
@@ -42,6 +43,7 @@ class Watches:
         self.source = source
         self.trust = trust
         self.open: dict[Watch, None] = {}
+        self.reload_listeners: Listeners[[]] = Listeners()
         self._trust: object = None
         self._everybody: dict[str, Member] | None = None
         self.rules: tuple[ServiceRule, ...] = ()
@@ -59,7 +61,8 @@ class Watches:
         return self._everybody
 
     def reloaded(self, rules: tuple[ServiceRule, ...]) -> None:
-        """The configuration was read again: wake all watches."""
+        """The configuration was read again: wake all watches, and call `reload_listeners`."""
+        self.reload_listeners.call()
         if are_new := rules != self.rules:
             self.rules, self._trust = rules, None
         if are_new or not self.serves_when_all_fail:

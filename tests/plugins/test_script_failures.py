@@ -1,0 +1,72 @@
+"""A script that keeps failing is a warning in `serfctl status`."""
+
+import pytest
+
+
+@pytest.fixture
+def handler(tmp_path):
+    """A script that runs the payload of its event as a command."""
+    path = tmp_path / "handler"
+    path.write_text('#!/bin/sh\neval "$(cat)"\n')
+    path.chmod(0o755)
+    return path
+
+
+NOISY = "echo cannot page >&2; exit 1"
+
+
+def causes_after(cluster, *commands):
+    with cluster.errors_allowed():
+        for command in commands:
+            cluster.user_event("page", command.encode(), coalesce=False)
+    return [each.cause for each in cluster.problems()]
+
+
+@pytest.mark.parametrize(
+    ("command", "why"), [(NOISY, "exit status 1"), ("kill -9 $$", "signal: killed")]
+)
+def test_three_failures_in_a_row_are_a_warning_until_a_success(serf_cluster, handler, command, why):
+    cluster = serf_cluster(1)
+    cluster.load("script", handlers=[f"user={handler}", "user=true"])
+    assert causes_after(cluster, command, command, "true", command, command) == []
+    (cause,) = causes_after(cluster, command)
+    assert cause == f"script '{handler}' keeps failing, last for user: {why}"
+    assert cluster.problems()[0].severity == "warning"
+    assert causes_after(cluster, "true") == []
+
+
+def test_a_silent_failure_neither_counts_nor_ends_the_warning(serf_cluster, handler):
+    cluster = serf_cluster(1)
+    cluster.load("script", handlers=[f"user={handler}"])
+    assert causes_after(cluster, NOISY, *["echo 0; exit 1"] * 3, NOISY) == []
+    assert len(causes_after(cluster, NOISY, "exit 1")) == 1
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+def test_a_reload_that_changes_nothing_ends_the_warning(serf_cluster, handler, own_process):
+    cluster = serf_cluster(1)
+    settings = {"handlers": [f"user={handler}"], "own_process": own_process}
+    cluster.load("script", **settings)
+    handler.chmod(0o644)
+    assert "Permission denied" in causes_after(cluster, "", "", "")[0]
+    cluster.reload(**settings)
+    assert causes_after(cluster) == causes_after(cluster, "", "") == []
+
+
+def test_a_handler_for_queries_that_cannot_start_is_a_warning(serf_cluster, handler):
+    cluster = serf_cluster(1)
+    cluster.load("script", handlers=[f"query={handler}", "query=echo inactive; exit 3"])
+    handler.chmod(0o644)
+    with cluster.errors_allowed():
+        for _ in range(3):
+            cluster.query("load")
+    assert causes_after(cluster) == [
+        f"script '{handler}' keeps failing, last for query: exit status 126"
+    ]
+
+
+def test_the_warning_shows_no_secret_of_the_handler(serf_cluster, handler):
+    cluster = serf_cluster(1)
+    cluster.load("script", handlers=[f"user={handler} https://chat.example/T0/s3cr3t-T0KEN"])
+    assert len(causes_after(cluster, NOISY, NOISY, NOISY)) == 1
+    assert "s3cr3t" not in repr(cluster.problems())
