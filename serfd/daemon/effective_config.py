@@ -20,7 +20,9 @@ Sources: TypeAlias = Sequence[tuple[str, Mapping[str, Any]]]
 
 _FREE_FORM = ("plugins", "services")
 _SECRET_KEYS = ("headers", "env", "environment", "body", "sha256", "credentials")
-_COMMANDS = ("command", "check", "reload", "gained", "lost")
+_PATH_KEYS = ("_file", "_dir")
+"""How the names of settings end that have a path, which is no secret even in `token_file`."""
+_COMMANDS = ("command", "check", "reload", "verify", "gained", "lost", "rank", "close_connections")
 _COMMAND_LISTS = ("event_handlers", "handlers", "start_join", "retry_join")
 _SECRET_IN_TEXT = re.compile(
     rf"(?:{SECRET_NAME.pattern}|bearer)[\w-]{{,32}}[=: ]|\s(?:-u|--user)[ =]\S+:", re.IGNORECASE
@@ -39,8 +41,30 @@ def render(config: Config, sources: Sources) -> str:
 
 
 def hidden_values(config: Config) -> Iterator[str]:
-    """Yield the values that `render` hides, and those parts of them that may be quoted alone."""
-    return _hidden((), _table(config))
+    """Yield the values that `render` hides, and those parts of them that may be quoted alone.
+
+    This leaves out what another setting shows to be no secret: a piece of a file's path, and a
+    command's argument that equals a whole shown value or a table's name.
+    """
+    public: set[str] = set()
+    files: list[str] = []
+    hidden: list[tuple[tuple[str, ...], str, str]] = []
+    for path, value in _settings((), _table(config)):
+        if isinstance(value, dict):
+            public.update(path[-1:])
+            continue
+        texts = list(map(str, value if isinstance(value, list) else [value]))
+        if HIDDEN in (shown := str(_shown(path, value))):
+            hidden += [(path, text, shown) for text in texts]
+        else:
+            public.update(texts)
+            files += texts if path[-1].endswith(_PATH_KEYS) else []
+    for path, text, shown in hidden:
+        is_command = path[-1] in (*_COMMANDS, *_COMMAND_LISTS) and not _is_secret(path)
+        for part in _parts_of_command(path, text, public) if is_command else _parts(path, text):
+            is_in_path = part in files or ("/" in part and any(part in file for file in files))
+            if part not in shown and not is_in_path:
+                yield part
 
 
 def _table(config: Config) -> dict[str, Any]:
@@ -48,18 +72,25 @@ def _table(config: Config) -> dict[str, Any]:
     return asdict(config) | {"services": services}
 
 
-def _hidden(path: tuple[str, ...], value: object) -> Iterator[str]:
+def _settings(path: tuple[str, ...], value: object) -> Iterator[tuple[tuple[str, ...], object]]:
+    """Yield a value with its path, and if it is a table, all that it contains."""
     match value:
         case dict():
+            yield path, value
             for key, each in value.items():
-                yield from _hidden((*path, key), each)
+                yield from _settings((*path, key), each)
         case [dict(), *_]:
             for each in value:
-                yield from _hidden(path, each)
+                yield from _settings(path, each)
         case _:
-            if HIDDEN in (shown := str(_shown(path, value))):
-                for text in map(str, value if isinstance(value, list) else [value]):
-                    yield from (part for part in _parts(path, text) if part not in shown)
+            yield path, value
+
+
+def _parts_of_command(path: tuple[str, ...], text: str, public: set[str]) -> set[str]:
+    """Return the `_parts` of a command line or of one argument, without the public arguments."""
+    others = " ".join(word for word in text.split() if word.strip("\"'") not in public)
+    whole = [] if URL.search(text) else [text]
+    return set() if text in public else {*whole, *_parts(path, others)} - public
 
 
 def _parts(path: tuple[str, ...], text: str) -> Iterator[str]:
@@ -119,17 +150,23 @@ def _shown(path: tuple[str, ...], value: object) -> object:
             return HIDDEN
         case str() if path[-1] in (*_COMMANDS, *_COMMAND_LISTS) and len(value.split()) > 1:
             # Any argument may be a secret (`redis-cli -a ...`), and so may a leading variable.
-            name, equals, _ = value.split()[0].partition("=")
+            name, equals, _ = _without_urls(value.split()[0]).partition("=")
             return f"{name}{equals or ' '}{HIDDEN}"
         case str():
             if _SECRET_IN_TEXT.search(value):
                 return HIDDEN
-            return URL.sub(lambda url: host_only(*url.groups()), value)
+            return _without_urls(value)
         case _:
             return value
+
+
+def _without_urls(text: str) -> str:
+    return URL.sub(lambda url: host_only(*url.groups()), text)
 
 
 def _is_secret(path: tuple[str, ...]) -> bool:
     if path[0] not in _FREE_FORM or path[-1] == "rights":
         return path[0] in SECRET_SETTINGS
-    return any(key in _SECRET_KEYS or SECRET_NAME.search(key) for key in path[2:])
+    if any(key in _SECRET_KEYS for key in path[2:]):
+        return True
+    return not path[-1].endswith(_PATH_KEYS) and any(map(SECRET_NAME.search, path[2:]))

@@ -1,11 +1,22 @@
 """serfd --print-config."""
 
 import tomllib
+from pathlib import Path
+from typing import get_args, get_origin
 
 import pytest
+from msgspec import Struct, structs
 
 from serfd.config.load import load
 from serfd.daemon.main import main
+from serfd.host.finding import Places
+from serfd.package_files import bundled_plugins
+
+NO_COMMANDS = {
+    *("aliases", "allow", "allow_recursion", "events", "exclude", "hosts", "listen", "origins"),
+    *("prefer", "recursors", "requires", "service", "witnesses"),
+}
+"""The bundled plugins' settings that take a list of strings, but run no program."""
 
 
 @pytest.fixture
@@ -85,6 +96,9 @@ def test_the_secrets_of_checks_are_hidden(printed):
         'plugins.webhook.url = "https://me:sesame/1@example.org"',
         'plugins.webhook.url = "https://example.org?a@sesame"',
         'plugins.webhook.url = "https://example.org#sesame"',
+        'plugins.template.verify = ["http://me:sesame@example.org/a"]',
+        'plugins.template.verify = ["http://me:sesame@example.org/a", "b"]',
+        'plugins.template.verify = "http://me:sesame@example.org/a b"',
         'plugins.a.env.A = "sesame"',
         'event_handlers = ["notify sesame"]',
         'retry_join = ["exec=doctl -t sesame compute"]',
@@ -92,3 +106,33 @@ def test_the_secrets_of_checks_are_hidden(printed):
 )
 def test_secrets_without_a_telling_name_are_hidden(printed, text):
     assert "sesame" not in printed(text)
+
+
+def test_the_paths_of_secret_files_are_shown(printed):
+    assert '"/etc/a/api.txt"' in printed('plugins.a.token_file = "/etc/a/api.txt"')
+
+
+def lists_of_strings(kind, key=""):
+    """Yield the name of each setting in `kind`, at any depth, that takes a list of strings."""
+    if isinstance(kind, type) and issubclass(kind, Struct):
+        for field in structs.fields(kind):
+            yield from lists_of_strings(field.type, field.encode_name)
+    elif get_args(kind) in ((str, ...), (str,)) and get_origin(kind) is not None:
+        yield key
+    else:
+        for each in get_args(kind):
+            yield from lists_of_strings(each, key)
+
+
+@pytest.mark.slow
+def test_the_arguments_of_every_command_of_the_bundled_plugins_are_hidden(printed):
+    """A new setting that takes a list belongs in `effective_config._COMMANDS` or `NO_COMMANDS`."""
+    folder = Path(bundled_plugins())
+    names = [path.stem for path in folder.glob("[a-z]*.py")]
+    names += [path.parent.name for path in folder.glob("*/__init__.py")]
+    plugins = [Places([], folder).find(name, name).load()[0] for name in names]
+    keys = {key for plugin in plugins for key in lists_of_strings(plugin.Settings)}
+    assert keys > NO_COMMANDS
+    text = "".join(f"plugins.a.{key} = ['run sesame']\n" for key in keys)
+    shown = tomllib.loads(printed(text))["plugins"]["a"]
+    assert {key for key in keys if "sesame" in str(shown[key])} == NO_COMMANDS
