@@ -1,7 +1,8 @@
 """`Beacon`: announces that this node has problems, while some member listens for them.
 
 Some problems are computed only when somebody asks, so the beacon reads the node's list every
-second. It has no timer and announces nothing in a cluster without a listener.
+second. In a cluster without a listener it announces nothing, and stops reading as soon as this
+node has no problem.
 """
 
 from collections import Counter
@@ -139,7 +140,9 @@ class Beacon:
 
         me = self._agent.name
         is_heard = bool(self._listeners) or any(name != me for name in self._signs.listeners)
-        if is_heard and not self._is_stopped:
+        # The age of a problem is right only if it is read without a gap. n5 loses its network,
+        # and first finds that the listener has failed. It must still see that it is cut off.
+        if (is_heard or self._known) and not self._is_stopped:
             self._timer.set(LOOK_INTERVAL)
             self._read(self._agent.problems())
         wanted = Signs(digest_of(self.announced()) if is_heard else "", (*sorted(self._listeners),))
