@@ -86,7 +86,8 @@ def moved_to(value: object) -> asyncio.AbstractEventLoop | None:
 def move_task(task: "asyncio.Task[Any]", guest: Guest, own: asyncio.AbstractEventLoop) -> None:
     """Run the coroutine of an unstarted task in a new task on `own`.
 
-    The old task never takes a step. It serves as the future that gets the new one's outcome.
+    The old task never takes a step, but it is the only one that the hook sees: it gets the new
+    task's outcome, and `current_task` and `all_tasks` return it in the new task's place.
     """
     steps: Any = task.get_coro()
 
@@ -100,13 +101,43 @@ def move_task(task: "asyncio.Task[Any]", guest: Guest, own: asyncio.AbstractEven
         elif (error := runner.exception()) is not None:
             asyncio.Future.set_exception(task, error)
 
-    runner = StockTask(run(), loop=own, name=task.get_name(), context=guest.withdraw(task))
+    context = guest.withdraw(task)
+    runner = StockTask(_StepsAs(task, run()), loop=own, name=task.get_name(), context=context)
+    asyncio._unregister_task(runner)
     runner.add_done_callback(ended)
     if task.cancelling():
         runner.cancel()
     move_future(task, own)
     for method in ("cancel", "cancelling", "uncancel"):
         setattr(task, method, getattr(runner, method))
+
+
+class _StepsAs(Coroutine[Any, Any, None]):
+    """A coroutine during whose steps `task` is the current task, whichever task runs it."""
+
+    def __init__(self, task: "asyncio.Task[Any]", inner: Coroutine[Any, Any, None]) -> None:
+        self._task = task
+        self._inner = inner
+
+    def send(self, value: Any) -> Any:
+        return self._step(self._inner.send, value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._step(self._inner.throw, *error)
+
+    def __await__(self) -> Any:
+        return self._inner.__await__()
+
+    def _step(self, resume: Callable[..., object], *args: object) -> object:
+        loop, runner = asyncio.get_running_loop(), asyncio.current_task()
+        assert runner is not None
+        asyncio._leave_task(loop, runner)
+        asyncio._enter_task(loop, self._task)
+        try:
+            return resume(*args)
+        finally:
+            asyncio._leave_task(loop, self._task)
+            asyncio._enter_task(loop, runner)
 
 
 class Cancelled(asyncio.CancelledError, defer.CancelledError):

@@ -196,6 +196,39 @@ def test_a_task_on_a_hooks_own_loop_returns_raises_and_is_cancelled_as_usual(run
     assert cluster.stats().errors == 0
 
 
+def test_on_a_hooks_own_loop_asyncio_knows_only_the_tasks_that_the_hook_has_made(run):
+    cluster, seen = run("""
+        async def work(number):
+            for _ in range(2):
+                seen.append(asyncio.current_task() is tasks[number])
+                seen.append(asyncio.all_tasks() == set(tasks))
+                await asyncio.sleep(0)
+        hook, loop = asyncio.current_task(), asyncio.new_event_loop()
+        tasks = [asyncio.ensure_future(work(number)) for number in range(2)]
+        loop.run_until_complete(asyncio.gather(*tasks)), loop.close()
+        seen.append(asyncio.current_task() is hook and not asyncio.all_tasks() & set(tasks))
+    """)
+    assert (seen, cluster.stats().errors) == ([True] * 9, 0)
+
+
+def test_timeouts_and_task_groups_cancel_a_task_on_a_hooks_own_loop(run):
+    cluster, seen = run("""
+        async def fail(): raise KeyError("lost")
+        async def work():
+            try:
+                async with asyncio.timeout(0): await asyncio.Event().wait()
+            except TimeoutError: seen.append(task.cancelling())
+            try:
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(fail())
+                    await asyncio.Event().wait()
+            except* KeyError: seen.append(asyncio.current_task() is task)
+        loop, task = asyncio.new_event_loop(), asyncio.ensure_future(work())
+        loop.run_until_complete(task), loop.close()
+    """)
+    assert (seen, cluster.stats().errors) == ([0, True], 0)
+
+
 MAKERS = [
     "asyncio.Task(work(), loop=loop)",
     "asyncio.tasks.Task(work())",
