@@ -72,3 +72,27 @@ def test_what_is_awaited_in_any_way_is_not_logged(run):
         "try: await late\nexcept Exception: pass"
     )
     assert " awaited" not in cluster.log
+
+
+INI = (
+    "[loggers]\\nkeys=root\\n[handlers]\\nkeys=\\n[formatters]\\nkeys=\\n[logger_root]\\nhandlers="
+)
+
+
+@pytest.mark.parametrize(
+    "call", ["dictConfig({'version': 1})", f"fileConfig(__import__('io').StringIO('{INI}'))"]
+)
+def test_logging_config_disables_only_the_loggers_of_libraries(run, monkeypatch, call):
+    library = logging.getLogger("some_library")
+    for logger in logging.root.manager.loggerDict.values():
+        monkeypatch.setattr(logger, "disabled", False, raising=False)  # to undo the call
+    monkeypatch.setattr(logging.root, "handlers", [])
+    monkeypatch.setattr(logging, "_handlerList", [])
+    cluster = run(
+        f"from logging import config\nconfig.{call}\nlate = logging.getLogger('serfd.late')\n"
+        f"config.{call}\nlog.info('by the module')\nagent.logger.info('by the agent')"
+    )
+    assert "by the module" in cluster.log
+    assert "by the agent" in cluster.log
+    assert not any(logging.getLogger(f"serfd{name}").disabled for name in ("", ".agent", ".late"))
+    assert library.disabled

@@ -53,3 +53,34 @@ def test_basic_config_shows_the_plugins_messages_and_no_librarys(agents, tmp_pat
         "start by the module",
     ]
     assert not (tmp_path / "basic.txt").exists()
+
+
+@pytest.mark.parametrize("level", ["'info'", "20.0"])
+def test_a_level_that_logging_does_not_know_is_ignored_with_a_warning(agents, tmp_path, level):
+    (tmp_path / "talk.py").write_text(
+        f"import logging\nfrom serfd.hooks import hookimpl\nlogging.basicConfig(level={level})\n"
+        "@hookimpl\ndef start(agent): agent.logger.info('has started')\n"
+    )
+    config = {"plugin_dirs": [str(tmp_path)], "plugins": {"talk": {}}}
+    agent = agents.start("serfd", "n1", config=config)
+    agent.wait_for_log("has started")
+    assert f"basicConfig ignores level={level}" in agent.log()
+
+
+def test_print_in_a_plugins_own_process_does_not_raise_without_a_reader(agents, tmp_path):
+    (tmp_path / "talk.py").write_text("""
+import os, sys
+from serfd.hooks import hookimpl
+
+@hookimpl
+def start(agent):
+    print("with a reader")
+    reader, writer = os.pipe()
+    os.close(reader), os.dup2(writer, 1), os.dup2(writer, 2)
+    print("lost"), print("lost", file=sys.stderr, flush=True)
+    agent.logger.info("has gone on")
+""")
+    config = {"plugin_dirs": [str(tmp_path)], "plugins": {"talk": {"own_process": True}}}
+    agent = agents.start("serfd", "n1", config=config)
+    agent.wait_for_log("has gone on")
+    assert "with a reader" in agent.log()

@@ -26,6 +26,7 @@ from serfd.logs.formats import LINE_SIZE_MAX, details_of, message_of
 from serfd.logs.ring import Listener, LogRing
 from serfd.net.ports import Bound, Place, PortOpener
 from serfd.net.reactor import install
+from serfd.storage import queued_output
 
 _READ_SIZE = 1 << 16
 
@@ -41,6 +42,10 @@ def main() -> None:
     faulthandler.register(STACK_SIGNAL, stack, chain=True)
     with suppress(OSError), open("/proc/self/oom_score_adj", "w") as score:
         score.write("1000")  # if memory runs out, the kernel spares the daemon
+    # As in the daemon, `print` drops what it cannot write. But it needs no queue here, and a queue
+    # would lose the last lines of a process that is killed.
+    queued_output.install()
+    queued_output.finish()
     reactor = install()
     link = _Link(reactor, *(socket.socket(fileno=each) for each in sockets))
     reactor.addReader(link)
