@@ -23,7 +23,7 @@ class OwnClock:
 
     def seconds(self) -> float:
         """Return the time. An interval that begins or ends in a debugger does not count."""
-        now, is_debugging = monotonic() - seconds_lost(), _is_debugging(sys._getframe())
+        now, is_debugging = monotonic() - seconds_lost(), is_in_debugger(sys._getframe())
         elapsed, self._last = now - self._last, now
         if not (self._is_stopped or is_debugging or self._was_debugging):
             self._seconds += elapsed
@@ -42,7 +42,7 @@ class OwnClock:
             self._is_stopped = outer
 
 
-def _is_debugging(frame: FrameType) -> bool:
+def is_in_debugger(frame: FrameType) -> bool:
     """Whether pdb is being imported, or a debugger that builds on `bdb` has stopped the program."""
     for each in callers(frame):
         module, function = module_of(each), each.f_code.co_name

@@ -7,11 +7,23 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from serfd.config.durations import parse_duration
+from serfd.host.checking import split_table
 from serfd.logs.formats import STAMP_SIZE, line_of
 from serfd.logs.setup import send_to
 from serfd.testing.cluster import SerfCluster
 from serfd.testing.log import HookFailed
+from serfd.testing.thread_limit import ThreadLimit, ThreadTimeoutError
 
+THREAD_WAIT_MAX = 40.0
+"""Real seconds for which the simulation waits for threads, unless `hook_timeout` is longer."""
+_LAST_ERRORS = (BdbQuit, SystemExit, ThreadTimeoutError)
+"""The errors after which no further step is tried. The first two come from quitting a debugger."""
+_NOTHING_CALLED = """
+Note: no hook was called, and no function of keep_in_step. These members have no services,
+and send no user events or queries. To try those, write a test with serf_cluster.
+"""
+_CALLS_LOGGER = "serfd.hooks_called"
 _SHOWN = ("serfd.plugins", "serfd.hooks", "serfd.twisted")
 
 
@@ -33,8 +45,11 @@ def try_plugin(
         settings: serfd's own settings, for all members.
         say: prints the steps and the log.
     """
-    send_to([_Printer(say)])
+    send_to([printer := _Printer(say)])
     cluster = SerfCluster(2, **settings)
+    own_timeout = split_table(name, table)[1].hook_timeout
+    hook_timeout = own_timeout or parse_duration(settings.get("hook_timeout", "0s"))
+    ThreadLimit.seconds = max(THREAD_WAIT_MAX, hook_timeout)
     tags = settings.get("tags", {})
     steps: dict[str, Callable[[], object]] = {
         "n1 loads the plugin; n2 is there already": partial(cluster.load, file, name, **table),
@@ -47,9 +62,12 @@ def try_plugin(
         for title, step in steps.items():
             say(f"\n==> {title}\n")
             step()
-            if any(isinstance(each.__cause__, BdbQuit | SystemExit) for each in failures):
-                break  # the author has quit the debugger
+            if any(isinstance(each.__cause__, _LAST_ERRORS) for each in failures):
+                break
+        is_kept_in_step = f"plugins.{name}.updates" in cluster.metrics.counters
         say("\n==> n1 stops\n")
+    if not (failures or printer.has_seen_call or is_kept_in_step):
+        say(_NOTHING_CALLED)
     return failures
 
 
@@ -59,8 +77,20 @@ class _Printer(logging.Handler):
     def __init__(self, say: Callable[[str], None]) -> None:
         super().__init__()
         self._say = say
+        self.has_seen_call = False
+        """Whether the host has logged the call of a hook."""
+        self._tracebacks: set[tuple[str, ...]] = set()
+        """The lines of the tracebacks that were printed, without the exception's own line."""
 
     def emit(self, record: logging.LogRecord) -> None:
+        self.has_seen_call |= record.name == _CALLS_LOGGER
         is_members = record.name.startswith("serfd.") and not record.name.startswith(_SHOWN)
-        if not is_members or record.levelno >= logging.ERROR:
-            self._say(f"{line_of(record)[STAMP_SIZE:]}\n")
+        if is_members and record.levelno < logging.ERROR:
+            return
+        lines = line_of(record)[STAMP_SIZE:].split("\n")
+        calls = tuple(lines[1:-1])
+        if calls in self._tracebacks:
+            lines[1:-1] = ["    (the same traceback as above)"]
+        elif calls and "Traceback" in calls[0]:
+            self._tracebacks.add(calls)
+        self._say("\n".join(lines) + "\n")

@@ -3,10 +3,11 @@
 Threads and programs are real, and run to their end while virtual time stands still.
 """
 
+from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache
-from itertools import cycle
+from threading import get_ident
 from typing import Any, ParamSpec, TypeVar
 
 from twisted.internet.defer import Deferred, execute
@@ -21,6 +22,7 @@ from serfd.sim.process import Process
 from serfd.subprocesses.pid_file import PidFiles
 from serfd.subprocesses.process import ProcessResult, run_process
 from serfd.testing.own_clock import OwnClock
+from serfd.testing.thread_limit import ThreadLimit
 from serfd.testing.virtual_driver import VirtualDriver
 from serfd.testing.virtual_reactor import VirtualReactor
 
@@ -38,12 +40,13 @@ POLL_INTERVAL = 0.01
 class VirtualThreads:
     """Threads for which virtual time stands still."""
 
-    def __init__(self) -> None:
+    def __init__(self, now: Callable[[], float] = lambda: 0.0) -> None:
+        """`now` returns the virtual time."""
         self.clock = OwnClock()
         """The clock of the main thread, which stands still while it waits for one of these."""
         # The threads stay alive: a new thread may get the identity of one that has ended.
-        self._threads = [ThreadPoolExecutor(1) for _ in range(THREADS)]
-        self._turns = cycle(self._threads)
+        self._threads = deque(ThreadPoolExecutor(1) for _ in range(THREADS))
+        self._limit = ThreadLimit(now)
 
     def run(
         self, pool: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
@@ -51,10 +54,18 @@ class VirtualThreads:
         """Run the function to its end, in another thread than the call before.
 
         So objects that must stay in one thread, such as SQLite's connections, fail as they do in
-        the daemon.
+        the daemon. If the function exceeds the `ThreadLimit`, its result never comes.
         """
+        self._threads.rotate()
         with self.clock.stopped():
-            return execute(next(self._turns).submit(function, *args, **kwargs).result)
+            identity = self._threads[0].submit(get_ident)
+            running = self._threads[0].submit(function, *args, **kwargs)
+            if self._limit.wait_for(running):
+                return execute(running.result)
+            self._limit.give_up(function, identity.result())
+        self._threads[0].shutdown(wait=False)
+        self._threads[0] = ThreadPoolExecutor(1)
+        return Deferred()
 
     def end(self) -> None:
         """End the threads."""
@@ -70,7 +81,7 @@ class VirtualMachine:
         self.process = process
         self.reactor = VirtualReactor(cluster)
         self.driver = VirtualDriver(cluster, process)
-        self.threads = VirtualThreads()
+        self.threads = VirtualThreads(self.reactor.seconds)
         self.log_suffix = ""
         """Added to the names of the plugins' loggers, to tell nodes apart."""
 

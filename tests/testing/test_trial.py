@@ -1,0 +1,98 @@
+"""What `serfctl plugin try` prints, and how long it waits for a plugin's threads."""
+
+import subprocess
+import sys
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+HEADER = "import asyncio, queue, time\nfrom serfd.hooks import hookimpl, keep_in_step\n"
+IMPATIENT = """
+from serfd.testing import thread_limit, trial
+trial.THREAD_WAIT_MAX = thread_limit.LATER_WAIT_MAX = 1.0
+from serfd.program import main
+raise SystemExit(main())
+"""
+WORKER = """
+jobs = queue.Queue()
+def work(*_): jobs.get()
+@hookimpl
+def stop():
+    print("stopping")
+    jobs.put(None)
+@hookimpl
+async def start(agent):
+"""
+
+
+@pytest.fixture
+def tried(tmp_path):
+    def tried(source, *options, is_impatient=False):
+        (tmp_path / "probe.py").write_text(HEADER + source)
+        program = ["-c", IMPATIENT] if is_impatient else ["-m", "serfd.program"]
+        command = [sys.executable, *program, "plugin", "try", "probe.py", *options]
+        return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120)
+
+    return tried
+
+
+@pytest.mark.parametrize(
+    ("statement", "name"),
+    [
+        ("agent.in_thread(work), agent.in_thread(work)", "work"),
+        ("asyncio.create_task(asyncio.to_thread(work))", "work"),
+        ("keep_in_step(agent, work)", "work"),
+        ("while True: await agent.in_thread(time.sleep, 0.05)", "sleep"),
+    ],
+)
+def test_a_worker_that_never_returns_is_named_and_the_plugin_stops(tried, statement, name):
+    done = tried(f"{WORKER} {statement}\n", "-set", "hook_timeout=1s", is_impatient=True)
+    assert done.returncode == 1
+    assert f"{name} still runs in a thread after 1 s" in done.stderr
+    assert "n3 joins" not in done.stdout
+    assert "n1 stops" in done.stdout
+
+
+def test_a_longer_hook_timeout_lets_a_thread_take_longer(tried):
+    source = "@hookimpl\nasync def start(agent): await agent.in_thread(time.sleep, 1.5)\n"
+    assert tried(source, "-set", "hook_timeout=5m", is_impatient=True).returncode == 0
+
+
+def test_a_breakpoint_in_a_thread_waits_beyond_the_limit(tried):
+    source = """
+import io, pdb
+class SlowTypist(io.StringIO):
+    def readline(self): time.sleep(3); return "continue\\n"
+def work():
+    pdb.Pdb(stdin=SlowTypist(), stdout=io.StringIO(), nosigint=True, readrc=False).set_trace()
+    print("continued")
+@hookimpl
+async def start(agent): await agent.in_thread(work)
+"""
+    done = tried(source, "-set", "hook_timeout=1s", is_impatient=True)
+    assert (done.returncode, "continued" in done.stdout) == (0, True)
+
+
+def test_a_traceback_is_printed_once_and_each_exception_every_time(tried):
+    done = tried(
+        "@hookimpl\ndef member_join(members): raise KeyError(members[-1].name)\n"
+        "@hookimpl\ndef member_leave(): raise KeyError('left')\n"
+    )
+    assert done.stdout.count(", in member_join\n") == done.stdout.count(", in member_leave\n") == 1
+    assert "as above)\n    KeyError: 'n4'\n" in done.stdout
+
+
+@pytest.mark.parametrize("own_process", ["false", "true"])
+@pytest.mark.parametrize(
+    ("source", "is_noted"),
+    [
+        ("class Plugin:\n def __init__(_, agent): keep_in_step(agent, len, service='web')", True),
+        ("class Plugin:\n def __init__(_, agent): keep_in_step(agent, len)", False),
+        ("@hookimpl\ndef user_event(): pass", True),
+        ("@hookimpl\ndef stop(): pass", False),
+    ],
+)
+def test_it_says_so_if_it_has_called_nothing(tried, source, is_noted, own_process):
+    done = tried(source, "-set", f"own_process={own_process}")
+    assert (done.returncode, "no hook was called" in done.stdout) == (0, is_noted)
