@@ -121,6 +121,10 @@ class Daemon:
         """Whether `host` has been created."""
         return "host" in vars(self)
 
+    def take_blocked_time(self) -> float:
+        """Return the seconds for which plugins have blocked the process since the last call."""
+        return self.host.watchdog.take_blocked_time() if self.has_host else 0.0
+
     def load(self) -> None:
         """Build the plugins and declare the services. Raises ConfigError.
 

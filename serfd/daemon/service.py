@@ -229,6 +229,7 @@ class Service:
         self._refused_reload = RefusedReload(agent)
         self._joining = joining = ClusterJoin(agent, config, reactor, rng=Random())
         self._daemon = daemon = Daemon(config, agent, joining)
+        node.driver.take_blocked_time = daemon.take_blocked_time
         if (interval := systemd.watchdog_interval()) is not None:
             # The node may have fed it a whole interval before a plugin begins to block.
             daemon.keep_fed = (systemd.feed_watchdog, interval / 2)

@@ -43,25 +43,31 @@ class Lag:
     those pings alone fill the CPU, the overload outlasts its cause (spec/heartbeats 6).
     """
 
-    __slots__ = ("_noted_at", "_repeat_by", "_time", "_timers", "_until")
+    __slots__ = ("_excused", "_noted_at", "_repeat_by", "_time", "_timers", "_until")
 
     def __init__(self, context: Context[Any]) -> None:
         self._time = context.time
         self._timers = context.timers
+        self._excused = 0.0
         self._noted_at = -math.inf
         self._repeat_by = -math.inf
         """A late timer that was due before this time is not the first. One alone is a stall that
         is over, after which this node has CPU time again."""
         self._until = -math.inf
 
+    def excuse(self, seconds: float) -> None:
+        """Ignore this many seconds of the next timer's delay: fewer pings would not cure them."""
+        self._excused = seconds
+
     def note(self, due: float | None) -> None:
         """Note that a timer which was `due` at that time fires now."""
         now = self._time.now
-        if due is None or now - due < LATE_MIN:
+        excused, self._excused = self._excused, 0.0
+        if due is None or (delay := now - due - excused) < LATE_MIN:
             return
         self._noted_at = now
         is_repeated = due < self._repeat_by
-        self._repeat_by = min(max(self._repeat_by, now) + HOLD_FACTOR * (now - due), now + HOLD_MAX)
+        self._repeat_by = min(max(self._repeat_by, now) + HOLD_FACTOR * delay, now + HOLD_MAX)
         if is_repeated:
             self._until = self._repeat_by
 

@@ -129,6 +129,11 @@ class _Unannounced(Step):
         self.author = author
         self.seen_at = now
 
+    @property
+    def took(self) -> float:
+        """The estimated seconds for which this plugin code has run."""
+        return self.seen_at + LOOK_INTERVAL / 2 - self.began
+
 
 class Watchdog:
     """Measures how long each run of plugin code (a step) blocks the reactor, and interrupts it.
@@ -177,6 +182,7 @@ class Watchdog:
         self._off_cpu = OffCpu(blocking_max / 10) if can_measure else None
         self._starved_at: deque[float] = deque(maxlen=STARVED_STEPS)
         """The end times of the latest runs of plugin code that were slow only for lack of a CPU."""
+        self._blocked_time = 0.0
 
     @property
     def is_starved(self) -> bool:
@@ -188,6 +194,16 @@ class Watchdog:
     def since_starved(self) -> float:
         """Seconds since the machine last held up plugin code; 0 unless the process `is_starved`."""
         return self._seconds() - self._starved_at[-1] if self.is_starved else 0.0
+
+    def take_blocked_time(self) -> float:
+        """Return the seconds for which plugins have blocked the process since the last call.
+
+        Time in which their code has waited for a CPU is left out. No plugin code may be running.
+        """
+        if self._unannounced is not None:
+            self._end_unannounced()
+        seconds, self._blocked_time = self._blocked_time, 0.0
+        return seconds
 
     def begin(self, plugin: str, call: HookCall, time_max: float) -> Step:
         """Begin to time a run of plugin code, which is interrupted after `time_max` seconds."""
@@ -205,6 +221,8 @@ class Watchdog:
         if self._step is step:
             self._step = None
             self._set_idle_timer()
+            if took > self._blocking_max / 10:  # `OffCpu` cannot judge a shorter time
+                self._blocked_time += self._own_time(step, took)
         elif self._step is not None:
             step.place = self._step.place
         return self._charged(step, took)
@@ -269,7 +287,7 @@ class Watchdog:
         self._end_unannounced()
         while self._to_report:
             step = self._to_report.pop(0)
-            took = self._charged(step, step.seen_at + LOOK_INTERVAL / 2 - step.began)
+            took = self._charged(step, step.took)
             step.author.blocked(step.call, took, step.place, was_interrupted=bool(step.last_place))
 
     # Time off the CPU.
@@ -373,6 +391,7 @@ class Watchdog:
         step, self._unannounced = self._unannounced, None
         if step is not None and step.place:
             self._to_report.append(step)
+            self._blocked_time += self._own_time(step, step.took)
 
     def _safe_error(self, step: Step, frame: FrameType | None) -> type[BaseException] | None:
         """Return the exception with which to interrupt the code at `frame`.

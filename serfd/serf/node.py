@@ -127,6 +127,10 @@ class Node(NodeView):
         self._memberlist.heartbeats.stop()
         self._memberlist.votes.send_bundles()
 
+    def plugins_blocked(self, seconds: float) -> None:
+        """Plugins have blocked the process for this long. The next `wake` allows for that."""
+        self._memberlist.lag.excuse(seconds)
+
     def wake(self, now: float) -> None:
         """Time passed."""
         self._time.now = now

@@ -39,7 +39,7 @@ dog, found = Watchdog(Authors()), []
 for _ in range(3):
     step = dog.begin("a", HookCall("start"), 60)
     exec(sys.argv[1])
-    found.append(dog.end(step) > 0.1)
+    found.append([dog.end(step) > 0.1, dog.take_blocked_time() > 0.1])
 print(json.dumps([found, dog.is_starved]))
 """
 CONTINUE = "until grep -q 'State:.T' /proc/$PPID/status; do :; done; sleep 0.3; kill -CONT $PPID"
@@ -61,7 +61,7 @@ CONTINUE = "until grep -q 'State:.T' /proc/$PPID/status; do :; done; sleep 0.3; 
 )
 def test_a_long_step_is_charged_to_the_plugin_or_to_the_machine(step, is_charged):
     printed = subprocess.check_output([sys.executable, "-c", STEPS, step], timeout=60)
-    assert json.loads(printed) == [[is_charged] * 3, not is_charged]
+    assert json.loads(printed) == [[[is_charged, is_charged]] * 3, not is_charged]
 
 
 def test_a_full_garbage_collection_is_not_the_time_of_the_call_that_it_interrupts():

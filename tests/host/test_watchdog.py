@@ -85,6 +85,18 @@ def test_the_outer_step_is_still_timed_after_an_inner_one() -> None:
     assert outer.place
 
 
+def test_the_time_for_which_plugins_have_blocked_is_counted_once() -> None:
+    now = 0.0
+    dog = Watchdog(Authors(), lambda: now)
+    for seconds in (0.0625, 0.5):
+        outer, inner = dog.begin("a", CALL, 60), dog.begin("b", CALL, 60)
+        now += seconds
+        dog.end(inner)
+        dog.end(outer)
+        now += 10
+    assert [dog.take_blocked_time(), dog.take_blocked_time()] == [0.5625, 0]
+
+
 def test_steps_are_timed_in_other_threads_and_without_the_signal() -> None:
     signal.signal(signal.SIGALRM, lambda number, frame: None)
     seen = []

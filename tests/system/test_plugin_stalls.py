@@ -121,3 +121,19 @@ def test_systemds_watchdog_is_fed_while_code_blocks_within_its_limit(agents, tmp
                 systemd.recv(4096)
         systemd.settimeout(30)
         assert [systemd.recv(4096) for _ in range(10)] == [b"WATCHDOG=1"] * 10
+
+
+@pytest.mark.parametrize(
+    "repeat", ["agent.every(0.1, block)", "for _ in 'ab': LoopingCall(block).start(0.1, now=False)"]
+)
+def test_a_plugin_that_keeps_blocking_does_not_make_its_member_hold_back(agents, tmp_path, repeat):
+    (tmp_path / "poll.py").write_text(
+        "import time\nfrom twisted.internet.task import LoopingCall\n"
+        "from serfd.hooks import hookimpl\ndef block(): time.sleep(0.5)\n"
+        f"@hookimpl\ndef start(agent):\n    {repeat}\n"
+    )
+    config = {"plugin_dirs": [str(tmp_path)], "plugins": {"poll": {}}}
+    config["gossip"] = {"probe_interval": "100ms", "probe_timeout": "50ms"}
+    agent = agents.start("serfd", "n1", config=config)
+    until("it has blocked often", lambda: agent.log().count("blocked the daemon") > 5)
+    until("it does not hold back", lambda: "holding_back" not in agent.stats()["serf"])
