@@ -370,7 +370,7 @@ class PluginHost:
                 runner = self._new_runner(plugin, before.get(plugin.name))
             else:
                 runner.read_certificates()
-                if runner.plugin is not plugin:
+                if runner.plugin.table is not plugin.table:
                     changes.append(Deferred.fromCoroutine(self._give_settings(runner, plugin)))
             after[plugin.name] = runner
         self._install(after)
@@ -384,8 +384,6 @@ class PluginHost:
         self._replaced = {old.plugin.name: old for old in leaving}
         await self._close(leaving, self._hook_timeout)
         self._replaced = {}
-        if self._leftovers is not None:
-            self._leftovers.take_stock([old.plugin for old in leaving], loaded)
         in_use = {id(runner.plugin.module) for runner in after.values()}
         for old in leaving:
             if old.plugin.name not in after:
@@ -393,6 +391,8 @@ class PluginHost:
                 self.first_tags.forget(old.plugin.name)
             if id(old.plugin.module) not in in_use:
                 old.plugin.forget()
+        if self._leftovers is not None:
+            self._leftovers.take_stock([old.plugin for old in leaving], loaded)
         self._agent.registry.keep_providers(
             {
                 name

@@ -1,25 +1,24 @@
 """`Leftovers`: the threads and timers that outlive their plugin in the daemon's process.
 
-A timer that would call a stopped plugin's own code is cancelled. A thread cannot be ended from
-outside, and a library may share its timers between plugins, so those are only reported.
+`LeftTimers` ends the timers that keep calling a stopped plugin's own code. A thread cannot be ended
+from outside, and a library may share its timers between plugins, so those are only reported.
 """
 
-import gc
 import logging
 import re
 import sys
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from types import CoroutineType, FrameType, FunctionType, GeneratorType, MethodType
+from types import FrameType
 from typing import Any, NamedTuple
 
-from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall, deferLater
 
 from serfd.host import origins
 from serfd.host.attribution import callers, module_of
 from serfd.host.building import LoadedPlugin
+from serfd.host.left_timers import CANCELLED, LeftTimers
 from serfd.host.origins import Origin, origin_of
 from serfd.host.plugin_tasks import CLEANUP_TIME
 from serfd.net.threads import pool_of
@@ -30,11 +29,7 @@ LOOK_INTERVAL = 1.0
 """Seconds between two looks at whether the reported threads and timers still run."""
 _WAIT_STEP = 0.05
 """The same while a reload waits for them, which it does for at most `CLEANUP_TIME`."""
-_REFERENCES_MAX = 200
-"""The most objects that are examined to learn whose code a timer calls."""
 
-_WRAPPERS = (partial, MethodType, LoopingCall, Deferred, list, tuple, dict)
-"""What may stand between a timer and the function or coroutine that it runs."""
 _IDLE = re.compile(
     r"threading|queue|concurrent\.futures\.thread|twisted\._threads\..*"
     r"|twisted\.python\.(threadpool|context)|serfd\..*"
@@ -57,16 +52,23 @@ class Leftovers:
         self._reactor = reactor
         self._problems = ProblemSet(report)
         self._live: set[Origin | None] = set()
-        self._stopped: dict[int, LoadedPlugin] = {}
-        """The plugins that this reload has stopped, by the id of their instance."""
+        self._stopped: set[str] = set()
+        """The names of the users' plugins that this reload has stopped."""
+        self._timers: LeftTimers
+        """The timers of those plugins, from `take_stock` until `clear`."""
         self._found: dict[FrameType | LoopingCall, _Leftover] = {}
         self._next_look = Timer(reactor, self._look)
 
     def take_stock(self, stopped: Sequence[LoadedPlugin], running: Sequence[LoadedPlugin]) -> None:
-        """Note what is left of all plugins but the `running` ones, before any new one starts."""
+        """Note what is left of all plugins but the `running` ones, before any new one starts.
+
+        The modules that are no longer in use must have been dropped from `sys.modules`.
+        """
         self._next_look.cancel()
         self._live = {None, *(it for each in running for it in (each.imported, each.built))}
-        self._stopped = {id(it.plugin): it for it in stopped if it.built is not None}
+        instances = {it.name: it.plugin for it in stopped if it.built is not None}
+        self._stopped = set(instances)
+        self._timers = LeftTimers(self._reactor, instances, origins.forget_all_but(self._live))
         origins.run_instances({pool_of(it.name): it.built for it in running if it.built})
         for thread in threading.enumerate():
             if (plugin := self._stopped_owner(thread)) and (work := _work_of(thread)):
@@ -84,24 +86,18 @@ class Leftovers:
         Returns each warning with the name of its plugin.
         """
         deadline = self._reactor.seconds() + (CLEANUP_TIME if self._stopped else 0)
-        while self._reactor.seconds() < deadline and (self._remaining() or any(self._timers())):
+        while self._reactor.seconds() < deadline and (self._remaining() or self._timers.exist()):
             await deferLater(self._reactor, _WAIT_STEP)
-        warnings: dict[tuple[str, str], None] = {}
-        for plugin, cancel in self._timers():
-            cancel()
-            warnings[plugin, "serfd has cancelled the timers that a stopped version had left"] = (
-                None
-            )
-        self._stopped = {}
-        origins.forget_all_but(self._live)
+        cancelled = self._timers.end_repeats()
+        del self._timers  # which would keep the stopped plugins in memory
         self._look()
-        warnings |= dict.fromkeys(
+        warnings = [
             (plugin, f"{_cause(names)}; {_remedy(plugin)}")
             for plugin, names in self._remaining().items()
-        )
+        ]
         for plugin, warning in warnings:
             log.warning("plugin %s: %s", plugin, warning)
-        return list(warnings)
+        return [*((plugin, CANCELLED) for plugin in cancelled), *warnings]
 
     def _look(self) -> None:
         remaining = self._remaining()
@@ -129,46 +125,9 @@ class Leftovers:
         """Return the name of the stopped plugin that a thread works for; "" if there is none."""
         # A plugin's successor inherits its pools, which are named by Python and by Twisted.
         if pool := re.fullmatch(rf"(?:PoolThread-)?{pool_of('(.+)')}[_-]\d+", thread.name):
-            return pool[1] if any(it.name == pool[1] for it in self._stopped.values()) else ""
+            return pool[1] if pool[1] in self._stopped else ""
         origin = origin_of(thread)
         return origin.plugin if origin and origin not in self._live else ""
-
-    def _timers(self) -> Iterator[tuple[str, Callable[[], object]]]:
-        """Yield each timer that calls a stopped plugin: that plugin, and what cancels the timer."""
-        # Each timer is examined when its turn comes, since cancelling one may have ended another.
-        for loop in list(origins.looping_calls):
-            if loop.running and (plugin := self._stopped_callee(loop)):
-                yield plugin, loop.stop
-        for call in self._reactor.getDelayedCalls():
-            if call.active() and (plugin := self._stopped_callee(call.func)):
-                yield plugin, call.cancel
-        for thread in (each for each in threading.enumerate() if isinstance(each, threading.Timer)):
-            if not thread.finished.is_set() and (plugin := self._stopped_callee(thread.function)):
-                yield plugin, thread.cancel
-
-    def _stopped_callee(self, function: object) -> str:
-        """Return the name of the stopped plugin that a function leads to; "" if there is none."""
-        reached = [function]
-        for each in reached:
-            if id(each) in self._stopped:
-                return self._stopped[id(each)].name
-            origin = origins.of_package(_module_of_code(each))
-            if origin and origin not in self._live:
-                return origin.plugin
-            if isinstance(each, _WRAPPERS):
-                reached += gc.get_referents(each)[: _REFERENCES_MAX - len(reached)]
-        return ""
-
-
-def _module_of_code(value: object) -> str:
-    """Return the module of a function or of an unfinished coroutine; "" for anything else."""
-    match value:
-        case FunctionType():
-            return str(value.__module__)
-        case CoroutineType(cr_frame=FrameType() as at) | GeneratorType(gi_frame=FrameType() as at):
-            return module_of(at)
-        case _:
-            return ""
 
 
 def _stack_of(thread: threading.Thread) -> list[FrameType]:

@@ -73,15 +73,12 @@ def run_instances(by_pool: Mapping[str, Origin]) -> None:
     _of_pools.update(by_pool)
 
 
-def forget_all_but(live: Container[Origin | None]) -> None:
-    """Drop the names of the modules that are no longer in use."""
-    for module in [module for module, origin in _of_packages.items() if origin not in live]:
+def forget_all_but(live: Container[Origin | None]) -> dict[str, str]:
+    """Drop the names of the modules that are no longer in use; return each with its plugin."""
+    unused = {name: it.plugin for name, it in _of_packages.items() if it and it not in live}
+    for module in unused:
         del _of_packages[module]
-
-
-def of_package(module: str) -> Origin | None:
-    """Return the origin of the plugin's file that a module belongs to."""
-    return _of_packages.get(module.partition(".")[0])
+    return unused
 
 
 def origin_of(started: threading.Thread | LoopingCall) -> Origin | None:

@@ -1,5 +1,6 @@
 """Threads and timers that outlive their plugin; real threads, beside a clock that tests move."""
 
+import gc
 import sys
 import threading
 from types import ModuleType, SimpleNamespace
@@ -109,12 +110,106 @@ def test_timers_end_with_their_plugin_and_those_of_its_successor_stay(
     assert (clock.getDelayedCalls(), daemon.problems()) == ([], [])
 
 
-def test_a_timer_of_threading_is_cancelled(daemon, library):
-    daemon.write(on_start="library.timer = threading.Timer(30, act); library.timer.start()")
+def replace_with_timers(daemon, code, on_start):
+    """Start a version with this code, and replace it by an idle one; return the warnings."""
+    daemon.write(on_import=code, on_start=on_start)
     daemon.reload(a={})
-    assert daemon.reload() == [CANCELLED]
-    library.timer.join()
-    assert library.acts == []
+    daemon.write(version="2")
+    return daemon.reload(a={})
+
+
+@pytest.mark.parametrize(
+    ("code", "on_start", "acts"),
+    [
+        ("", "clock.callLater(300, act); clock.callLater(500, act)", 2),
+        (
+            "def then(): clock.callLater(100, act)",
+            "[clock.callLater(s, then) for s in (9, 150)]",
+            2,
+        ),
+        (
+            "async def ban():\n await deferLater(clock, 9); act()\n"
+            " await deferLater(clock, 9); act()",
+            "ensureDeferred(ban())",
+            2,
+        ),
+    ],
+    ids=["timers", "two steps", "coroutine"],
+)
+def test_timers_that_do_not_repeat_fire_and_leave_no_copy_of_the_plugin(
+    daemon, library, clock, caplog, code, on_start, acts
+):
+    on_start += "; library.old = __import__('weakref').ref(self)"
+    assert replace_with_timers(daemon, code, on_start) == []
+    clock.pump([1] * 600)
+    assert len(library.acts) == acts
+    assert (clock.getDelayedCalls(), daemon.problems()) == ([], [])
+    assert CANCELLED not in caplog.text
+    gc.collect()
+    assert library.old() is None
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "def first(): act(); clock.callLater(100, first)",
+        "def first(): act(); clock.callLater(100, lambda: clock.callLater(9, first))",
+        "def first(): act(); clock.callLater(100, second)\n"
+        "def second(): clock.callLater(100, first)",
+        "def first(): act(); deferLater(clock, 20).addCallback(later)\n"
+        "def later(_): clock.callLater(100, first)",
+        "def first(): act(); deferLater(clock, 20, clock.callLater, 100, first)",
+        "def first(): call = LoopingCall(act); call.clock = clock; call.start(100)",
+    ],
+    ids=["itself", "lambda", "in turns", "by callback", "after other work", "LoopingCall"],
+)
+def test_a_slow_timer_that_repeats_fires_once_and_ends(daemon, library, clock, caplog, code):
+    assert replace_with_timers(daemon, code, "clock.callLater(100, first)") == []
+    clock.pump([1] * 600)
+    assert (library.acts, clock.getDelayedCalls()) == ([1], [])
+    assert caplog.text.count(CANCELLED) == 1
+
+
+def test_a_file_that_is_put_back_keeps_its_timers_while_the_old_ones_end(daemon, library, clock):
+    daemon.write(on_import="def slow(): act(); clock.callLater(100, slow)", on_start="slow()")
+    daemon.reload(a={})
+    daemon.reload()
+    daemon.reload(a={})
+    clock.pump([1] * 150)
+    library.acts.clear()
+    clock.pump([1] * 500)
+    assert len(library.acts) == 5
+
+
+THREADING = """
+class Gate(threading.Event):
+    def wait(self, timeout=None):
+        while not (self.is_set() or library.due.acquire(timeout=0.001)): pass
+        return self.is_set()
+class Repeating(threading.Timer):
+    def run(self):
+        while not self.finished.wait(self.interval): self.function()
+def later(function, kind=threading.Timer):
+    library.timers.append(timer := kind(30, function))
+    timer.finished, timer.daemon = Gate(), True
+    timer.start()
+def tick(): act(); later(tick)
+"""
+
+
+@pytest.mark.parametrize(
+    ("on_start", "timers"), [("later(act)", 1), ("later(tick)", 2), ("later(act, Repeating)", 1)]
+)
+def test_a_timer_of_threading_fires_once(daemon, library, clock, on_start, timers):
+    library.due, library.timers = threading.Semaphore(0), []
+    assert CANCELLED not in replace_with_timers(daemon, THREADING, on_start)
+    library.due.release()
+    library.timers[0].join(10)
+    clock.advance(1)
+    assert [each.finished.is_set() for each in library.timers] == [True] * timers
+    assert library.acts == [1]
+    clock.pump([1] * 70)
+    assert (clock.getDelayedCalls(), daemon.problems()) == ([], [])
 
 
 def test_new_settings_end_the_timers_of_the_instance_but_not_those_of_the_module(
