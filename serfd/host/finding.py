@@ -22,7 +22,14 @@ from serfd.host.dead_hooks import classes_with_hooks
 from serfd.host.drop_ins import INIT, PLUGIN_NAME, is_safe_name
 from serfd.host.installed_packages import may_have_entry_points
 from serfd.host.other_writers import other_writers
-from serfd.host.plugin_folders import data_hash, entries_of, version_of
+from serfd.host.plugin_folders import (
+    Stamp,
+    entries_of,
+    hash_of,
+    libraries_hash,
+    stamps_of,
+    version_of,
+)
 from serfd.host.plugin_modules import Source, offer_to_workers
 from serfd.host.specs import HOOKS
 from serfd.installation import are_added_packages_outdated, install_command
@@ -50,6 +57,9 @@ _PACKAGE_OF = {
 """The PyPI package of common modules whose package has another name, for hints on what to
 install."""
 
+_FILE = "__serfd_file__"
+"""The attribute in which the module of a plugin's folder has its `PluginFile`."""
+
 T = TypeVar("T")
 
 
@@ -70,6 +80,10 @@ class PluginFile(Struct, frozen=True):
     content: bytes
     version: int = 0
     """Changes when a user changes a module or a data file in the plugin's folder."""
+    code_version: int = 0
+    """Changes only with that folder's path and modules."""
+    ignored: tuple[str, ...] = ()
+    """The directories there that `version` leaves out, such as a virtual environment."""
     roots: tuple[str, ...] = ()
     """The real path of the plugin's folder, and of the target of each link in it."""
     is_bundled: bool = False
@@ -93,6 +107,22 @@ class PluginFile(Struct, frozen=True):
         """The plugin's name in `sys.modules`; it changes with the code, so versions never mix."""
         return f"serfd_plugin_{self.path.stem.replace('-', '_')}_{self.digest[:16]}"
 
+    def with_libraries(self) -> "PluginFile":
+        """Return a copy whose version also changes with the modules in the `ignored` directories.
+
+        That is for a plugin with its own process, which unlike the daemon imports them again.
+        """
+        libraries = libraries_hash(self.ignored)
+        return structs.replace(self, version=hash((self.version, libraries))) if libraries else self
+
+    def imported_before(self) -> "PluginFile | None":
+        """Return the version in this process that differs from this one only in its data files."""
+        for name, module in list(sys.modules.items()):
+            other = vars(module).get(_FILE) if name.startswith("serfd_plugin_") else None
+            if other and other.code_version == self.code_version and other.version != self.version:
+                return structs.replace(self, version=other.version)
+        return None
+
     def load(self) -> tuple[Definition, ModuleType]:
         """Run the file unless it has run already; return what defines the plugin, and the module.
 
@@ -113,6 +143,8 @@ class PluginFile(Struct, frozen=True):
         what = f"plugin {self.name!r} cannot be imported"
         run = source.exec_cached if self.is_bundled else source.exec_module
         run_plugin_code(lambda: run(module), what, self.path)
+        if self.roots and not self.is_bundled:
+            setattr(module, _FILE, self)
         return _definition(module, str(self.path)), module
 
 
@@ -313,14 +345,27 @@ def _read(name: str, path: Path, origin: str) -> PluginFile:
     try:
         if not path.is_dir():
             return PluginFile(name, source, path, _source(path))
-        content, entries = _source(path / INIT), entries_of(path)
+        content, (entries, ignored) = _source(path / INIT), entries_of(path)
         roots = tuple(map(os.path.realpath, (path, *filter(os.path.islink, entries))))
-        hashes = {}
-        for each in (each for each in entries if not os.path.isdir(each)):
-            # A linked directory may have modules for others, whose faults are not the plugin's.
-            is_own = each.suffix == ".py" and each.parent.resolve().is_relative_to(roots[0])
-            hashes[str(each)] = hash(_source(each)) if is_own else data_hash(each)
-        return PluginFile(name, source, path, content, version_of(path, hashes), roots)
+        files = [each for each in entries if not os.path.isdir(each)]
+        # A linked directory may have modules for others, whose faults are not the plugin's.
+        stamps = {
+            str(each): Stamp(hash(_source(each)))
+            for each in files
+            if each.suffix == ".py" and each.parent.resolve().is_relative_to(roots[0])
+        }
+        stamps |= stamps_of([each for each in files if str(each) not in stamps])
+        modules = {file: stamp for file, stamp in stamps.items() if file.endswith(".py")}
+        return PluginFile(
+            name,
+            source,
+            path,
+            content,
+            version=version_of(path, stamps),
+            code_version=hash((path, content, hash_of(modules))),
+            ignored=tuple(map(str, ignored)),
+            roots=roots,
+        )
     except OSError as error:
         raise _unreadable(name, path, error) from None
 

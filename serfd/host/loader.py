@@ -27,7 +27,7 @@ from serfd.host.checking import (
     with_process_keys,
 )
 from serfd.host.drop_ins import DropIns, Refusal
-from serfd.host.finding import Found, Places, UnsafeFile
+from serfd.host.finding import Found, Places, PluginFile, UnsafeFile
 from serfd.host.plugin_agent import PluginAgent
 from serfd.host.plugin_modules import forget_module
 from serfd.host.watchdog import Watchdog, load_time
@@ -119,6 +119,18 @@ def without_waiting(steps: Coroutine[Any, Any, T]) -> T:
     raise AssertionError(f"{steps} has to wait")
 
 
+class _LoadedBefore(UnavailableError):
+    """A plugin fails in the daemon's process, but loads in a new one."""
+
+    @classmethod
+    def of(cls, error: ConfigError, plugin: str) -> _LoadedBefore:
+        """Return the error of the daemon's process with advice."""
+        return cls(
+            f"{error}; it loads in a new process, so it probably fails because the daemon has "
+            f"loaded it before: set own_process = true in [plugins.{plugin}], or restart serfd"
+        )
+
+
 class _Enabled:
     """The plugins that a configuration enables, by a table or by a file in `drop_in_dir`."""
 
@@ -178,6 +190,8 @@ class _Loader:
         """For each plugin, the cleanup if loading fails: end its new process, forget its new
         module."""
         self._held: dict[str, LoadedPlugin] = {}
+        self._warnings: dict[str, str] = {}
+        """Why a plugin keeps the module that was imported before its data files changed."""
 
     async def load(self, held: Sequence[LoadedPlugin]) -> list[LoadedPlugin]:
         self._held = {plugin.name: plugin for plugin in held}
@@ -198,11 +212,18 @@ class _Loader:
                 if each is not None
             ]
             undo_all.pop_all()
-        loaded = [each for each in built if each is not None]
+        loaded = [self._with_warning(each) for each in built if each is not None]
         for module in (each.module for each in loaded if each.module is not None):
             # A refused plugin may have shared its file with this one, and forgotten the module.
             sys.modules.setdefault(module.__name__, module)
         return loaded
+
+    def _with_warning(self, plugin: LoadedPlugin) -> LoadedPlugin:
+        warning = self._warnings.get(plugin.name)
+        if warning is None:
+            return plugin
+        log.warning("plugin %s: %s", plugin.name, warning)
+        return replace(plugin, warnings=list(dict.fromkeys([*plugin.warnings, warning])))
 
     async def _attempt(self, name: str, step: Coroutine[Any, Any, T]) -> T | LoadedPlugin | None:
         """Return the result of a step of loading a plugin. Raises ConfigError.
@@ -234,9 +255,7 @@ class _Loader:
             raise ConfigError(
                 f"key 'durable' in [plugins.{name}] needs a place for its file: set state_dir"
             )
-        find = partial(self._enabled.find, name, keys.plugin)
-        # A plugin's folder may have a virtual environment, with tens of thousands of files.
-        found = find() if self._blocking else await self._agent.in_thread(find)
+        found = await self._read(partial(self._enabled.find, name, keys.plugin))
         if not found.is_bundled:
             keys = keys._replace(
                 own_process=self._config.own_process, resync_members=self._config.resync_members
@@ -246,10 +265,25 @@ class _Loader:
                 f"key 'resync_members' in [plugins.{name}]: of the bundled plugins, only "
                 f"{SCRIPT_PLUGIN} takes it; the others keep track of the members themselves"
             )
-        if held is not None and (kept := await self._kept(held, found, table, keys)) is not None:
-            return kept
+        try:
+            return await self._check_found(found, table, keys, held)
+        except _LoadedBefore as error:
+            return await self._check_found(self._fall_back(found, error), table, keys, held)
+
+    async def _read(self, read: Callable[[], T]) -> T:
+        # A plugin's folder may have a virtual environment, with tens of thousands of files.
+        return read() if self._blocking else await self._agent.in_thread(read)
+
+    async def _check_found(
+        self, found: Found, table: Mapping[str, Any], keys: HostKeys, held: LoadedPlugin | None
+    ) -> LoadedPlugin | Prepared | Child:
+        name = found.name
         # Only the import shows whether `own_process` is a setting of the plugin itself.
         guess = keys._replace(own_process=table.get("own_process", keys.own_process) is True)
+        if guess.own_process and isinstance(found, PluginFile) and found.ignored:
+            found = await self._read(found.with_libraries)
+        if held is not None and (kept := await self._kept(held, found, table, keys)) is not None:
+            return kept
         prepared = await self._prepare(found, table, guess)
         keys = with_process_keys(name, table, keys, prepared.setting_names)
         if not isinstance(prepared, Prepared):
@@ -302,7 +336,8 @@ class _Loader:
                 with self._limited(found.name, "its import", keys):
                     return prepare(found, table, keys)
             except ConfigError as error:
-                await self._blame_process(error, found, table, keys)
+                if await self._loads_in_new_process(error, found, table, keys):
+                    raise _LoadedBefore.of(error, found.name) from error.__cause__
                 raise
         return await self._prepare_child(found, table, keys)
 
@@ -328,32 +363,52 @@ class _Loader:
                 with self._limited(found.name, "__init__", keys):
                     return build(checked, agent)
             except ConfigError as error:
-                await self._blame_process(error, found, checked.table, keys)
+                if await self._loads_in_new_process(error, found, checked.table, keys):
+                    return await self._keep_running(checked, _LoadedBefore.of(error, found.name))
                 raise
         from serfd.host.child.stand_in import build_in
 
         return await build_in(checked, agent, blocking=self._blocking)
 
-    async def _blame_process(
+    async def _keep_running(self, failed: Prepared, error: _LoadedBefore) -> LoadedPlugin:
+        """Return the running plugin if it can stand in for `failed`; otherwise raise `error`."""
+        found, held = self._fall_back(failed.found, error), self._held.get(failed.found.name)
+        kept = held and await self._kept(held, found, failed.table, failed.host_keys)
+        if kept is None:
+            raise error
+        return kept
+
+    def _fall_back(self, found: Found, error: _LoadedBefore) -> PluginFile:
+        """Return the version that is imported already, or raise `error` if the code has changed.
+
+        A changed data file may be the output of the plugin's own program, so it refuses no reload.
+        """
+        before = found.imported_before() if isinstance(found, PluginFile) else None
+        if before is None:
+            raise error
+        self._undo[found.name].close()
+        self._warnings[found.name] = (
+            f"it has not been loaded again, although data files in its folder have changed: {error}"
+        )
+        return before
+
+    async def _loads_in_new_process(
         self, error: ConfigError, found: Found, table: Mapping[str, Any], keys: HostKeys
-    ) -> None:
-        """Raise `error` with advice if a plugin that fails in a reload loads in a new process.
+    ) -> bool:
+        """Whether a plugin that has failed in a reload with `error` loads in a new process.
 
         A library may refuse to register a name twice, as Prometheus's client does for a metric.
         """
         cause = error.__cause__
         is_everywhere = isinstance(cause, SyntaxError | NameError | ModuleNotFoundError | OSError)
         if self._blocking or found.is_bundled or is_everywhere or not isinstance(cause, Exception):
-            return
+            return False
         try:
             child = await self._prepare_child(found, table, keys)
             await child.build(blocking=False)
         except SerfdError:
-            return
-        raise type(error)(
-            f"{error}; it loads in a new process, so it probably fails because the daemon has "
-            f"loaded it before: set own_process = true in [plugins.{found.name}], or restart serfd"
-        ) from cause
+            return False
+        return True
 
     def _limited(self, name: str, what: str, keys: HostKeys) -> AbstractContextManager[None]:
         if self._watchdog is None:

@@ -5,11 +5,12 @@ import os
 import re
 import stat
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
+from typing import NamedTuple
 
 from serfd.host import own_writes
 from serfd.user_files import is_litter
@@ -18,6 +19,8 @@ ENTRIES_MAX = 20_000
 """The most files and directories of a plugin's folder that are examined; the deepest come last."""
 COMPARED_SIZE_MAX = 1 << 20
 """The most bytes of a data file whose content is compared. Of a larger one, it is size and time."""
+COMPARED_TOTAL_MAX = 32 << 20
+"""The most bytes of all such files in one plugin's folder; of the deepest, it is size and time."""
 
 _IGNORED_FILE = re.compile(r".*(~|\.pyc|\.sw[nop])|#.*#|\.DS_Store|\.coverage", re.S)
 _IGNORED_FOLDER = re.compile(r"\..*|__pycache__", re.S)
@@ -27,12 +30,27 @@ _IGNORED_IF_CONTAINS = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG")
 log = logging.getLogger("serfd.hooks.loader")
 
 
+class Stamp(NamedTuple):
+    """What is compared of a file: its content if both stamps have that, else its size and time."""
+
+    content: int | None
+    """A hash of the file's content; None if the file was not read."""
+    status: int = 0
+    """A hash of its size and the time of its last change."""
+
+    def differs(self, other: "Stamp") -> bool:
+        """Whether the file has changed between the two stamps."""
+        if self.content is None or other.content is None:
+            return self.status != other.status
+        return self.content != other.content
+
+
 @dataclass
 class _Seen:
     """A folder as it was last examined."""
 
-    files: Mapping[str, int]
-    """A hash of each file, by its path."""
+    files: Mapping[str, Stamp]
+    """By their paths."""
     version: int
     outdated: set[str] = field(default_factory=set)
     """The modules that were imported by their absolute names, and whose files have changed."""
@@ -41,9 +59,13 @@ class _Seen:
 _seen: dict[Path, _Seen] = {}
 
 
-def entries_of(folder: Path) -> list[Path]:
-    """Return what belongs to a plugin in its folder and behind the links there. Raises OSError."""
-    entries = list(islice(_walk(folder), ENTRIES_MAX + 1))
+def entries_of(folder: Path) -> tuple[list[Path], list[Path]]:
+    """Return what belongs to a plugin in its folder and behind the links there. Raises OSError.
+
+    The second list has the directories that were left out, such as virtual environments.
+    """
+    ignored: list[Path] = []
+    entries = list(islice(_walk(folder, ignored), ENTRIES_MAX + 1))
     if len(entries) > ENTRIES_MAX:
         log.warning(
             "%s has more than %d files; a reload misses changes of %s and those after it",
@@ -51,30 +73,56 @@ def entries_of(folder: Path) -> list[Path]:
             ENTRIES_MAX,
             entries.pop(),
         )
-    return entries
+    return entries, ignored
 
 
-def data_hash(path: Path) -> int:
-    """Return a number that changes with a file's content; 0 if it is no readable, regular file."""
-    with suppress(OSError):
-        status = path.stat()
-        if stat.S_ISREG(status.st_mode):
-            if status.st_size > COMPARED_SIZE_MAX:
-                return hash((status.st_size, status.st_mtime_ns))
-            with path.open("rb") as file:
-                return hash((file.read(status.st_size),))
-    return 0
+def stamps_of(paths: Iterable[Path]) -> dict[str, Stamp]:
+    """Return the stamp of each of a plugin's data files, by its path."""
+    stamps, room = {}, COMPARED_TOTAL_MAX
+    for path in paths:
+        stamp = Stamp(None)
+        with suppress(OSError):
+            status = path.stat()
+            if stat.S_ISREG(status.st_mode):
+                stamp = Stamp(None, hash((status.st_size, status.st_mtime_ns)))
+                if status.st_size <= min(COMPARED_SIZE_MAX, room):
+                    room -= status.st_size
+                    with path.open("rb") as file:
+                        stamp = stamp._replace(content=hash(file.read(status.st_size)))
+        stamps[str(path)] = stamp
+    return stamps
 
 
-def version_of(folder: Path, files: Mapping[str, int]) -> int:
-    """Return a number that changes with the hashes of a folder's files.
+def hash_of(files: Mapping[str, Stamp]) -> int:
+    """Return a number that changes with these files, and returns if their content does."""
+    return hash(
+        frozenset(
+            (path, it.status if it.content is None else it.content) for path, it in files.items()
+        )
+    )
+
+
+def libraries_hash(folders: Iterable[str]) -> int:
+    """Return a number that changes with the modules below these folders; 0 if there is none."""
+    total = 0
+    for folder, _, names in islice(chain.from_iterable(map(os.walk, folders)), ENTRIES_MAX):
+        for path in (os.path.join(folder, name) for name in names if name.endswith((".py", ".so"))):
+            with suppress(OSError):
+                status = os.stat(path)
+                total += hash((path, status.st_size, status.st_mtime_ns))
+    return total
+
+
+def version_of(folder: Path, files: Mapping[str, Stamp]) -> int:
+    """Return a number that changes with a folder's files.
 
     It stays if only data files have changed that a plugin has written. Those cannot simply be left
     out of the number, because serfd learns of them only after the plugin was loaded.
     """
-    version = hash(frozenset(files.items()))
+    version = hash_of(files)
     seen = _seen.setdefault(folder, _Seen(files, version))
-    changed = {path for path, _ in files.items() ^ seen.files.items()}
+    changed = files.keys() ^ seen.files.keys()
+    changed |= {path for path, stamp in files.items() if stamp.differs(seen.files.get(path, stamp))}
     seen.files = files
     if any(path.endswith(".py") or not own_writes.is_written(path) for path in changed):
         seen.version = version
@@ -91,24 +139,26 @@ def outdated_modules(folder: Path) -> list[str]:
     ]
 
 
-def _walk(folder: Path) -> Iterator[Path]:
+def _walk(folder: Path, ignored: list[Path]) -> Iterator[Path]:
+    """Yield a folder's entries, the deepest last, and add the skipped directories to `ignored`."""
     folders, visited = [folder], {os.path.realpath(folder)}
     for current in folders:
         names: list[str] = []
         with suppress(PermissionError, FileNotFoundError):  # closed to the plugin too, or removed
             names = sorted(os.listdir(current))
         if current != folder and not set(names).isdisjoint(_IGNORED_IF_CONTAINS):
+            ignored.append(current)
             continue
         for path in (current / name for name in names if not is_litter(name)):
             if not os.path.isdir(path):
                 if not _IGNORED_FILE.fullmatch(path.name):
                     yield path
-            elif not _IGNORED_FOLDER.fullmatch(path.name):
-                real = os.path.realpath(path)
-                if real not in visited:
-                    visited.add(real)
-                    folders.append(path)
-                    yield path
+            elif _IGNORED_FOLDER.fullmatch(path.name):
+                ignored.append(path)
+            elif (real := os.path.realpath(path)) not in visited:
+                visited.add(real)
+                folders.append(path)
+                yield path
 
 
 def _absolute_imports(files: set[str]) -> Iterator[str]:

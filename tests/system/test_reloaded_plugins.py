@@ -76,3 +76,27 @@ def test_only_a_plugin_that_loads_in_a_new_process_is_advised_to_have_its_own(ag
     assert (status, out.count("is failing")) == (1, 3)
     advised = [name for name in sources if f"own_process = true in [plugins.{name}]" in out]
     assert advised == ["imported", "built"]
+
+
+AUDIT = """
+import json
+from pathlib import Path
+from prometheus_client import Counter
+RULES = json.loads(Path(__file__).with_name("rules.json").read_text())
+class Plugin:
+    runs = Counter("audits", "")
+"""
+
+
+def test_a_plugin_that_cannot_be_imported_twice_stays_unless_its_files_are_wrong(agents, tmp_path):
+    (audit := tmp_path / "plugins.d/audit").mkdir(parents=True)
+    (audit / "__init__.py").write_text(AUDIT)
+    (audit / "rules.json").write_text("[]")
+    agent = agents.start("serfd", "n1", f"--drop-in-dir={audit.parent}")
+    (audit / "audit.log").write_text("the output of its program")
+    status, out, said = serfctl(agent, "reload")
+    assert (status, out) == (0, "Reload complete\n")
+    assert "Warning for audit: it has not been loaded again, although data files" in said
+    (audit / "rules.json").write_text("[")
+    status, out, _ = serfctl(agent, "reload")
+    assert (status, "JSONDecodeError" in out) == (1, True)
