@@ -59,6 +59,7 @@ class HookCaller:
         if plugin.is_bundled:
             self._stall_advice = stall_remedy(plugin.name, is_bundled=True)
         self._agent = plugin.agent
+        self._threads = plugin.agent._threads
         self._settings = plugin.settings
         self.clock = runtime.clock
         self._watchdog = runtime.watchdog
@@ -203,6 +204,7 @@ class HookCaller:
         self, call: HookCall, limit: float, function: Callable[[], object]
     ) -> HookResult | Deferred[HookResult]:
         self._tally.called()
+        first_thread = self._threads.begun
         outer_pool = CURRENT_POOL.set(self._pool)  # tasks inherit it
         try:
             result = self._measured(call, function)
@@ -211,17 +213,17 @@ class HookCaller:
         except _ERRORS as error:
             return self._raised(call, error)
         else:
-            return self._wait_for(result, call, limit)
+            return self._wait_for(result, call, limit, first_thread)
         finally:
             CURRENT_POOL.reset(outer_pool)
 
     def _wait_for(
-        self, awaitable: Awaitable[object], call: HookCall, limit: float
+        self, awaitable: Awaitable[object], call: HookCall, limit: float, first_thread: int
     ) -> Deferred[HookResult]:
         """Run the awaitable to its end, or until `limit` seconds are over.
 
         Then the result is `TIMED_OUT` immediately and the awaitable is cancelled; whatever it does
-        after that has no effect on the result.
+        after that has no effect on the result. `first_thread` numbers the call's first `in_thread`.
         """
 
         def abandon(_: object) -> None:
@@ -237,6 +239,8 @@ class HookCaller:
             del self._under_way[result]
             if timer.active():
                 timer.cancel()
+            if ended is not DONE and "members" in call.arguments:
+                self._threads.outlive_hook(first_thread)
             result.callback(ended)
 
         def time_out() -> None:

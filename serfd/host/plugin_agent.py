@@ -655,8 +655,24 @@ class PluginThreads:
 
     def __init__(self, agent: Agent, plugin: str) -> None:
         self._agent = agent
+        self._plugin = plugin
         self._pool = pool_of(plugin)
         self._free = DeferredSemaphore(THREADS_MAX)
+        self.begun = 0
+        """How many functions have started, which is also the number of the next one."""
+        self._running: dict[int, list[Callable[[], None]]] = {}
+        """By the number of each running function, the listeners for its end."""
+
+    def outlive_hook(self, first: int) -> None:
+        """Tell `resync_members` of a failed hook's functions that still run, and of their ends.
+
+        `first` is what `begun` was when the hook was called.
+        """
+        late = [listeners for number, listeners in self._running.items() if number >= first]
+        resync = self._agent.resync_of(self._plugin) if late else None
+        if resync is not None and (ended := resync.leaves_work()) is not None:
+            for listeners in late:
+                listeners.append(ended)
 
     def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> "Deferred[T]":
         """Run a function as soon as a thread is free, and return its result.
@@ -667,11 +683,15 @@ class PluginThreads:
 
         def start(_: object) -> "Deferred[T]":
             result: Deferred[T] = Deferred()
+            number, self.begun = self.begun, self.begun + 1
+            self._running[number] = []
             running = self._agent.threads.run(self._pool, function, *args, **kwargs)
-            _ = running.addBoth(release).chainDeferred(result)
+            _ = running.addBoth(release, number).chainDeferred(result)
             return result
 
-        def release(outcome: T) -> T:
+        def release(outcome: T, number: int) -> T:
+            for listener in self._running.pop(number):
+                listener()
             self._free.release()
             return outcome
 

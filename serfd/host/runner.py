@@ -561,8 +561,9 @@ class PluginRunner:
         elif self._change is not None:
             self._handling, self._change = self._change, None
             self._reload(self._handling)
-        elif not self._mailbox and self._resync is not None and self._state in RUNNING:
-            self._make_up(self._resync)
+        elif self._resync is not None and not self._mailbox and self._state in RUNNING:
+            if (event := self._resync.next_event()) is not None:
+                self._make_up(self._resync, event)
         elif self._deliver():
             self._schedule()
             self._check_drained()
@@ -588,8 +589,8 @@ class PluginRunner:
         self._check_drained()
         change.end()
 
-    def _make_up(self, resync: "Resync") -> None:
-        """Deliver an event that the plugin has missed or failed to handle, if there is one.
+    def _make_up(self, resync: "Resync", event: MemberEvent) -> None:
+        """Deliver an event that the plugin has missed or failed to handle.
 
         It bypasses the mailbox, and `resync` repeats it if need be. So a failure neither counts as
         a lost event, nor makes the plugin rest.
@@ -603,10 +604,8 @@ class PluginRunner:
             self._schedule()
             self._check_drained()
 
-        if (event := resync.next_event()) is not None:
-            self._handling, call = event, call_for(event)
-            resync.hook_begins(event, is_made_up=True)
-            _ = self._call(call, self._hook_timeout).addCallback(ended)
+        self._handling, call = event, call_for(resync.hook_begins(event, is_made_up=True))
+        _ = self._call(call, self._hook_timeout).addCallback(ended)
 
     def _deliver(self) -> bool:
         """Deliver waiting events to the plugin for up to `SLICE` seconds.
@@ -618,8 +617,12 @@ class PluginRunner:
         while self._mailbox:
             if not self._mailbox.is_ready(self._schedule):
                 return False
-            if self._resync is not None and not self._resync.is_ready(self._mailbox):
-                return False
+            if self._resync is not None and type(event := next(iter(self._mailbox))) is MemberEvent:
+                if not self._resync.is_ready(event, self._mailbox):
+                    return False
+                if (end := self._resync.end_before(event)) is not None:
+                    self._make_up(self._resync, end)
+                    return False
             result = self._begin_next()
             if self._lost_since_empty and not self._mailbox:
                 self._lost_since_empty = 0
@@ -635,11 +638,12 @@ class PluginRunner:
     def _begin_next(self) -> HookResult | Deferred[HookResult]:
         mailbox, caller = self._mailbox, self._caller
         self._handling = delivery = mailbox.take()
-        call = call_for(delivery.pending)
+        event = delivery.pending
+        if self._resync is not None and type(event) is MemberEvent:
+            event = self._resync.hook_begins(event, is_made_up=False)
+        call = call_for(event)
         if self._logs_events:
             self._log_call(call)
-        if self._resync is not None:
-            self._resync.hook_begins(delivery.pending, is_made_up=False)
         # A durable plugin's event must have left the journal before the next one begins.
         if isinstance(caller, HookCaller) or self.plugin.durable or self._state not in RUNNING:
             return caller.begin(call, self._hook_timeout)
@@ -706,9 +710,12 @@ class PluginRunner:
             if self._crashes_in_event < CRASHES_MAX:
                 delivery.put_back()
                 return
-            self._set_aside += 1
-            self._metrics.count(f"plugin.lost.{self.plugin.name}")
-            _ = Deferred.fromCoroutine(self._put_aside(delivery.pending))
+            if self._is_resynced(delivery.pending):
+                _ = Deferred.fromCoroutine(self._keep_copy(delivery.pending))
+            else:
+                self._set_aside += 1
+                self._metrics.count(f"plugin.lost.{self.plugin.name}")
+                _ = Deferred.fromCoroutine(self._put_aside(delivery.pending))
         elif not self._has_given_up:
             if self._failures_in_event < self.plugin.event_retries:
                 self._failures_in_event += 1
@@ -729,10 +736,26 @@ class PluginRunner:
         """
         if isinstance(pending, Lost):  # it stands for events that are counted already
             return
-        self._dropped += 1
-        self._metrics.count(f"plugin.lost.{self.plugin.name}")
+        put_aside = self._keep_copy
+        if not self._is_resynced(pending):
+            put_aside = self._put_failed_aside
+            self._dropped += 1
+            self._metrics.count(f"plugin.lost.{self.plugin.name}")
         if self.plugin.durable or self.plugin.event_retries:
-            _ = Deferred.fromCoroutine(self._put_failed_aside(pending))
+            _ = Deferred.fromCoroutine(put_aside(pending))
+
+    def _is_resynced(self, pending: Pending) -> bool:
+        """Whether `resync_members` repeats this event after a failure, so that it is not lost."""
+        return self._resync is not None and self._resync.follows(pending)
+
+    async def _keep_copy(self, pending: Pending) -> None:
+        """Store an event that is repeated, because it may cease to be true before it succeeds."""
+        log.warning(
+            "plugin %s: resync_members repeats %s while it is still true; the event is noted%s",
+            self.plugin.name,
+            call_for(pending),
+            await set_aside(pending, self.plugin.agent),
+        )
 
     async def _put_failed_aside(self, pending: Pending) -> None:
         log.warning(

@@ -263,21 +263,32 @@ class SerfCluster:
         )
         self.settle()
 
-    def restart(self, name: str) -> None:
+    def restart(
+        self, name: str, *, new_address: bool = False, tags: Mapping[str, str] = {}
+    ) -> None:
         """Start a node again and let it join; a running node is stopped first, without leaving.
 
-        Its plugins start again, as new instances.
+        Its plugins start again, as new instances. With `new_address`, it comes back at an address
+        that no node has had. It has `tags` from the start, in addition to those of the settings.
         """
         if name not in self.simulation.processes:
             raise ValueError(f"there is no node {name!r} to restart, {self._nodes}")
         node = self._hosts.node(name)
         if node and node.is_running:
             node.stop()
-        process = self.simulation.restart(name, rejoin=False)
+        process = self.simulation.restart(name, new_address=new_address, rejoin=False)
         self._listen_to(process)
+        if tags:
+            self.simulation.update_tags(name, tags)
         if node:
             node.start(process)
         self._meet(process)
+        if new_address or tags:
+            self._wait.until(
+                lambda: self._nodes.all_see_address_and_tags(process),
+                f"every node sees the address and the tags of {name}",
+            )
+            self.settle()
 
     def forget(self, name: str) -> None:
         """Prune a node that left or failed: `member_reap` is called."""

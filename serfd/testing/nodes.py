@@ -73,6 +73,12 @@ class Nodes:
         """Whether all peers of this node see it in this status."""
         return all(self.sees(other, process, status) for other in self.peers(process))
 
+    def all_see_address_and_tags(self, process: Process) -> bool:
+        """Whether all peers of this node see it at its address, and with its tags."""
+        own = process.addr, process.node.layer.tags.announced
+        seen = (other.node.member(process.name) for other in self.peers(process))
+        return all(it is not None and (it.addr, it.tags) == own for it in seen)
+
     def all_see_services(self, process: Process) -> bool:
         """Whether all peers of this node see its instances as it does."""
         own = process.node.member(process.name)

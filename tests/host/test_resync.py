@@ -248,7 +248,7 @@ def test_a_failed_call_is_repeated_with_a_backoff_and_pauses_nothing(cluster, ou
         cluster.leave("n4")
         cluster.run(120)
         assert 7 <= len(outside.ends) <= 9
-        assert cluster.stats().lost == 1
+        assert cluster.stats().lost == 0
         assert "n4 is refused" in cluster.problems()[0].cause
         before = cluster.now
         cluster.user_event("deploy")

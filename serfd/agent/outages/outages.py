@@ -157,6 +157,11 @@ class Outages:
         return End(Status.LEFT if missing.member.unattended else Status.FAILED, missing.member)
 
     @property
+    def has_met_peer(self) -> bool:
+        """Whether this node has merged another node's state since it started."""
+        return self._node.memberlist.contact.standing.has_met
+
+    @property
     def holds_events_back(self) -> bool:
         """Whether `members` shows changes whose events are still being coalesced."""
         return self._node.layer.membership.is_coalescing

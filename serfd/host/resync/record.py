@@ -1,9 +1,12 @@
-"""`Record`: the members that one plugin has been told are alive, in a file if there may be one."""
+"""`Record`: the members and addresses that one plugin may hold, in a file if there may be one."""
 
 from collections.abc import Collection, Iterable
+from itertools import chain
 from pathlib import Path
+from typing import TypeAlias
 
 from msgspec import Struct
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from serfd.agent.agent import Agent
@@ -19,10 +22,21 @@ FOLDER = "resync.d"
 """In `state_dir`; it has a file for each plugin. No plugin can have this name."""
 _PROTOCOL = 4
 """A version of Serf's protocol whose metadata has all tags."""
+_MAPPED = bytes(10) + b"\xff\xff"
+"""Begins an IPv4 address in 16 bytes. A member may use either form, which is no move."""
+
+Address: TypeAlias = tuple[bytes, int]
+Place: TypeAlias = tuple[str, Address]
+"""A member's name, and one gossip address at which the member is or was."""
+
+
+def place_of(member: Member) -> Place:
+    """Return a member's name and gossip address."""
+    return member.name, (member.addr.removeprefix(_MAPPED), member.port)
 
 
 class Row(Struct, frozen=True, gc=False):
-    """What the hook for a member's end gets if no peer remembers the member any more.
+    """A member at one address, with the tags that it had there.
 
     The name and the tags are bytes, as on the wire, because they need not be valid UTF-8.
     """
@@ -34,13 +48,16 @@ class Row(Struct, frozen=True, gc=False):
 
 
 class Stored(Struct, frozen=True):
-    """The content of the file."""
+    """The content of the file.
+
+    A name has several rows while a change is incomplete. The first is what the plugin last handled.
+    """
 
     members: list[Row] = []
 
 
 class Record:
-    """Writes a new name at once, and all other changes after a delay that grows with the cluster.
+    """Writes a new place at once, and all other changes after a delay that grows with the cluster.
 
     A crash within that delay only makes the plugin hear of an end again. In return, a member that
     restarts is usually still in the file when it is back, so a rolling restart costs few writes.
@@ -51,47 +68,109 @@ class Record:
         path = None if state_dir is None else state_dir / FOLDER / f"{plugin}.json"
         self._file = StateFile(path, self._stored, agent.in_thread, agent.reactor)
         self._file.problem.connect(agent.report_problem)
-        rows = (self._file.read(Stored) or Stored()).members
-        self._rows = {each.name.decode("utf-8", "surrogateescape"): each for each in rows}
-        self._forgotten: set[str] = set()
-        """The names whose rows stay only until the next delayed write."""
         self._timer = Timer(agent.reactor, self._write_changes)
+        self._rows: dict[str, dict[Place, Row]] = {}
+        """By name, the places that the plugin may hold, the oldest first."""
+        self._by_address: dict[Address, tuple[Place, ...]] = {}
+        self._handled: dict[str, Row] = {}
+        """By name, the address and tags from which the plugin's next `member_update` starts."""
+        self._forgotten: dict[Place, Row] = {}
+        """The rows that stay in the file only until the next delayed write."""
+        self._unwritten: set[Place] = set()
+        for row in (self._file.read(Stored) or Stored()).members:
+            member = _member_in(row)
+            self._put(place_of(member), row)
+            self._handled.setdefault(member.name, row)
+
+    # The places that the plugin may hold.
 
     def __contains__(self, name: str) -> bool:
-        return name in self._rows and name not in self._forgotten
+        return name in self._rows
 
     @property
     def names(self) -> Collection[str]:
         """The names of the recorded members."""
-        return [name for name in self._rows if name not in self._forgotten]
+        return self._rows.keys()
+
+    def places(self, name: str) -> Collection[Place]:
+        """Return the recorded places of a member, the oldest first."""
+        return self._rows.get(name, ())
+
+    def places_at(self, address: Address) -> Collection[Place]:
+        """Return the recorded places of all members that have this address."""
+        return self._by_address.get(address, ())
 
     def member(self, name: str) -> Member:
         """Return a recorded member as it was last seen, without its services."""
-        row = self._rows[name]
-        return Member(name, row.addr, row.port, tags_of(row.meta), Status.FAILED, bytes(6))
+        return _member_in(next(reversed(self._rows[name].values())))
 
-    def needs_write(self, members: Iterable[Member]) -> bool:
-        """Return whether the file lacks any of these members."""
-        return any(each.name not in self._rows for each in members)
+    def as_at(self, place: Place, member: Member) -> Member:
+        """Return `member` with the address and the tags that it had at a recorded place."""
+        return _as_in(self._rows[member.name][place], member)
 
-    def add(self, members: Iterable[Member]) -> None:
-        """Record these members, or their new addresses and tags; they are written after a delay."""
+    def add(self, members: Iterable[Member]) -> bool:
+        """Record these members at their addresses, with their tags, to be written after a delay.
+
+        Returns whether the file lacks any of their places.
+        """
+        is_lacking = False
         for each in members:
-            meta = encode_tags(each.tags, protocol=_PROTOCOL)
+            place, meta = place_of(each), encode_tags(each.tags, protocol=_PROTOCOL)
             row = Row(as_bytes(each.name), each.addr, each.port, meta)
-            self._forgotten.discard(each.name)
-            if self._rows.get(each.name) != row:
-                self._rows[each.name] = row
+            if (old := self._put(place, row)) is None:
+                old = self._forgotten.pop(place, None)
+            if old is None:
+                self._unwritten.add(place)
+            if old != row:
                 self._write_later()
+            is_lacking |= place in self._unwritten
+        return is_lacking
 
-    def forget(self, name: str) -> None:
-        """Remove a member, if it is recorded."""
-        if name in self:
-            self._forgotten.add(name)
+    def forget(self, place: Place) -> None:
+        """Remove a place, if it is recorded."""
+        name, address = place
+        if place in (rows := self._rows.get(name, {})):
+            self._forgotten[place] = rows.pop(place)
+            if not rows:
+                del self._rows[name]
+            if len(places := self._by_address.pop(address)) > 1:
+                self._by_address[address] = tuple(each for each in places if each != place)
             self._write_later()
+
+    # What the plugin has handled; only for a plugin that gets updates.
+
+    def note_handled(self, place: Place, *, is_update: bool) -> None:
+        """Note that a join or an update has succeeded. A repeated join stands for no update."""
+        name = place[0]
+        row = self._rows.get(name, {}).get(place)
+        if row is not None and self._handled.setdefault(name, row) != row and is_update:
+            self._handled[name] = row
+            self._write_later()
+
+    def as_handled(self, member: Member) -> Member:
+        """Return `member` with the address and the tags that the plugin has last handled."""
+        return (
+            _as_in(self._handled[member.name], member) if member.name in self._handled else member
+        )
+
+    def is_unhandled(self, place: Place) -> bool:
+        """Return whether the plugin has last handled this member with another address or tags."""
+        handled, row = self._handled.get(place[0]), self._rows.get(place[0], {}).get(place)
+        if handled is None or row is None or handled == row:
+            return False
+        old, new = _member_in(handled), _member_in(row)  # the bytes depend on the tags' order
+        return place_of(old) != place or old.tags != new.tags
+
+    def forget_handled(self, name: str) -> None:
+        """Note that the plugin's next update of this member has nothing to make up for."""
+        if self._handled.pop(name, None) is not None:
+            self._write_later()
+
+    # The file.
 
     def write(self) -> Deferred[str]:
         """Write the file now; fires when that is done, has failed, or has taken 5 s."""
+        self._unwritten.clear()
         return self._file.save_in_time()
 
     def stop(self) -> Deferred[str]:
@@ -101,13 +180,36 @@ class Record:
             self._write_changes()
         return self._file.stop()
 
+    def _put(self, place: Place, row: Row) -> Row | None:
+        """Store a row in memory, and return the row that it replaces."""
+        name, address = place
+        rows = self._rows.setdefault(name, {})
+        old, rows[place] = rows.get(place), row
+        if old is None:
+            self._by_address[address] = (*self._by_address.get(address, ()), place)
+        return old
+
     def _write_later(self) -> None:
-        self._timer.set_within(WRITE_DELAY * max(1.0, len(self._rows) / MEMBERS_PER_DELAY))
+        if not self._timer.is_set:
+            self._timer.set(WRITE_DELAY * max(1.0, len(self._rows) / MEMBERS_PER_DELAY))
 
     def _write_changes(self) -> None:
-        while self._forgotten:
-            del self._rows[self._forgotten.pop()]
+        self._forgotten.clear()
+        self._unwritten.clear()
         self._file.save_soon()
 
     def _stored(self) -> Stored:
-        return Stored(list(self._rows.values()))
+        held = chain.from_iterable(map(dict.values, self._rows.values()))
+        rows = [*self._forgotten.values(), *held]
+        if self._handled:
+            rows = list(dict.fromkeys([*self._handled.values(), *rows]))
+        return Stored(rows)
+
+
+def _member_in(row: Row) -> Member:
+    name = row.name.decode("utf-8", "surrogateescape")
+    return Member(name, row.addr, row.port, tags_of(row.meta), Status.FAILED, bytes(6))
+
+
+def _as_in(row: Row, member: Member) -> Member:
+    return replace(member, addr=row.addr, port=row.port, tags=tags_of(row.meta))

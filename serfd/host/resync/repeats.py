@@ -1,9 +1,9 @@
-"""`Repeats`: decides when a failed join or end is repeated, and together with which others.
+"""`Repeats`: decides when a failed call about members is repeated, and together with which others.
 
 A pure class; all times are monotonic seconds.
 """
 
-from collections.abc import Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from math import inf
 from typing import NamedTuple
 
@@ -29,11 +29,12 @@ class Repeats:
 
     All members share one pause, so an outside service that is down gets one call at a time, however
     large the cluster is. Each failure halves the next call, so that a member for which the hook
-    always fails ends up alone, and holds up no other.
+    always fails ends up alone, and holds up no other. The caller chooses the key by which a member
+    is known here.
     """
 
     def __init__(self) -> None:
-        self._failures: dict[str, _Failures] = {}
+        self._failures: dict[Hashable, _Failures] = {}
         self.due_at = -inf
         """When the pause after the last failure is over."""
 
@@ -45,25 +46,25 @@ class Repeats:
         """Whether the hook has failed `FAILURES_MAX` times in a row for any member."""
         return any(it.is_error and it.in_a_row >= FAILURES_MAX for it in self._failures.values())
 
-    def failed(self, names: Sequence[str], now: float, retry_in: float | None = None) -> None:
+    def failed(self, keys: Sequence[Hashable], now: float, retry_in: float | None = None) -> None:
         """Note a call that has failed, or has asked with `RetryLater` for a pause of `retry_in`."""
-        half = min((len(names) + 1) // 2, TOGETHER_MAX)
-        for name in names:
-            in_a_row = self._failures.get(name, _NONE).in_a_row + 1
-            self._failures[name] = _Failures(in_a_row, half, is_error=retry_in is None)
-        in_a_row = min(self._failures[name].in_a_row for name in names)
+        half = min((len(keys) + 1) // 2, TOGETHER_MAX)
+        for key in keys:
+            in_a_row = self._failures.get(key, _NONE).in_a_row + 1
+            self._failures[key] = _Failures(in_a_row, half, is_error=retry_in is None)
+        in_a_row = min(self._failures[key].in_a_row for key in keys)
         due_at = now + (retry_in if retry_in and 0 < retry_in < inf else RETRY.pause(in_a_row))
         self.due_at = min(due_at, self.due_at) if self.due_at > now else due_at
 
-    def end(self, name: str) -> None:
+    def end(self, key: Hashable) -> None:
         """Forget the failures for a member."""
-        self._failures.pop(name, None)
+        self._failures.pop(key, None)
 
-    def next_call(self, members: Sequence[Member], now: float) -> Sequence[Member]:
+    def next_call(self, members: Mapping[Hashable, Member], now: float) -> Sequence[Member]:
         """Return those of `members` that a call may be about now; fewest failures come first."""
-        if new := [each for each in members if each.name not in self._failures]:
+        if new := [each for key, each in members.items() if key not in self._failures]:
             return new[:TOGETHER_MAX]
         if not members or now < self.due_at:
             return ()
-        ordered = sorted(members, key=lambda each: self._failures[each.name].in_a_row)
-        return ordered[: self._failures[ordered[0].name].together_max]
+        ordered = sorted(members, key=lambda key: self._failures[key].in_a_row)
+        return [members[key] for key in ordered[: self._failures[ordered[0]].together_max]]

@@ -10,7 +10,7 @@ from serfd.host.building import LoadedPlugin
 if TYPE_CHECKING:  # imported only by a daemon that has such plugins
     from serfd.host.resync.resync import Resync
 
-_HOOKS = frozenset({"member_join", "member_leave", "member_failed"})
+_HOOKS = frozenset({"member_join", "member_leave", "member_failed", "member_update"})
 
 
 class Resyncs:
@@ -29,6 +29,7 @@ class Resyncs:
             from serfd.host.resync.resync import Resync
 
             self._by_plugin[name] = Resync(self._agent, name, plugin.agent._state_root)
+        self._by_plugin[name].follow(list(_HOOKS.intersection(plugin.hooks)))
         return self._by_plugin[name]
 
     async def stop(self) -> None:

@@ -1,0 +1,33 @@
+"""`Call`: one delivery of a change of members, with the scripts that it has queued."""
+
+from collections.abc import Callable, Hashable, Iterable, Sequence
+
+from serfd.events import MemberEvent
+
+
+class Call:
+    """One call of a hook about members. It lasts until the scripts for it have ended too."""
+
+    def __init__(
+        self, event: MemberEvent, keys: Sequence[Hashable], ended: "Callable[[Call], None]"
+    ) -> None:
+        self.event = event
+        self.keys = keys
+        """The key under which `Resync` follows each of the event's members, in the same order."""
+        self._ended = ended
+        self._open = 1
+        """The hook, and each script that has not ended."""
+        self.failed: set[str] = set()
+        """The names of the members for which the hook or a script has failed."""
+        self.retry_in: float | None = None
+
+    def extend(self) -> None:
+        """Let the call last until one more `end`."""
+        self._open += 1
+
+    def end(self, failed: Iterable[str]) -> None:
+        """Note that the hook or a script has ended, and for which members it has failed."""
+        self.failed.update(failed)
+        self._open -= 1
+        if not self._open:
+            self._ended(self)
