@@ -48,6 +48,7 @@ stdout as Serf does.
 
 SIGHUP
 : Read the configuration again. If anything in it is invalid, nothing changes.
+  During the start, serfd remembers the signal, and reloads as soon as it is up.
 
 SIGINT
 : Leave the cluster and exit. With `skip_leave_on_interrupt`, only exit.

@@ -17,11 +17,16 @@ _NAMES = ("serf", "serfd", "serfctl")
 
 def main() -> int:
     """Run this process's command line; return the exit status."""
-    standard_files.open_closed()
-    _use_utf8()
     name = os.path.basename(sys.argv[0])
     first = sys.argv[1] if len(sys.argv) > 1 else ""
-    if first == "agent" or (name not in ("serf", "serfctl") and first[:1] in ("", "-")):
+    is_daemon = first == "agent" or (name not in ("serf", "serfctl") and first[:1] in ("", "-"))
+    if is_daemon:
+        from serfd.daemon import early_signals
+
+        early_signals.hold()
+    standard_files.open_closed()
+    _use_utf8()
+    if is_daemon:
         gc.disable()  # imports leave hardly any garbage; `lean_imports` enables it after the last
         from serfd.daemon import main as daemon
 

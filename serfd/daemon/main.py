@@ -15,7 +15,7 @@ from io import TextIOWrapper
 
 from serfd import __version__, options, package_files, standard_files
 from serfd.address import RPC_ADDR, RPC_SOCKET_MODE
-from serfd.daemon import process_title
+from serfd.daemon import early_signals, process_title
 from serfd.errors import (
     EXIT_CANNOT,
     EXIT_CONFIG,
@@ -230,7 +230,9 @@ def _run(argv: Sequence[str], title: str) -> int:
         return _print(_effective_config(given, as_serf=as_serf))
     files = given.texts("config")
     if given.flag("check"):
+        early_signals.release()
         return _check(read, files)
+    early_signals.remember()
     if title:
         process_title.show_as(title)
     standard_files.pass_on_no_others()

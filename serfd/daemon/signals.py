@@ -11,6 +11,7 @@ from collections.abc import Callable
 from enum import Enum, auto
 from typing import Any
 
+from serfd.daemon import early_signals
 from serfd.errors import EXIT_CANNOT
 
 STOPPED_BY_MANAGER = signal.SIGUSR2
@@ -70,9 +71,14 @@ class Signals:
         self._state = _State.RUNNING
 
     def handle(self) -> None:
-        """Install the handlers. Twisted's own must be there already, or they would win."""
+        """Install the handlers, and pass on the signals that have arrived during the start.
+
+        Twisted's own handlers must be there already, or they would win.
+        """
         for number in (*STOPPING, signal.SIGHUP, signal.SIGUSR1):
             signal.signal(number, self._caught)
+        while early_signals.arrived:
+            self._caught(early_signals.arrived.pop(), None)
 
     def end_within(self, seconds: float) -> None:
         """End the process after this time, even if C code holds the interpreter by then."""

@@ -61,6 +61,18 @@ class Endless:
 sys.meta_path.insert(0, Endless())
 """
 """The signal arrives where Python ignores exceptions, as it does at the end of each import."""
+SIGNALS_IN_IMPORT = """
+import os, signal, sys
+
+class Signaller:
+    def find_spec(self, name, path=None, target=None):
+        if name == os.environ["SIGNALS_AT"]:
+            os.kill(os.getpid(), signal.SIGHUP)
+            os.kill(os.getpid(), signal.SIGUSR1)
+
+sys.meta_path.insert(0, Signaller())
+"""
+"""The signals arrive when the program imports the module that `SIGNALS_AT` names."""
 
 
 def prepared(agents, name, *options, program=(SERFD,), **more):
@@ -121,6 +133,27 @@ def test_a_signal_during_the_start_ends_the_daemon_and_leaves_no_socket(tmp_path
         assert process.stderr is not None
         assert process.stderr.read() == b""
     assert not path.exists()
+
+
+@pytest.mark.parametrize("module", ["twisted", "serfd.daemon.main", "serfd.host.loader"])
+def test_sighup_during_the_start_reloads_afterwards_and_sigusr1_does_not_kill(
+    agents, tmp_path, module
+):
+    (tmp_path / "sitecustomize.py").write_text(SIGNALS_IN_IMPORT)
+    env = {"PYTHONPATH": str(tmp_path), "SIGNALS_AT": module}
+    agent = agents.start("serfd", "n1", "-event-handler=true", env=env)
+    until("it has reloaded", lambda: "Reload complete" in agent.log())
+    assert "SigBlk:\t0000000000000000" in Path(f"/proc/{agent.pid}/status").read_text()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("argv", "module"), [((SERFD, "--check"), "twisted"), ((SERFCTL, "keygen"), "serfd.ctl.main")]
+)
+def test_sighup_ends_a_check_and_serfctl(tmp_path, argv, module):
+    (tmp_path / "sitecustomize.py").write_text(SIGNALS_IN_IMPORT)
+    done = run(*argv, env={"PYTHONPATH": str(tmp_path), "SIGNALS_AT": module})
+    assert done.returncode == -signal.SIGHUP
 
 
 def test_a_signal_during_the_start_is_not_lost_in_a_finalizer(tmp_path):
