@@ -337,6 +337,8 @@ class Plugin:
         """Declare that the plugin runs each handler's command; it does not read the scripts."""
         for spec in settings.handlers:
             needs.run(parse_handler(spec).script, "runs a handler")
+        if os.path.normpath(settings.handlers_dir).split("/")[1:2] in (["home"], ["root"]):
+            needs.run([settings.handlers_dir], "runs the scripts in `handlers_dir`")  # hidden
 
     @hookimpl
     def member_join(self, members: Sequence[Member]) -> None:

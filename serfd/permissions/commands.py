@@ -30,6 +30,7 @@ _NEED_NOTHING = frozenset((
     "fi", "for", "done", "echo", "printf", "sleep", "date", "hostname", "logger",
 ))  # fmt: skip
 """Programs and words of the shell that work for any user, whatever their arguments are."""
+_INTERPRETER = re.compile(r"(python|perl|ruby|node|php)[\d.]*")
 _SUBSTITUTION = re.compile(r"\$\(|`")
 _WRITABLE = re.compile(f"/dev/(null|stdout|stderr)|({STATE_DIR}|/run/serfd)/[^$]*")
 _UNIT = re.compile(r"[\w:.\\@-]*", re.ASCII)
@@ -98,6 +99,8 @@ def _of_program(
                 f"{name} needs the engine's socket, which amounts to root: "
                 "let a unit run the command, and start that unit with systemctl"
             )
+        case _, [script, *_] if _INTERPRETER.fullmatch(name) and os.path.isabs(script):
+            yield from (Unknown(program), Unknown(script))
         case _ if name not in _NEED_NOTHING or any(map(_SUBSTITUTION.search, words)):
             yield Unknown(program)
         case _:

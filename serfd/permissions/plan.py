@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+from serfd.errors import ConfigError
 from serfd.permissions.machine import LOCAL_AUTHORITY, Machine
 from serfd.permissions.needs import Reasons
 from serfd.permissions.values import (
@@ -75,11 +76,12 @@ def make_plan(
     """
     plan, shared = Plan(), (*_SHARED, machine.resolved(config_dir))
     for need, reasons in needed.items():
+        granted: list[Permission] = [] if isinstance(need, Unknown) else [need]
         if isinstance(need, Unknown):
-            plan.unknown[need.name] = list(dict.fromkeys(reasons))
-            continue
-        granted: list[Permission] = [need]
-        if isinstance(need, Path):
+            granted = _for_program(need.name, machine)
+            if not granted:
+                plan.unknown[need.name] = list(dict.fromkeys(reasons))
+        elif isinstance(need, Path):
             granted, owned = _for_path(need, machine, shared)
             plan.owned += [path for path in owned if path not in plan.owned]
         elif isinstance(need, Engine):
@@ -137,6 +139,18 @@ def _for_path(
         for each in foreign
     ]
     return [own[0], *obstacles], [each for each in own if each not in foreign]
+
+
+def _for_program(program: str, machine: Machine) -> list[Permission]:
+    """Return an obstacle if the unit hides a program, or the file that it is a link to."""
+    paths = [program]
+    if os.path.isabs(program):
+        with suppress(ConfigError):  # nothing is granted, so a user's link does no harm
+            paths.append(machine.resolved(program))
+    for path in paths:
+        if _is_within(os.path.normpath(path), _HIDDEN):
+            return [Obstacle(f"the unit hides {path}: choose another place")]
+    return []
 
 
 def _for_engine(need: Engine, machine: Machine) -> list[Permission]:

@@ -227,6 +227,27 @@ def test_the_command_shows_the_needs_of_a_directory_or_its_fault(site, capsys):
     assert "did you mean 'dns'" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("home", ["/home/a.b", "/root"])
+@pytest.mark.parametrize(
+    "settings",
+    [
+        'event_handlers = ["member-join=HOME/greet now"]',
+        'event_handlers = ["timeout 5 sh HOME/greet"]',
+        'event_handlers = ["/usr/bin/python3 -u HOME/greet"]',
+        'event_handlers = ["/etc/link"]',
+        'plugins.script.handlers_dir = "HOME/greet"',
+        'services.a.check.command = ["HOME/greet"]',
+    ],
+)
+def test_a_program_in_a_home_directory_is_said_to_be_hidden(site, home, settings):
+    site.at("/etc/link").symlink_to(f"{home}/greet")
+    assert f"the unit hides {home}/greet" in site.shown(settings.replace("HOME", home))
+
+
+def test_other_programs_and_mere_arguments_are_not_said_to_be_hidden(site):
+    assert "hides" not in site.shown('event_handlers = ["/homework/a", "ssh host ls /home"]')
+
+
 def test_a_configuration_with_an_unknown_program_is_not_said_to_need_nothing(site, capsys):
     (site.config / "a.toml").write_text('[plugins.owner.things.db]\ngained = "promote s3cret"')
     assert main(["permissions", "-dir", str(site.config)]) == 0
