@@ -1,24 +1,29 @@
-"""Finds the directories in `state_dir` that the daemon cannot use, and names the remedy."""
+"""Finds what the daemon cannot use in `state_dir`, and names the remedy."""
 
+import glob
 import logging
 import os
 import pwd
 import shlex
 import stat
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from serfd.agent.running_node import RunningNode
 from serfd.config.settings import Config
 from serfd.denials import REMEDY
+from serfd.errors import SerfdError
 from serfd.host.drop_ins import plugin_names
 from serfd.net.timer import Timer
 from serfd.problems import NodeProblem, ProblemSlot
+from serfd.storage.atomic_file import keep_owners_in
 from serfd.text import cut
 
 LOOK_INTERVAL = 2.0
 """Seconds between two looks at the directories while one of them is unusable."""
+NAMED_MAX = 5
+"""The most files that a `chown` names; with more, it names `state_dir`."""
 
 _log = logging.getLogger("serfd.agent")
 
@@ -65,11 +70,31 @@ class StateDirectories:
         self._problem.set(problem)
 
 
+@contextmanager
+def minding_owners(config: Config) -> Iterator[None]:
+    """Run the start of the daemon, which may follow or be a run by hand as root.
+
+    Root leaves the files to their owners. Another user is told the `chown` for the files that root
+    has left, in the log or in the error that ends the start.
+    """
+    if config.state_dir:
+        keep_owners_in(config.state_dir)
+    if advice := _left_by_root(config, os.geteuid()):
+        _log.warning("%s", advice)
+    try:
+        yield
+    except SerfdError as error:
+        if advice:
+            error.args = (f"{error}; {advice}",)
+        raise
+
+
 def foreign_directories(config: Config) -> Iterator[str]:
-    """Yield a warning for each plugin's directory that the owner of `state_dir` cannot use.
+    """Yield warnings of the directories and files that the owner of `state_dir` cannot use.
 
     This is for `--check`, whose user is seldom the daemon's. It takes that owner for the daemon's.
     """
+    named = []
     for name in plugin_names(config) if config.state_dir else ():
         own = Path(config.state_dir, name)
         with suppress(OSError):
@@ -80,6 +105,37 @@ def foreign_directories(config: Config) -> Iterator[str]:
             elif user not in (0, status.st_uid) and not is_shared:
                 owner = _name_of(status.st_uid)
                 yield f"{own} belongs to {owner}, unlike state_dir: {_chown(user, [own])}"
+                named.append(own.absolute())
+    with suppress(OSError):  # there is no `state_dir`
+        if advice := _left_by_root(config, os.stat(config.state_dir).st_uid, besides=named):
+            yield advice
+
+
+def _left_by_root(config: Config, user: int, *, besides: Sequence[Path] = ()) -> str:
+    """Return a sentence with the `chown` for root's files that a daemon of `user` cannot use.
+
+    The result is empty if there are none. Paths in `besides` are left out, with what they contain.
+    """
+    if user == 0:
+        return ""
+    files = [config.snapshot_path, config.tags_file, config.keyring_file, config.state_dir]
+    for pattern in ("*", "*/*") if config.state_dir else ():
+        files += glob.glob(os.path.join(glob.escape(config.state_dir), pattern))
+    closed: set[Path] = set()
+    for file in filter(None, files):
+        path = Path(file).absolute()
+        shared = 0o022 if file == config.snapshot_path else 0o044  # which is written in place
+        with suppress(OSError):
+            status = path.lstat()
+            if status.st_uid == 0 and not status.st_mode & shared and path.name != "lost+found":
+                closed.add(path)
+    covered = {*closed, *besides}
+    paths = sorted(each for each in closed - {*besides} if covered.isdisjoint(each.parents))
+    if not paths:
+        return ""
+    if len(paths) > NAMED_MAX:
+        paths = [Path(config.state_dir).absolute()]
+    return f"root has left files that the user {_name_of(user)} cannot use: {_chown(user, paths)}"
 
 
 def _problem(root: str, plugins: list[str]) -> NodeProblem | None:

@@ -7,6 +7,7 @@ place. Only then can a crash leave it incomplete.
 
 import errno
 import os
+import stat
 from contextlib import suppress
 
 # Nothing can be renamed over a file that is a mount, such as /etc/hosts in a container.
@@ -14,6 +15,17 @@ _CANNOT_RENAME = (errno.EBUSY, errno.EXDEV)
 # No file can be created in the directory.
 _CANNOT_CREATE = (errno.EACCES, errno.EPERM, errno.EROFS)
 _NEW = os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
+
+_state_dirs: set[str] = set()
+
+
+def keep_owners_in(state_dir: str | os.PathLike[str]) -> None:
+    """If this process is root's, let each file that it replaces in `state_dir` keep its owner.
+
+    Otherwise one run by hand would take the files away from the service's user.
+    """
+    if os.geteuid() == 0:
+        _state_dirs.add(os.path.join(os.path.realpath(state_dir), ""))
 
 
 def write_atomically(file: str | os.PathLike[str], content: bytes) -> None:
@@ -60,8 +72,18 @@ def create(beside: str, mode: int, *, instead_of: str = "") -> int | None:
         if error.errno not in _CANNOT_CREATE or not os.path.exists(instead_of):
             raise
         return None
+    if _state_dirs and instead_of:
+        _keep_owner(fd, instead_of)
     os.fchmod(fd, mode)  # whatever the umask
     return fd
+
+
+def _keep_owner(fd: int, replaced: str) -> None:
+    """Give a new file the owner of the regular file in `state_dir` that it will replace."""
+    with suppress(OSError):  # there is no such file, or root may not give files away
+        old = os.lstat(replaced)
+        if stat.S_ISREG(old.st_mode) and os.path.realpath(replaced).startswith(tuple(_state_dirs)):
+            os.fchown(fd, old.st_uid, old.st_gid)
 
 
 def write_all(fd: int, data: bytearray) -> None:

@@ -10,8 +10,14 @@ from pathlib import Path
 import pytest
 
 from serfd.config.settings import Config
-from serfd.daemon.state_directories import LOOK_INTERVAL, StateDirectories, foreign_directories
+from serfd.daemon.state_directories import (
+    LOOK_INTERVAL,
+    StateDirectories,
+    foreign_directories,
+    minding_owners,
+)
 from serfd.host import dry_run
+from serfd.storage.atomic_file import write_atomically
 from tests.host.idle import Idle
 
 NOBODY = 65534
@@ -137,3 +143,53 @@ def test_a_check_as_root_warns_of_such_a_directory(state):
     assert f"{state}/owner belongs to root" in warning
     os.chown(state / "owner", NOBODY, NOBODY)
     assert not list(foreign_directories(config))
+
+
+@as_root
+@pytest.mark.parametrize("file", ["snapshot", "votes.json", "resync.d", "owner/file"])
+def test_a_check_and_the_services_log_name_the_chown_for_roots_files(state, caplog, file):
+    os.chown(state / "owner", NOBODY, NOBODY)
+    (state / "lost+found").mkdir(0o700)
+    (state / "readable").touch(0o644)
+    config = Config(state_dir=str(state), snapshot_path=f"{state}/snapshot")
+    assert not list(foreign_directories(config))
+    (state / file).touch(0o644 if file == "snapshot" else 0o600)
+    [warning] = foreign_directories(config)
+    assert warning.endswith(f"type chown -R nobody {state}/{file}")
+    with as_nobody(), minding_owners(config):
+        assert warning in caplog.text
+
+
+@as_root
+def test_for_many_files_the_chown_names_state_dir(state):
+    for number in range(6):
+        (state / str(number)).touch(0o600)
+    [warning] = foreign_directories(Config(state_dir=str(state)))
+    assert warning.endswith(f"type chown -R nobody {state}")
+
+
+@as_root
+def test_root_leaves_only_a_replaced_file_of_state_dir_to_its_owner(state, tmp_path):
+    for file in (state / "old", tmp_path / "outside", tmp_path / "target"):
+        file.touch()
+        os.chown(file, NOBODY, NOBODY)
+    (state / "link").symlink_to(tmp_path / "target")
+    os.lchown(state / "link", NOBODY, NOBODY)
+    files = [state / "old", state / "new", state / "link", tmp_path / "outside"]
+    with minding_owners(Config(state_dir=str(state))):
+        for file in files:
+            write_atomically(file, b"new")
+    assert [file.stat().st_uid for file in files] == [NOBODY, 0, 0, 0]
+    assert (state / "old").stat().st_gid == NOBODY
+
+
+@as_root
+def test_a_chown_that_fails_does_not_fail_the_write(state, monkeypatch):
+    def refuse(*_):
+        raise PermissionError("as without CAP_CHOWN")
+
+    (file := state / "old").touch()
+    monkeypatch.setattr(os, "fchown", refuse)
+    with minding_owners(Config(state_dir=str(state))):
+        write_atomically(file, b"new")
+    assert file.read_bytes() == b"new"

@@ -30,6 +30,7 @@ from serfd.metrics import Metrics
 from serfd.net.threads import ThreadPools
 from serfd.package_files import bundled_plugins
 from serfd.serf.node_view import NodeView
+from serfd.storage.atomic_file import keep_owners_in
 
 _AHEAD_TIME = 0.1
 """Seconds after which events that were sent ahead are left alone: a reload may take them back."""
@@ -152,6 +153,8 @@ class PluginServer:
     ) -> tuple[dict[str, Any], list[str], tuple[ServiceRule, ...], list[str]]:
         """Make the instance; return its hooks' options, warnings, service rules, what it reads."""
         name = self._prepared.found.name
+        if state_root is not None:
+            keep_owners_in(state_root)
         agent = ChildAgent(cast(Agent, self._node), name, state_root)
         agent.metrics = _ChildMetrics(self._node.metrics, name)
         self.plugin = plugin = build(self._prepared, agent)
