@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, TypeVar
 
 import msgspec
@@ -11,10 +11,12 @@ from msgspec import Struct
 from serfd.config import files, msgspec_errors, unknown_keys
 from serfd.config.durations import decode_duration
 from serfd.config.files import Tables
+from serfd.config.redaction import HIDDEN
 from serfd.config.services import ServiceCheck, ServiceSettings
 from serfd.config.settings import (
     ABOVE_TABLES,
     PROFILES,
+    SECRET_SETTINGS,
     Config,
     GossipConfig,
     MdnsConfig,
@@ -27,7 +29,8 @@ from serfd.package_files import bundled_plugins
 T = TypeVar("T")
 
 _SECRETS = re.compile(
-    r"(.*\.)?checks?\b(?!.*(failures|successes|verify)$)|(tags\.)?(encrypt_key|rpc_auth|plugins)\b"
+    r"(.*\.)?checks?\b(?!.*(failures|successes|verify)$)|(tags\.)?plugins\b"
+    r"|(.*\.)?(encrypt_key|rpc_auth)\b"
 )
 """Places whose value an error never shows; a plugin's or a check's may contain a token."""
 _TABLES: Mapping[str, type[Struct]] = {
@@ -77,7 +80,22 @@ def _convert(table: dict[str, Any], source: str) -> Config:
     try:
         return convert(table, Config)
     except ValueError as error:
-        raise ConfigError(f"{source}: {error}") from None
+        text = str(error)
+        for secret in _secrets_in(table):
+            text = text.replace(repr(secret), HIDDEN)
+        raise ConfigError(f"{source}: {text}") from None
+
+
+def _secrets_in(value: object) -> Iterator[str]:
+    """Yield the values of `SECRET_SETTINGS`, in whichever table they have landed."""
+    if isinstance(value, list):
+        for each in value:
+            yield from _secrets_in(each)
+    elif isinstance(value, dict):
+        for key, each in value.items():
+            if key in SECRET_SETTINGS and isinstance(each, str) and each:
+                yield each
+            yield from _secrets_in(each)
 
 
 def _explain(error: msgspec.ValidationError, table: Mapping[str, Any], kind: type) -> str:
@@ -91,8 +109,9 @@ def _explain(error: msgspec.ValidationError, table: Mapping[str, Any], kind: typ
     if not invalid.is_wrong_value:
         return invalid.what + (f" - at `{place}`" if place else "")
     shown = "" if _SECRETS.match(place) else f", found {invalid.found!r}"
-    is_tag = place.startswith("tags.")
-    hint = f". {ABOVE_TABLES}" if is_tag and is_misplaced(place.removeprefix("tags.")) else ""
+    above, _, key = place.rpartition(".")
+    is_astray = is_misplaced(key) if above == "tags" else above and key in SECRET_SETTINGS
+    hint = f". {ABOVE_TABLES}" if is_astray else ""
     return f"{invalid.what}{shown} - at `{place}`{hint}"
 
 

@@ -18,10 +18,12 @@ from serfd.agent.agent import Agent
 from serfd.config.redaction import remember_secrets
 from serfd.config.settings import Config
 from serfd.daemon.effective_config import hidden_values
+from serfd.daemon.misplaced_keys import keyring_as_tag, refuse_unprotected_start
 from serfd.daemon.refused_drop_ins import RefusedDropIns
 from serfd.daemon.voter_file import VoterFile
 from serfd.errors import CommandError
 from serfd.host.drop_ins import Refusal, concerns_plugins
+from serfd.problems import ProblemSlot
 from serfd.storage.writer import eagerly
 
 if TYPE_CHECKING:  # imported only by a daemon that has plugins
@@ -84,6 +86,7 @@ class Daemon:
         """The arguments of `Watchdog.keep_fed`, if a service manager has a watchdog."""
         self._first_config = config
         self.refused_drop_ins = RefusedDropIns(agent.report_problem)
+        self._keyring_tag = ProblemSlot(agent.report_problem)
         self._joining = joining
         self._in_thread = eagerly(agent.in_thread)
         self._surroundings = surroundings
@@ -137,6 +140,8 @@ class Daemon:
         refusals: list[Refusal] = []
         if concerns_plugins(config):
             self.plugins = self._load(config, refusals)
+        refuse_unprotected_start(config, refusals)
+        self._keyring_tag.set(keyring_as_tag(config))
         self._note_refusals(refusals, is_start=True)
         self._joining.listen()
         self._voter_file.resume()
@@ -175,6 +180,7 @@ class Daemon:
 
         async def change() -> None:
             self.config, self.plugins = config, plugins
+            self._keyring_tag.set(keyring_as_tag(config))
             self._note_refusals(refusals, is_start=False)
             declare_services()
             agent.watches.serves_when_all_fail = config.serve_when_all_fail

@@ -26,6 +26,7 @@ from serfd.daemon.check_server import serve_checks
 from serfd.daemon.effective_config import hidden_values
 from serfd.daemon.exposure import exposed, is_only_serfs
 from serfd.daemon.freed_memory import FreedMemory
+from serfd.daemon.misplaced_keys import refuse_unprotected_start
 from serfd.daemon.open_access import open_access, unknown_rpc_users
 from serfd.daemon.outdated_packages import report_outdated_packages
 from serfd.daemon.pending_restart import PendingRestart
@@ -40,7 +41,7 @@ from serfd.daemon.setup import (
     warn_of_settings,
 )
 from serfd.daemon.signals import STOPPED_BY_MANAGER, Signals, end_with_stacks_on
-from serfd.daemon.state_directories import StateDirectories, foreign_directories
+from serfd.daemon.state_directories import StateDirectories, foreign_directories, minding_owners
 from serfd.daemon.stop_deadline import EXIT_TIME, STOP_MARGIN_MAX, end_within
 from serfd.doctor.doctor import Doctor
 from serfd.errors import EXIT_CANNOT, EXIT_DONE, EXIT_NOT_LEFT, DropInsRefused, SerfdError
@@ -141,7 +142,9 @@ class Service:
             partial(_log.warning, "Log lines lost because they could not be written: %d"),
         )
         queued_output.report_to(losses)
-        self._build(set_up_logs(self._config), rpc)
+        ring = set_up_logs(self._config)
+        with minding_owners(self._config):
+            self._build(ring, rpc)
         if ignored:
             _log.warning("Ignored on the command line: %s", shlex.join(ignored))
         # Only now, so that a start that fails prints nothing but its reason.
@@ -193,6 +196,8 @@ class Service:
                 _log.warning("%s", warning)
         for refusal in refusals:
             _log.error("%s", refusal.why)
+        if "MAINPID" not in os.environ:  # systemd's check is for a reload, which goes on
+            refuse_unprotected_start(config, refusals)
         if refusals:
             raise DropInsRefused(DropInsRefused.HEADING + ", ".join(it.name for it in refusals))
         names = ", ".join(plugin.name for plugin in plugins)

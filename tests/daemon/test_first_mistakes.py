@@ -58,6 +58,23 @@ def test_other_words_for_the_join_list_lead_to_retry_join(tmp_path, key):
     assert error == f"unknown key {key!r}; did you mean 'retry_join'?"
 
 
+@pytest.mark.parametrize("key", ["encrypt_key", "rpc_auth"])
+@pytest.mark.parametrize(
+    "table",
+    [
+        *("[services]", "[[services]]", "[services.web]", "[[services.web.tags]]", "[plugins]"),
+        *("[tags]", "[tags.more]", "[rpc_users]", "[expected_instances]", "[gossip]", "[bind]"),
+    ],
+)
+def test_no_error_shows_a_secret_that_has_landed_in_a_table(tmp_path, table, key):
+    assert "sesame" not in error_of(tmp_path / "my.toml", f'{table}\n{key} = "sesame"').lower()
+
+
+def test_a_key_below_services_is_told_its_place(tmp_path):
+    error = error_of(tmp_path / "my.toml", '[services]\nencrypt_key = "sesame"')
+    assert error.endswith("Settings belong above the first [table] of the file")
+
+
 def test_an_rpc_address_that_is_only_a_port_lacks_its_host():
     with pytest.raises(ConfigError, match=r"the host is missing, as in '127\.0\.0\.1:7374'"):
         load([], flags={"rpc_addr": "7374"})
