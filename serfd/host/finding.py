@@ -318,9 +318,16 @@ def _next_step(error: BaseException, path: Path | None) -> str:
         return "; serfd or Python was upgraded: type serfctl plugin rebuild"
     if "." in module or module in sys.stdlib_module_names:
         return ""  # its package is there, so the name is wrong or the version is
-    if path is not None and path.is_dir() and _in_folder(path, module):
+    importer = Path(traceback.extract_tb(error.__traceback__)[-1].filename)
+
+    def has_module(folder: Path) -> bool:
+        """A file that imports its own name means a library, as `redis.py` does."""
+        found = _in_folder(folder, module)
+        return found is not None and found not in (path, importer)
+
+    if path is not None and path.is_dir() and has_module(path):
         return f"; import a module of the plugin's folder with `from . import {module}`"
-    if path is not None and _in_folder(path.parent, module):
+    if path is not None and has_module(path.parent):
         return (
             f"; a plugin cannot import the files beside it: put both into a folder, the plugin as "
             f"{INIT}, and write `from . import {module}`"

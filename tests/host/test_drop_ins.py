@@ -285,3 +285,19 @@ def test_settings_beside_the_class_get_the_next_step(folder, body, table):
     folder.drop("a.py", f"{WITH_SETTINGS}class Plugin:\n    {body}")
     folder.load(a=table)
     assert folder.refused["a"].endswith("add `Settings = Settings` to Plugin")
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"pager.py": "import pager"},
+        {"pager/__init__.py": "import pager"},
+        {"pager/__init__.py": "from . import calls", "pager/calls.py": "import pager.client"},
+        {"a/__init__.py": "from . import pager", "a/pager.py": "import pager"},
+    ],
+)
+def test_a_plugin_with_the_name_of_a_missing_library_is_told_to_install_it(folder, files):
+    for file, text in files.items():
+        folder.drop(file, text)
+    assert folder.names() == []
+    assert "install pager" in str(folder.refused)
