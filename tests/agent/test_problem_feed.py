@@ -4,7 +4,6 @@ import pytest
 
 from serfd.agent.problem_feed.beacon import QUIET_SHARE
 from serfd.hooks import PASSING_TIME, MemberEvent, NodeProblem, hookimpl
-from tests.sim.clusters import seeds
 
 pytestmark = pytest.mark.slow
 
@@ -152,16 +151,21 @@ def test_tags_that_leave_no_room_for_the_signs_are_a_problem(cluster):
     assert [each.kind for each in part.agent.problems()] == ["job"]
 
 
-@pytest.mark.parametrize("seed", seeds(5, 11, 14))
-def test_a_problem_of_a_member_that_was_cut_off_begins_anew_when_it_returns(serf_cluster, seed):
-    """With these seeds, n5 finds the only listener failed first, and meets it again last."""
-    cluster = serf_cluster(5, seed=seed)
-    listener, _ = cluster.load(Listener), cluster.load(Part, on="n5")
-    cluster.run(10)
-    with cluster.simulation.partition({"n5"}):
+def test_a_problem_begins_anew_when_its_member_returns_even_if_nobody_has_listened(cluster):
+    """A member that is cut off may find the only listener failed first, and meet it again last."""
+    cluster.load(Listener)
+    part = cluster.load(Part, on="n3")
+    part.agent.report_problem(NodeProblem("slow", "it loses packets", "", subject="network"))
+    cluster.run(5)
+    cluster.unload("listener")
+    cluster.run(5)
+    with cluster.partition("n3"):
         cluster.run(90)
-    problems = [each for _ in range(10) for each in read(cluster, listener).problems]
-    assert [each.problem.cause for each in problems if each.due_in == 0] == []
+    cluster.run(5)
+    listener = cluster.load(Listener)
+    cluster.run(QUIET_SHARE * PASSING_TIME)
+    (each,) = [it for it in read(cluster, listener).problems if it.problem.subject == "network"]
+    assert each.due_in > PASSING_TIME / 2
 
 
 def test_a_problem_that_has_ended_while_nobody_listened_begins_anew(cluster):
