@@ -40,9 +40,9 @@ from .formats.slack import Slack
 from .formats.template import ContentType, Template
 from .peers import Peers
 from .posting import Poster
-from .problems.duty import Duty, SharedDuty
-from .problems.findings import Findings
+from .problems.alert_rules import AlertRules
 from .problems.rounds import Rounds
+from .problems.sender_choice import SenderChoice, SharedSenderChoice
 from .reports import PROBLEMS, SERVICE_CHANGED, Subject
 
 MEMBER_EVENTS = ("member-join", "member-leave", "member-failed", "member-update", "member-reap")
@@ -173,10 +173,12 @@ class Plugin:
         as_alerts = self._alerts is not None
         surveys_resources = as_alerts and SERVICE_CHANGED in events
         if PROBLEMS in events or surveys_resources:
-            duty = Duty(agent)
+            duty = SenderChoice(agent)
             if peers is not None:
-                duty = SharedDuty(agent, self._poster, peers, follows_problems=PROBLEMS in events)
-            findings = Findings(agent, events, self._settings.labels, as_alerts=as_alerts)
+                duty = SharedSenderChoice(
+                    agent, self._poster, peers, follows_problems=PROBLEMS in events
+                )
+            findings = AlertRules(agent, events, self._settings.labels, as_alerts=as_alerts)
             self._rounds = Rounds(
                 agent, self._poster, findings, duty, surveys_resources=surveys_resources, kept=kept
             )

@@ -6,7 +6,7 @@ from uuid import UUID
 
 from serfd.hooks import Agent, Member, ServiceChange, UserEvent
 
-from .notices import Notice
+from .alert import Alert
 
 SERVICE_CHANGED = "service-changed"
 PROBLEMS = "problems"
@@ -28,7 +28,7 @@ class Report(NamedTuple):
     changes: Sequence[ServiceChange] = ()
     outputs: Mapping[tuple[str, str, str], str] = {}
     """By `Instance.key`, the output of the check of some instances that do not pass."""
-    notices: Sequence[Notice] = ()
+    notices: Sequence[Alert] = ()
     """For `problems`, those that have begun or ended."""
 
     def about(self, subjects: Sequence[Subject]) -> "Report":

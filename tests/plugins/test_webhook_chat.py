@@ -6,9 +6,9 @@ import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
+from plugins.webhook.alert import INSTANCE, MEMBER, PROBLEM, SERVICE, Alert
 from plugins.webhook.formats.sentences import as_code, lines_of, plain
-from plugins.webhook.notices import INSTANCE, MEMBER, PROBLEM, SERVICE, Notice
-from plugins.webhook.problems.told import Told
+from plugins.webhook.problems.notification_log import NotificationLog
 from plugins.webhook.reports import Report
 from plugins.webhook.timing import END_DELAY, ROUND_INTERVAL
 from serfd.hooks import PASSING_TIME, NodeProblem
@@ -175,9 +175,9 @@ def test_a_failed_deploy_is_one_message_with_one_line(serf_cluster, receiver, ta
 # The last word is true
 
 
-class Teller:
+class Notifier:
     def __init__(self, agent):
-        self.told = Told(agent, lambda: None, None)
+        self.told = NotificationLog(agent, lambda: None, None)
 
 
 def still_open(receiver):
@@ -212,7 +212,7 @@ def test_the_sides_of_a_flapping_link_do_not_leave_an_all_clear(
 @pytest.mark.slow
 def test_a_change_that_was_not_posted_does_not_undo_an_end_that_was(serf_cluster):
     cluster = serf_cluster(2)
-    ours, theirs = (each.told for each in cluster.load(Teller, on=cluster.names))
+    ours, theirs = (each.told for each in cluster.load(Notifier, on=cluster.names))
     told = notice(PROBLEM, "backup has failed")
     ours.record([told])
     theirs.record([told])
@@ -281,7 +281,7 @@ def test_a_rack_that_returns_does_not_report_that_it_could_not_post(serf_cluster
 
 def notice(name, cause, remedy="", subject="", **labels):
     members = [labels["member"]] if "member" in labels else []
-    return Notice(
+    return Alert(
         labels={"alertname": name, **labels}, kind="x", subject=subject, cause=cause,
         remedy=remedy, members=members,
     )  # fmt: skip

@@ -2,7 +2,7 @@
 
 import pytest
 
-from plugins.webhook.notices import INSTANCE, MEMBER, PROBLEM, RESOURCE, SERVICE
+from plugins.webhook.alert import INSTANCE, MEMBER, PROBLEM, RESOURCE, SERVICE
 from plugins.webhook.problems.roles import Position, Role, role_in
 from plugins.webhook.problems.subscriptions import DRAINED_MEMBER, subscriptions_of
 

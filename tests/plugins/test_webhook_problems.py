@@ -6,8 +6,8 @@ import pytest
 
 from plugins.webhook.formats.sentences import NAMED_MAX
 from plugins.webhook.formats.template import Template
+from plugins.webhook.problems.alert_rules import AlertRules
 from plugins.webhook.problems.changes import changes_of
-from plugins.webhook.problems.findings import Findings
 from plugins.webhook.reports import Report
 from plugins.webhook.timing import END_DELAY, LIFETIME, REPEAT_INTERVAL, RETRY_INTERVAL
 from serfd.hooks import PASSING_TIME, ConfigError, MemberProblem, NodeProblem
@@ -228,7 +228,7 @@ def test_members_with_the_same_problem_are_one_alert_and_a_later_one_has_its_own
 
 def test_a_thousand_members_with_the_same_problem_are_one_notification(cluster):
     agent = agent_in(cluster)
-    findings = Findings(agent, ["problems"], {}, as_alerts=False)
+    findings = AlertRules(agent, ["problems"], {}, as_alerts=False)
     problems = [MemberProblem(f"m{number:04}", BACKUP, 0.0) for number in range(1000)]
     told, posts = {}, []
     for count in (400, 999, 1000):  # they do not all have it at the same moment

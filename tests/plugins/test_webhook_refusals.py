@@ -7,8 +7,8 @@ from urllib.parse import parse_qs
 
 import pytest
 
+from plugins.webhook.alert import PROBLEM, Alert
 from plugins.webhook.formats.template import Template
-from plugins.webhook.notices import PROBLEM, Notice
 from plugins.webhook.reports import Report
 from plugins.webhook.timing import END_DELAY, GATHER_TIME
 from serfd.hooks import NodeProblem
@@ -160,7 +160,7 @@ def test_a_chat_that_was_down_gets_what_has_waited_in_two_messages(start, receiv
 )
 def test_a_bare_body_changes_only_the_texts_and_keeps_them_short(content_type, source, read):
     notices = [
-        Notice(
+        Alert(
             labels={"alertname": PROBLEM, "n": str(it)},
             kind="",
             subject="",

@@ -30,8 +30,9 @@ SHOW_PRODUCT = "import serfd.package_files as it; print(it.__file__); print(it.b
 
 RENAMED = {
     "plugins.runner.history.Record": "EndedRun",
-    "plugins.webhook.alerts": "timing",
-    "plugins.webhook.ledger": "events.ledger",
+    "plugins.webhook.notices.Notice": "Alert",
+    "plugins.webhook.problems.findings.Findings": "AlertRules",
+    "plugins.webhook.problems.told.Told": "NotificationLog",
 }
 """Today's names of what is internal and was renamed, by the module and name in the release."""
 

@@ -234,7 +234,7 @@ WRITERS = {
     "plugins/webhook/events/alerts.py": ["webhook/alerts.json"],
     "serfd/agent/outages/members_file.py": ["members.json"],
     "serfd/agent/outages/records_file.py": ["expected.json"],
-    "plugins/webhook/problems/told.py": ["PLUGIN/told.json"],
+    "plugins/webhook/problems/notification_log.py": ["PLUGIN/told.json"],
     "serfd/agent/services/last_health.py": ["last-health.json", "last-instances.json"],
     "serfd/agent/services/last_provisions.py": ["last-instances.json"],
     "serfd/agent/services/registry.py": ["services.json"],

@@ -26,9 +26,9 @@ from serfd.hooks import (
 )
 from serfd.hooks._bundled import is_outdated, may_act, situation_of
 
+from ..alert import ALERTS_MAX, is_withdrawn
 from ..formats.alertmanager import Alerts
 from ..formats.own import encode
-from ..notices import ALERTS_MAX, is_withdrawn
 from ..reports import Report
 from ..timing import CHANGE_DELAY, REPEAT_INTERVAL, RESOLVED_TIME
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from serfd.hooks import Agent, Member, Status, UserEvent, readable
 
-from ..notices import MEMBER, Notice
+from ..alert import MEMBER, Alert
 from ..reports import PROBLEMS, SERVICE_CHANGED, Report
 from ..timing import BACKDATING, LIFETIME, PROBLEM_LIFETIME, TIMEOUT_MAX
 from .own import Format, encode, text_of, timestamp
@@ -42,7 +42,7 @@ class Alerts(Format):
             return encode([self.firing(member, report.time, expires) for member in report.what])
         return encode([self.resolved(member.name, member, report.time) for member in report.what])
 
-    def of_notices(self, notices: Sequence[Notice], *, with_remedies: bool) -> bytes:
+    def of_notices(self, notices: Sequence[Alert], *, with_remedies: bool) -> bytes:
         """Return the body of a post with one alert for each notice of a problem, open or ended."""
         now, alerts = self._agent.wall_clock(), []
         for notice in notices:
@@ -82,7 +82,7 @@ class Alerts(Format):
             "endsAt": timestamp(time - BACKDATING),
         }
 
-    def _lifetime(self, notice: Notice) -> float:
+    def _lifetime(self, notice: Alert) -> float:
         if not notice.is_direct:
             return PROBLEM_LIFETIME
         return self._timeout if notice.name == MEMBER else LIFETIME

@@ -7,7 +7,7 @@ from typing import Any
 
 from serfd.hooks import Instance, Member, UserEvent, readable
 
-from ..notices import Notice, severity_of
+from ..alert import Alert, severity_of
 from ..reports import Report
 
 
@@ -63,7 +63,7 @@ def fields_of(report: Report, node: str) -> dict[str, Any]:
     return fields
 
 
-def _problem(notice: Notice) -> dict[str, Any]:
+def _problem(notice: Alert) -> dict[str, Any]:
     return {
         "key": notice.key,
         "state": "firing" if notice.ended is None else "resolved",

@@ -17,7 +17,7 @@ from serfd.hooks import (
     is_printable,
 )
 
-from ..notices import INSTANCE, MEMBER, PROBLEM, Notice, is_withdrawn
+from ..alert import INSTANCE, MEMBER, PROBLEM, Alert, is_withdrawn
 from ..reports import Report
 from .own import text_of
 
@@ -168,9 +168,9 @@ def _sentence(text: str, quote: Quote, length_max: int = SENTENCE_MAX) -> str:
     return " ".join(parts)
 
 
-def _lines_of_notices(notices: Sequence[Notice], quote: Quote) -> list[str]:
+def _lines_of_notices(notices: Sequence[Alert], quote: Quote) -> list[str]:
     """Return a line for each problem, or group of like ones. A remedy is given only once."""
-    alike: dict[object, list[Notice]] = {}
+    alike: dict[object, list[Alert]] = {}
     for each in notices:
         alike.setdefault((each.name, _likeness(each), each.ended is None), []).append(each)
     lines, remedies = [], {""}
@@ -191,14 +191,14 @@ def _lines_of_notices(notices: Sequence[Notice], quote: Quote) -> list[str]:
     return lines
 
 
-def _likeness(notice: Notice) -> str:
+def _likeness(notice: Alert) -> str:
     """Return what the notices that share a line have in common."""
     if notice.name == MEMBER:
         return notice.cause.removeprefix(notice.subject)
     return notice.labels.get("service", "") if notice.name == INSTANCE else notice.key
 
 
-def _place_of(notice: Notice) -> str:
+def _place_of(notice: Alert) -> str:
     member, instance = notice.labels.get("member", ""), notice.labels.get("instance")
     return member if instance is None else f"{instance} on {member}"
 

@@ -8,8 +8,8 @@ are split in halves, until the one at fault is alone.
 from collections.abc import Sequence
 from typing import TypeAlias
 
+from ..alert import Alert
 from ..formats.own import Format
-from ..notices import Notice
 from ..posting import Refusals
 from ..reports import Report
 
@@ -29,7 +29,7 @@ class Backlog:
         self._attempted: dict[_State, Report] = {}
         """The reports that were not accepted, by their first notice."""
 
-    def next_post(self, news: Sequence[Notice]) -> list[Notice]:
+    def next_post(self, news: Sequence[Alert]) -> list[Alert]:
         """Return the part of the news to post now, and forget all that is no longer news."""
         states = set(map(_state, news))
         self._refusals = {it: each for it, each in self._refusals.items() if it in states}
@@ -52,20 +52,20 @@ class Backlog:
         self._attempted[states[0]] = report
         return report
 
-    def refusals(self, notice: Notice) -> Refusals:
+    def refusals(self, notice: Alert) -> Refusals:
         """Return how often, and since when, the receiver has refused a post with this notice."""
         return self._refusals.get(_state(notice), Refusals())
 
-    def refused(self, notices: Sequence[Notice], now: float) -> None:
+    def refused(self, notices: Sequence[Alert], now: float) -> None:
         """Note that the receiver has answered a post of these notices, and not accepted it."""
         self._refusals |= {_state(each): self.refusals(each).and_one_at(now) for each in notices}
 
-    def accepted(self, notices: Sequence[Notice]) -> None:
+    def accepted(self, notices: Sequence[Alert]) -> None:
         """Note an accepted post. The receiver may have been down, so the rest is tried together."""
         self._attempted.pop(_state(notices[0]), None)
         rest = self._refusals.keys() - set(map(_state, notices))
         self._refusals = {it: self._refusals[it]._replace(number=SPLIT_AFTER - 1) for it in rest}
 
 
-def _state(notice: Notice) -> _State:
+def _state(notice: Alert) -> _State:
     return notice.key, notice.ended is None

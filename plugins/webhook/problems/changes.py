@@ -5,25 +5,25 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from ..notices import ALERTS_MAX, Notice
+from ..alert import ALERTS_MAX, Alert
 from ..timing import END_DELAY
-from .findings import Finding
+from .alert_rules import PendingAlert
 
 
 class Changes(NamedTuple):
     """The new versions of notices."""
 
-    news: list[Notice]
+    news: list[Alert]
     """Those that have begun or ended, and that the receiver must be told of."""
-    quiet: list[Notice]
+    quiet: list[Alert]
     """Those that have changed without that."""
     next_end: float
     """Seconds until the next end is due; infinite if none waits."""
 
 
 def changes_of(
-    told: Mapping[str, Notice], found: Mapping[str, Finding],
-    is_unknown: Callable[[Notice], bool], now: float,
+    told: Mapping[str, Alert], found: Mapping[str, PendingAlert],
+    is_unknown: Callable[[Alert], bool], now: float,
 ) -> Changes:  # fmt: skip
     """Return which notices begin, change and end at the time `now`, in seconds since 1970.
 
@@ -61,7 +61,7 @@ def changes_of(
     return Changes(sorted(news, key=lambda each: each.rank), quiet, next_end)
 
 
-def _updated(told: Notice, found: Notice) -> Notice:
+def _updated(told: Alert, found: Alert) -> Alert:
     """Return a notice that goes on, with the words and the members that it has now."""
     return replace(
         told, cause=found.cause, remedy=found.remedy, due_to=found.due_to, members=found.members,

@@ -20,8 +20,8 @@ from functools import partial
 from serfd.hooks import Agent, MemberEvent, Timer
 from serfd.hooks._bundled import may_act, situation_of
 
+from ..alert import INSTANCE, Alert
 from ..formats.alertmanager import Alerts
-from ..notices import INSTANCE, Notice
 from ..posting import Poster
 from ..timing import (
     GATHER_TIME,
@@ -31,12 +31,12 @@ from ..timing import (
     RETURN_TIME,
     ROUND_INTERVAL,
 )
+from .alert_rules import AlertRules, PendingAlert, ProblemSnapshot, without_consequences
 from .changes import Changes, changes_of
-from .duty import Duty
-from .findings import Finding, Findings, Look, without_consequences
+from .notification_log import NotificationLog
+from .notifiers import AlertmanagerNotifier, MessageNotifier, Notifier
 from .roles import Position, Role, role_in
-from .telling import AlertTeller, MessageTeller, Teller
-from .told import Told
+from .sender_choice import SenderChoice
 from .unheld import UnheldResources
 
 
@@ -53,7 +53,7 @@ class Rounds:
     """Runs a round whenever something may have changed. Create it in the plugin's `start`."""
 
     def __init__(
-        self, agent: Agent, poster: Poster, findings: Findings, duty: Duty,
+        self, agent: Agent, poster: Poster, findings: AlertRules, duty: SenderChoice,
         *, surveys_resources: bool, kept: object,
     ) -> None:  # fmt: skip
         """`kept` is what `told.kept` has returned before a reload, or None."""
@@ -62,20 +62,20 @@ class Rounds:
         self._findings = findings
         self._duty = duty
         self._resources = UnheldResources(agent, findings) if surveys_resources else None
-        self._unheld: list[Finding] | None = None
+        self._unheld: list[PendingAlert] | None = None
         """The result of the last survey of resources; None if this reporter has made none."""
         self._survey_at = (
             agent.reactor.seconds() + ROUND_INTERVAL if surveys_resources else math.inf
         )
-        self.told = Told(agent, self.changed, kept)
+        self.told = NotificationLog(agent, self.changed, kept)
         self._timer = Timer.in_plugin(agent, self._round)
-        self._teller: Teller
+        self._notifier: Notifier
         if isinstance(poster.format, Alerts):
-            self._teller = AlertTeller(
+            self._notifier = AlertmanagerNotifier(
                 agent, poster, self.told, poster.format, with_remedies=findings.wants_problems
             )
         else:
-            self._teller = MessageTeller(
+            self._notifier = MessageNotifier(
                 agent, poster, self.told, partial(self._timer.set_within, 0)
             )
         self._pace = _Pace.IDLE
@@ -170,7 +170,9 @@ class Rounds:
         if wait := self._time_to_gather(changes):
             return wait
         has_changes = bool(changes.news or changes.quiet)
-        if (has_changes or self._teller.must_repeat(look)) and (wait := await self._test_contact()):
+        if (has_changes or self._notifier.must_repeat(look)) and (
+            wait := await self._test_contact()
+        ):
             return wait
         if not has_changes:
             return await self._plan_next(look, changes, is_accepted=await self._tell(look, changes))
@@ -206,7 +208,9 @@ class Rounds:
             return REACTION_TIME
         return 0.0
 
-    async def _plan_next(self, look: Look, changes: Changes, *, is_accepted: bool) -> float:
+    async def _plan_next(
+        self, look: ProblemSnapshot, changes: Changes, *, is_accepted: bool
+    ) -> float:
         """Return the seconds until the next round; after a failed post, another may take over."""
         if not is_accepted:
             self._may_be_cut_off = self._findings.wants_problems and self._poster.is_unanswered
@@ -214,12 +218,12 @@ class Rounds:
             return RETRY_INTERVAL
         return max(REACTION_TIME, min(ROUND_INTERVAL, look.next_due, changes.next_end))
 
-    async def _compare(self) -> tuple[Look, Changes]:
+    async def _compare(self) -> tuple[ProblemSnapshot, Changes]:
         look = await self._look()
         now = self._agent.wall_clock()
         return look, changes_of(self.told.open, look.found, look.is_unknown, now)
 
-    async def _look(self) -> Look:
+    async def _look(self) -> ProblemSnapshot:
         agent, findings = self._agent, self._findings
         answers = await agent.member_problems() if findings.wants_problems else None
         problems, silent = (answers.problems, set(answers.silent)) if answers else ([], set())
@@ -229,7 +233,7 @@ class Rounds:
             problems = [each for each in problems if each.member == agent.name]
         else:
             listed = [*(self._unheld or ()), *findings.of_outages(outages, told)]
-        found: dict[str, Finding] = {}
+        found: dict[str, PendingAlert] = {}
         for each in (*listed, *findings.of_problems(problems, told)):
             if (key := each.notice.key) not in found or not found[key].is_due:
                 found[key] = each
@@ -237,7 +241,7 @@ class Rounds:
         if self._poster.format.is_for_people:
             found = without_consequences(found, told)
 
-        def is_unknown(notice: Notice) -> bool:
+        def is_unknown(notice: Alert) -> bool:
             if notice.is_direct and "resource" in notice.labels and self._unheld is None:
                 return self._resources is not None
             if "kind" in notice.labels and notice.members == [agent.name]:
@@ -245,7 +249,7 @@ class Rounds:
             return outages is None or not silent.isdisjoint(notice.members)
 
         waiting = (each.due_in for each in problems if each.due_in)
-        return Look(found, is_unknown, min(waiting, default=math.inf))
+        return ProblemSnapshot(found, is_unknown, min(waiting, default=math.inf))
 
     def _time_to_gather(self, changes: Changes) -> float:
         """Return for how many seconds new problems wait for more, so that they are one post."""
@@ -270,7 +274,7 @@ class Rounds:
             return False
         return all(each.name == INSTANCE and each.ended is None for each in changes.news)
 
-    async def _tell(self, look: Look, changes: Changes) -> bool:
+    async def _tell(self, look: ProblemSnapshot, changes: Changes) -> bool:
         """Post the news, and record what has changed; return False if a post has failed."""
         if changes.quiet:
             self.told.amend(changes.quiet)
@@ -278,9 +282,9 @@ class Rounds:
         await self._findings.explain([each for each in news if each.ended is None])
         if may_act.is_stale(situation_of(self._agent)):
             return True
-        return await self._teller.tell(news, look)
+        return await self._notifier.tell(news, look)
 
-    def _without_own_failure(self, news: list[Notice]) -> list[Notice]:
+    def _without_own_failure(self, news: list[Alert]) -> list[Alert]:
         """Leave out that the receiver accepts no posts, if other news would refute that."""
         own = "webhook", self._agent.plugin, [self._agent.name], None
         others = [it for it in news if (it.kind, it.subject, it.members, it.ended) != own]

@@ -8,7 +8,7 @@ receivers those two post events, and `problems` leaves out what these events hav
 from collections.abc import Collection
 from typing import NamedTuple
 
-from ..notices import INSTANCE, MEMBER, PROBLEM, RESOURCE, SERVICE
+from ..alert import INSTANCE, MEMBER, PROBLEM, RESOURCE, SERVICE
 from ..reports import PROBLEMS, SERVICE_CHANGED
 
 DRAINED_MEMBER = "drained member"
@@ -16,7 +16,7 @@ DRAINED_MEMBER = "drained member"
 
 
 class Subscription(NamedTuple):
-    """How a receiver gets one kind of notice. `Notice` explains the last three fields."""
+    """How a receiver gets one kind of notice. `Alert` explains the last three fields."""
 
     is_wanted: bool
     is_direct: bool = False

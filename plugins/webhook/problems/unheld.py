@@ -9,10 +9,10 @@ from collections.abc import Collection, Mapping
 from serfd.hooks import Agent, Member, NodeProblem, Status, readable
 from serfd.hooks._bundled import resource_subject
 
+from ..alert import RESOURCE, Alert, is_withdrawn
 from ..formats.sentences import plain
-from ..notices import RESOURCE, Notice, is_withdrawn
 from ..timing import GRACE
-from .findings import Finding, Findings
+from .alert_rules import AlertRules, PendingAlert
 
 
 class UnheldResources:
@@ -21,13 +21,13 @@ class UnheldResources:
     It remembers which members could hold each resource, because failed members do not answer.
     """
 
-    def __init__(self, agent: Agent, findings: Findings) -> None:
+    def __init__(self, agent: Agent, findings: AlertRules) -> None:
         self._agent = agent
         self._findings = findings
         self._candidates: dict[tuple[str, str], set[str]] = {}
         """By plugin and name, the members that could hold each resource at the last survey."""
 
-    async def survey(self, told: Mapping[str, Notice]) -> list[Finding]:
+    async def survey(self, told: Mapping[str, Alert]) -> list[PendingAlert]:
         """Ask the members, and return a finding for each resource that has no holder."""
         survey = await self._agent.resources.survey()
         before, self._candidates = self._candidates, {}
@@ -61,7 +61,7 @@ class UnheldResources:
         if survey.silent or self._agent.uptime < GRACE:  # only an answer ends an alert
             answered = {(each.plugin, readable(each.name)) for each in survey.resources}
             found += [
-                Finding(each, is_due=False)
+                PendingAlert(each, is_due=False)
                 for each in told.values()
                 if each.name == RESOURCE
                 and (each.labels.get("plugin"), each.labels.get("resource")) not in answered

@@ -1,4 +1,4 @@
-"""`Duty`: whether this node is the one that posts in a round.
+"""`SenderChoice`: whether this node is the one that posts in a round.
 
 With `once`, all members put each other in one order, say n1, n2, n3. The reporter is the first that
 is able to report: n3 asks n1, and then n2. n1 may return while n2 is posting. So before a post, the
@@ -26,7 +26,7 @@ _OF_0_5_0 = Topic("alerts", NoneType, bool)
 """Members of 0.5.0 ask with this whether a member can raise the alerts of `service-changed`."""
 
 
-class Duty:
+class SenderChoice:
     """The duty of a table without `once`: every member reports."""
 
     def __init__(self, agent: Agent) -> None:
@@ -61,7 +61,7 @@ class Duty:
         """After a failed post, leave the duty to another member if only that one can connect."""
 
 
-class SharedDuty(Duty):
+class SharedSenderChoice(SenderChoice):
     """The duty of a table with `once`: the members agree on one reporter.
 
     Create it in the plugin's `start`.

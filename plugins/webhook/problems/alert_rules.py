@@ -1,4 +1,4 @@
-"""`Findings`: turns the list of what is wrong into notices, for the subscriptions of one table.
+"""`AlertRules`: turns the list of what is wrong into alerts, for the subscriptions of one table.
 
 The list has two parts: the outages that every member derives from its view, and the problems that
 members report about themselves.
@@ -30,44 +30,44 @@ from serfd.hooks._bundled import (
     vanished,
 )
 
-from ..formats.alertmanager import annotations_of
-from ..formats.sentences import NAMED_MAX, PLACES_MAX, failure_of, plain
-from ..notices import (
+from ..alert import (
     INSTANCE,
     MEMBER,
     PROBLEM,
     RESOURCE,
     SERVICE,
-    Notice,
+    Alert,
     is_withdrawn,
     severity_of,
 )
+from ..formats.alertmanager import annotations_of
+from ..formats.sentences import NAMED_MAX, PLACES_MAX, failure_of, plain
 from ..questions import check_output
 from .subscriptions import DRAINED_MEMBER, subscriptions_of
 
 _NAMES = {"member": MEMBER, "service": SERVICE, "instance": INSTANCE}
 
 
-class Finding(NamedTuple):
-    """Something that is wrong now."""
+class PendingAlert(NamedTuple):
+    """An alert whose problem exists now, whether or not it has been posted yet."""
 
-    notice: Notice
+    notice: Alert
     is_due: bool = True
     """False if the receiver is not to hear of it yet. If it has heard, the notice goes on."""
 
 
-class Look(NamedTuple):
-    """All that is wrong now."""
+class ProblemSnapshot(NamedTuple):
+    """All problems that exist at one moment, as pending alerts."""
 
-    found: dict[str, Finding]
+    found: dict[str, PendingAlert]
     """By the keys of their notices."""
-    is_unknown: Callable[[Notice], bool]
+    is_unknown: Callable[[Alert], bool]
     """Says whether this node cannot tell if a notice has ended."""
     next_due: float
     """Seconds until a lesser problem has lasted long enough; infinite if none waits."""
 
 
-class Findings:
+class AlertRules:
     """Decides which notices there are, and what their labels are."""
 
     def __init__(
@@ -88,7 +88,9 @@ class Findings:
         keys = {each.key for each in outages}
         self._at_start = keys if self._at_start is None else self._at_start & keys
 
-    def of_outages(self, outages: Sequence[Outage], told: Mapping[str, Notice]) -> list[Finding]:
+    def of_outages(
+        self, outages: Sequence[Outage], told: Mapping[str, Alert]
+    ) -> list[PendingAlert]:
         """Return the findings about members, services and instances."""
         missing = {each.name: each for each in self._agent.missing_members()}
         wanted = [each for each in outages if self._subscriptions[_NAMES[each.kind]].is_wanted]
@@ -107,7 +109,7 @@ class Findings:
                 notice.is_muted = True
         return found
 
-    def of_drained_members(self) -> list[Finding]:
+    def of_drained_members(self) -> list[PendingAlert]:
         """Return the findings about members that have failed during maintenance, if wanted.
 
         The missing members include those that have left for a reboot, which raise no alert. After
@@ -123,14 +125,14 @@ class Findings:
                 found.append(self._of_member(member)._replace(is_due=is_sure))
         return found
 
-    def of_missing_members(self) -> list[Finding]:
+    def of_missing_members(self) -> list[PendingAlert]:
         """Return what an isolated node can still tell: which members it misses."""
         missing = self._agent.missing_members() if self._subscriptions[MEMBER].is_wanted else ()
         return [self._of_member(each) for each in missing if not is_withdrawn(each)]
 
     def of_problems(
-        self, problems: Sequence[MemberProblem], told: Mapping[str, Notice]
-    ) -> list[Finding]:
+        self, problems: Sequence[MemberProblem], told: Mapping[str, Alert]
+    ) -> list[PendingAlert]:
         """Return the findings about members' own problems; members that share one share those."""
         alike: dict[tuple[str, str, bool], dict[str, MemberProblem]] = defaultdict(dict)
         unheld: dict[tuple[str, str], dict[str, NodeProblem]] = defaultdict(dict)
@@ -157,12 +159,12 @@ class Findings:
 
     def of_resource(
         self, plugin: str, name: str, problem: NodeProblem, members: Collection[str] = ()
-    ) -> Finding:
+    ) -> PendingAlert:
         """Return the finding about a resource that runs nowhere."""
         labels = {"plugin": plugin, "resource": name}
-        return Finding(self._notice(RESOURCE, problem, members, labels))
+        return PendingAlert(self._notice(RESOURCE, problem, members, labels))
 
-    async def explain(self, notices: Sequence[Notice]) -> None:
+    async def explain(self, notices: Sequence[Alert]) -> None:
         """Add the output of their checks to the first few notices about instances."""
         some = [each for each in notices if each.name == INSTANCE and not each.is_muted]
         instances = [(each, self._instance_of(each)) for each in some[:NAMED_MAX]]
@@ -173,7 +175,7 @@ class Findings:
 
     # Outages.
 
-    def _of_outage(self, outage: Outage, missing: Member | None) -> Finding:
+    def _of_outage(self, outage: Outage, missing: Member | None) -> PendingAlert:
         labels = {"member": outage.member, "service": outage.service, "instance": outage.instance}
         notice = self._notice(
             _NAMES[outage.kind], outage.problem, [outage.member] if outage.member else [],
@@ -183,13 +185,13 @@ class Findings:
             notice.due_to = due_to_any([readable(missing.name)])
         if self._as_alerts:
             notice.details = _annotations(outage, missing)
-            return Finding(notice, not outage.is_pending)
+            return PendingAlert(notice, not outage.is_pending)
         if not outage.is_overdue and outage.key not in (self._at_start or ()):
             self._note_event(notice)
         # The message about a missing member stands for its instances too.
-        return Finding(notice, not (outage.is_pending or notice.due_to))
+        return PendingAlert(notice, not (outage.is_pending or notice.due_to))
 
-    def _of_member(self, member: Member) -> Finding:
+    def _of_member(self, member: Member) -> PendingAlert:
         cause, remedy = f"{plain(member.name)} {failure_of(member)}", "see serfctl status -all"
         notice = self._notice(
             MEMBER, NodeProblem("member", cause, remedy, subject=member.name, is_outage=True),
@@ -199,14 +201,14 @@ class Findings:
             notice.details = annotations_of(member.name, member, failure_of(member))
         elif self._agent.member(member.name) is not None:
             self._note_event(notice)
-        return Finding(notice)
+        return PendingAlert(notice)
 
-    def _note_event(self, notice: Notice) -> None:
+    def _note_event(self, notice: Alert) -> None:
         """Leave to the posts of events what they tell of an outage that has begun with an event."""
         subscription = self._subscriptions[notice.name]
         notice.is_announced, notice.is_muted = subscription.is_announced, subscription.is_muted
 
-    def _instance_of(self, notice: Notice) -> Instance | None:
+    def _instance_of(self, notice: Alert) -> Instance | None:
         member = self._agent.member(notice.labels["member"])
         if member is None or member.status is not Status.ALIVE:
             return None
@@ -224,8 +226,8 @@ class Findings:
         return member is None or is_withdrawn(member) or bool(_checked(member, found.problem))
 
     def _of_shared_problem(
-        self, members: Mapping[str, MemberProblem], told: Mapping[str, Notice]
-    ) -> Iterator[Finding]:
+        self, members: Mapping[str, MemberProblem], told: Mapping[str, Alert]
+    ) -> Iterator[PendingAlert]:
         """Give each member either a notice of its own, or a place in the one for several members.
 
         Members that get the problem together share one notice. One that gets it later has its own,
@@ -246,13 +248,13 @@ class Findings:
         if others := [each for name, each in members.items() if name not in alone]:
             yield self._of_problem(others)
 
-    def _of_problem(self, found: Sequence[MemberProblem], **labels: str) -> Finding:
+    def _of_problem(self, found: Sequence[MemberProblem], **labels: str) -> PendingAlert:
         problem = min((each.problem for each in found), key=lambda each: bool(each.due_to))
         labels |= {"kind": problem.kind, "subject": problem.subject}
         notice = self._notice(PROBLEM, problem, [each.member for each in found], labels)
-        return Finding(notice, any(each.due_in == 0 for each in found))
+        return PendingAlert(notice, any(each.due_in == 0 for each in found))
 
-    def mute_flapping(self, found: Mapping[str, Finding], told: Mapping[str, Notice]) -> None:
+    def mute_flapping(self, found: Mapping[str, PendingAlert], told: Mapping[str, Alert]) -> None:
         """Mute the warning that a check flaps, if the receiver knows that its instance fails."""
         failing = {
             (notice.labels.get("member"), notice.labels.get("instance"))
@@ -268,13 +270,13 @@ class Findings:
 
     def _notice(
         self, name: str, problem: NodeProblem, members: Collection[str], labels: Mapping[str, str]
-    ) -> Notice:
+    ) -> Alert:
         is_direct = self._subscriptions[name].is_direct
         own = {"alertname": name, **{label: readable(it) for label, it in labels.items()}}
         if not is_direct and not (problem.is_outage and "severity" in self._labels):
             own["severity"] = severity_of(is_outage=problem.is_outage)
         problem = replace(problem, subject=readable(problem.subject), cause=readable(problem.cause))
-        return Notice(
+        return Alert(
             labels={**self._labels, **own}, kind=problem.kind, subject=problem.subject,
             cause=problem.cause, remedy=readable(problem.remedy), is_outage=problem.is_outage,
             due_to=readable(problem.due_to), members=sorted(map(readable, members)),
@@ -283,15 +285,15 @@ class Findings:
 
 
 def without_consequences(
-    found: Mapping[str, Finding], told: Mapping[str, Notice]
-) -> dict[str, Finding]:
+    found: Mapping[str, PendingAlert], told: Mapping[str, Alert]
+) -> dict[str, PendingAlert]:
     """Return the findings, of which those that follow from another problem are not due.
 
     A cause counts until its end has been told, which gives its consequences time to end too.
     """
     causes = Causes([*told.values(), *(each.notice for each in found.values())])
 
-    def is_no_news(notice: Notice) -> bool:
+    def is_no_news(notice: Alert) -> bool:
         # A member that is away for maintenance has no notice, but explains as much.
         is_excused = is_due_to_absence(notice.due_to) and not notice.is_outage
         return is_excused or causes.explain(notice)

@@ -5,27 +5,27 @@ from typing import Protocol
 
 from serfd.hooks import Agent, readable
 
+from ..alert import MEMBER, Alert
 from ..formats.alertmanager import Alerts
-from ..notices import MEMBER, Notice
 from ..posting import Poster
 from ..reports import PROBLEMS, Report, new_id
 from ..timing import PROBLEM_REPEAT_INTERVAL, REPEAT_INTERVAL, ROUND_INTERVAL
+from .alert_rules import ProblemSnapshot
 from .backlog import Backlog
-from .findings import Look
-from .told import Told
+from .notification_log import NotificationLog
 
 
-class Teller(Protocol):
+class Notifier(Protocol):
     """Posts notices in the way that one kind of receiver needs, and records them as told."""
 
-    def must_repeat(self, look: Look) -> bool:
+    def must_repeat(self, look: ProblemSnapshot) -> bool:
         """Whether a post is due even if there is no news."""
 
-    async def tell(self, news: list[Notice], look: Look) -> bool:
+    async def tell(self, news: list[Alert], look: ProblemSnapshot) -> bool:
         """Post what is new or due again, if anything; return False if the post has failed."""
 
 
-class MessageTeller:
+class MessageNotifier:
     """Tells a chat or a program once of each beginning and each end.
 
     There is one exception. A link breaks, and n1 and n3 each post that the other has failed. It
@@ -35,7 +35,7 @@ class MessageTeller:
     """
 
     def __init__(
-        self, agent: Agent, poster: Poster, told: Told, go_on: Callable[[], object]
+        self, agent: Agent, poster: Poster, told: NotificationLog, go_on: Callable[[], object]
     ) -> None:
         """`go_on` is called if news is left for another round."""
         self._agent = agent
@@ -48,11 +48,11 @@ class MessageTeller:
         self._ran_until = told.last_change()
         """A time until which this node has run before its restart, in seconds since 1970."""
 
-    def must_repeat(self, look: Look) -> bool:
+    def must_repeat(self, look: ProblemSnapshot) -> bool:
         """Whether a notice that goes on is in doubt."""
         return bool(self._repetitions(look))
 
-    async def tell(self, news: list[Notice], look: Look) -> bool:
+    async def tell(self, news: list[Alert], look: ProblemSnapshot) -> bool:
         """Post the news, or as much of it as the backlog allows in one post."""
         if not self._poster.format.has_keys and (replaced := _replaced(news, self._told.open)):
             self._told.amend(replaced)
@@ -71,7 +71,7 @@ class MessageTeller:
             self._go_on()
         return True
 
-    def _refutes_own_failure(self, notice: Notice) -> bool:
+    def _refutes_own_failure(self, notice: Alert) -> bool:
         """Whether a notice ends the failure of this node, which was only out of reach.
 
         That is so if it was running when the notice began, or at a later time before a restart.
@@ -82,11 +82,11 @@ class MessageTeller:
             return False
         return self._ran_until >= notice.began or agent.uptime > notice.ended - notice.began
 
-    def _repetitions(self, look: Look) -> list[Notice]:
+    def _repetitions(self, look: ProblemSnapshot) -> list[Alert]:
         going_on = (it for key, it in self._told.open.items() if key in look.found)
         return [each for each in going_on if each.key in self._in_doubt and not each.is_muted]
 
-    async def _post(self, news: list[Notice]) -> bool:
+    async def _post(self, news: list[Alert]) -> bool:
         agent, backlog = self._agent, self._backlog
         report = Report(new_id(agent), agent.wall_clock(), PROBLEMS, (), notices=news)
         report = backlog.as_first_attempted(report)
@@ -101,11 +101,17 @@ class MessageTeller:
         return reply.is_accepted
 
 
-class AlertTeller:
+class AlertmanagerNotifier:
     """Tells Alertmanager of all that goes on, again and again, and once of each end."""
 
     def __init__(
-        self, agent: Agent, poster: Poster, told: Told, alerts: Alerts, *, with_remedies: bool
+        self,
+        agent: Agent,
+        poster: Poster,
+        told: NotificationLog,
+        alerts: Alerts,
+        *,
+        with_remedies: bool,
     ) -> None:
         self._agent = agent
         self._poster = poster
@@ -115,12 +121,12 @@ class AlertTeller:
         self._repeat_at: dict[str, float] = {}
         """By key, when each alert that this node has posted is due again."""
 
-    def must_repeat(self, look: Look) -> bool:
+    def must_repeat(self, look: ProblemSnapshot) -> bool:
         """Whether an alert that goes on is due again."""
         now = self._agent.reactor.seconds()
         return any(self._repeat_at.get(each.key, now) <= now for each in self._going_on(look))
 
-    async def tell(self, news: list[Notice], look: Look) -> bool:
+    async def tell(self, news: list[Alert], look: ProblemSnapshot) -> bool:
         """Post the news together with all alerts that go on."""
         if not (news or self.must_repeat(look)):
             return True
@@ -135,7 +141,7 @@ class AlertTeller:
             self._told.record(changed)
         return True
 
-    def _going_on(self, look: Look) -> list[Notice]:
+    def _going_on(self, look: ProblemSnapshot) -> list[Alert]:
         return [
             notice
             for key, notice in self._told.open.items()
@@ -143,12 +149,12 @@ class AlertTeller:
         ]
 
 
-def _repeat_after(notice: Notice) -> float:
+def _repeat_after(notice: Alert) -> float:
     """Return the seconds after which a round repeats an alert, since the next might be too late."""
     return (REPEAT_INTERVAL if notice.is_direct else PROBLEM_REPEAT_INTERVAL) - ROUND_INTERVAL
 
 
-def _replaced(news: Collection[Notice], told: Mapping[str, Notice]) -> list[Notice]:
+def _replaced(news: Collection[Alert], told: Mapping[str, Alert]) -> list[Alert]:
     """Return the ends of those problems that go on with another severity: no news for a person."""
     ended = {each.key: each for each in news if each.ended is not None}
     going_on = {

@@ -1,4 +1,4 @@
-"""`Told`: the notices that the receiver has been told of, whichever member has posted them.
+"""`NotificationLog`: the alerts that the receiver has been sent, by whichever member.
 
 Each entry has the time of the last post about it, and of two versions the later one counts, as it
 does for the receiver. A change that is not posted adds only a millisecond. Otherwise n5, while it
@@ -24,7 +24,7 @@ from twisted.internet.defer import Deferred
 from serfd.hooks import Agent, ConfigError, LongTopic, Meta, StateFile, Struct
 from serfd.hooks._bundled import is_outdated
 
-from ..notices import ALERTS_MAX, Notice
+from ..alert import ALERTS_MAX, Alert
 from ..timing import CLOCK_SKEW, ENDED_TIME
 
 UNPACKED_MAX = 32 << 20
@@ -34,7 +34,7 @@ UNPACKED_MAX = 32 << 20
 class _Entry(Struct, frozen=True, omit_defaults=True):
     changed: float
     """Seconds since 1970."""
-    notice: Notice | None = None
+    notice: Alert | None = None
 
 
 class _Ask(Struct, frozen=True, array_like=True):
@@ -46,7 +46,7 @@ class _Ask(Struct, frozen=True, array_like=True):
     offset: Annotated[int, Meta(ge=0)] = 0
 
 
-class Told:
+class NotificationLog:
     """Holds, stores and exchanges the entries. Create it in the plugin's `start`."""
 
     def __init__(self, agent: Agent, learned: Callable[[], object], kept: object) -> None:
@@ -66,7 +66,7 @@ class Told:
             self._entries = _checked(self._file.read(dict[str, _Entry]) or {})
         self._topic = LongTopic(agent, "told", _Ask, bytes, self._answer)
         self._fetching: set[str] = set()
-        self.open: Mapping[str, Notice] = {}
+        self.open: Mapping[str, Alert] = {}
         """By key, the notices whose end has not been told."""
         self._digest = b""
         self._review()
@@ -88,18 +88,18 @@ class Told:
         await self._file.stop()
         self._file.problem.set(None)
 
-    def record(self, notices: Iterable[Notice]) -> None:
+    def record(self, notices: Iterable[Alert]) -> None:
         """Replace the entries of notices that have just been posted."""
         self._replace(notices, self._agent.wall_clock())
 
-    def insist(self, notices: Iterable[Notice]) -> None:
+    def insist(self, notices: Iterable[Alert]) -> None:
         """Record notices that were posted again while another side may have posted their ends.
 
         Clocks cannot tell which post came last. So these count, and are ended once more later.
         """
         self._replace(notices, self._agent.wall_clock() + CLOCK_SKEW)
 
-    def amend(self, notices: Iterable[Notice]) -> None:
+    def amend(self, notices: Iterable[Alert]) -> None:
         """Replace the entries of notices that have begun, changed or ended without a post."""
         self._replace(notices, posted=None)
 
@@ -119,7 +119,7 @@ class Told:
             self._file.save_soon()
             self._learned()
 
-    def _replace(self, notices: Iterable[Notice], posted: float | None) -> None:
+    def _replace(self, notices: Iterable[Alert], posted: float | None) -> None:
         now = self._agent.wall_clock()
         for notice in notices:
             before = self._entries.get(key := notice.key)

@@ -1,4 +1,4 @@
-"""`Notice`: one thing that is wrong, as a receiver is told of it."""
+"""`Alert`: one thing that is wrong, as a receiver is told of it."""
 
 from hashlib import sha256
 
@@ -14,10 +14,11 @@ ALERTS_MAX = 4096
 """The most notices that are open at a time, and the most alerts of events that a node repeats."""
 
 
-class Notice(Struct, kw_only=True, omit_defaults=True):
+class Alert(Struct, kw_only=True, omit_defaults=True):
     """An alert in Alertmanager, or a line in a chat. Times are seconds since 1970.
 
-    Notices are stored and travel between members, so a new field needs a default.
+    Alerts are stored and travel between members, so a new field needs a default. The stored key
+    for one is `notice`, and variables have that name too.
     """
 
     labels: dict[str, str]
