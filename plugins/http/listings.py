@@ -2,6 +2,9 @@
 
 A change of a member outdates only its own part. Parts are encoded when they are needed, in slices,
 so that no list holds up the daemon.
+
+A `Listing` is one answer. `ListingCache` keeps the listings within the limits of memory, and
+`LongPolls` has the requests that wait. `Listings` connects both to the changes of the members.
 """
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
@@ -90,9 +93,160 @@ class Listing:
         """Whether a member of this name can have a part."""
         return not self.node or name.lower() == self.node
 
+    def encode_slice(self, find: Callable[[str], Member | None]) -> None:
+        """Encode the outdated parts of up to `SLICE` members and instances, and update `size`.
+
+        `find` returns the member of a name, or None if that member is gone.
+        """
+        budget = SLICE
+        while self.outdated and budget > 0:
+            name = self.outdated.pop()
+            old, new = self.parts.get(name, b""), b""
+            if (member := find(name)) is not None:
+                new, budget = self.encode(member), budget - 1 - len(member.services)
+            if new != old:
+                self.parts[name], self.is_assembled = new, False
+                if not new:
+                    del self.parts[name]
+                self.size += 2 * (len(new) - len(old))  # once more in the body
+
+
+class ListingCache:
+    """Keeps listings by their questions, and evicts those that were used least recently.
+
+    A listing for which a request waits is never evicted.
+    """
+
+    def __init__(self) -> None:
+        self._listings: dict[Hashable, Listing] = {}
+        """The most recently used comes last."""
+        self.size = 0
+        """Bytes of all listings; whoever changes the size of one adds the difference."""
+
+    def __len__(self) -> int:
+        return len(self._listings)
+
+    def values(self) -> Collection[Listing]:
+        """Return the listings."""
+        return self._listings.values()
+
+    def items(self) -> list[tuple[Hashable, Listing]]:
+        """Return a copy of the questions and their listings, so that the caller may drop some."""
+        return list(self._listings.items())
+
+    def use(self, question: Hashable, make: Callable[[], Listing], now: float) -> Listing:
+        """Return the listing for a question, which `make` creates if none is kept."""
+        listing = self._listings.pop(question, None) or make()
+        self._listings[question], listing.used_at = listing, now
+        return listing
+
+    def drop(self, question: Hashable) -> None:
+        """Forget the listing for a question."""
+        self.size -= self._listings.pop(question).size
+
+    def drop_abandoned(self, now: float) -> None:
+        """Drop the listings that no client follows and that describe nothing as it is now."""
+        for question, listing in self.items():
+            is_followed = listing.used_at >= now - WAIT_TIME_MAX or listing.waits
+            if not is_followed and (listing.outdated or not listing.parts):
+                self.drop(question)
+
+    def make_room(self, wanted: Listing) -> None:
+        """Evict other listings until the limits are kept. Raises Refused if that is impossible."""
+        while len(self) > KEPT_MAX or self.size > max(KEPT_SIZE_MAX, wanted.size):
+            idle = (key for key, it in self._listings.items() if not it.waits and it is not wanted)
+            if (oldest := next(idle, None)) is None:
+                break
+            self.drop(oldest)
+        if len(self) > KEPT_MAX or self.size > max(WATCHED_SIZE_MAX, wanted.size):
+            raise Refused(429, f"limit reached: watched lists take {WATCHED_SIZE_MAX >> 20} MiB")
+
+
+class LongPolls:
+    """Holds the requests that wait for a listing, and answers them when it is ready or has changed.
+
+    The listings that need work take turns, one in each iteration of the reactor.
+    """
+
+    def __init__(
+        self, reactor: Any, follow: Callable[[], None], advance: Callable[[Listing], bool]
+    ) -> None:
+        """`follow` is called before each turn, to outdate the parts of members that have changed.
+
+        `advance` works on a listing, and returns whether it is up to date. It may raise Refused.
+        """
+        self._reactor = reactor
+        self._follow = follow
+        self._advance = advance
+        self._waiting = 0
+        """The number of requests that wait."""
+        self._due: dict[Listing, None] = {}
+        """The listings that wait for a turn, in the order of their turns."""
+        self._turns = Wakeup(reactor)
+
+    def wait(
+        self, listing: Listing, is_known: Callable[[Listing], bool] | None, seconds: float
+    ) -> Deferred[Listing]:
+        """Wait until a listing is up to date, and for up to `seconds` while `is_known` is true.
+
+        Raises Refused if too many requests wait for a change.
+        """
+        if is_known and self._waiting >= WAITS_MAX:
+            raise Refused(429, f"limit reached: {WAITS_MAX} requests are waiting for a change")
+
+        def expire() -> None:
+            listing.waits[wait] = None
+            self.schedule(listing)
+
+        def forget(result: Any) -> Any:
+            self._waiting -= 1
+            del listing.waits[wait]
+            listing.used_at = self._reactor.seconds()
+            if timer.active():
+                timer.cancel()
+            return result
+
+        wait: Deferred[Listing] = Deferred()
+        listing.waits[wait] = is_known
+        self._waiting += 1
+        timer = self._reactor.callLater(max(seconds, 0), expire)
+        self.schedule(listing)
+        return wait.addBoth(forget)
+
+    def schedule(self, listing: Listing) -> None:
+        """Give a listing a turn soon, if a request waits for it."""
+        if listing.waits:
+            if not self._due:
+                self._reactor.callLater(0, self._take_turn)
+            self._due[listing] = None
+
+    async def until_answered(self, member: str) -> None:
+        """Wait until the requests that wait for a change of this member have their answers."""
+        await self._turns.until(
+            lambda: all(it.is_assembled and member not in it.outdated for it in self._due)
+        )
+
+    def _take_turn(self) -> None:
+        """Work on one listing, and leave the others to later iterations of the reactor."""
+        self._follow()
+        listing = next(iter(self._due))
+        del self._due[listing]
+        self._turns.wake()
+        if self._due:
+            self._reactor.callLater(0, self._take_turn)
+        try:
+            if not (listing.waits and self._advance(listing)):
+                return self.schedule(listing)
+        except Refused as refusal:
+            for wait in tuple(listing.waits):
+                wait.errback(refusal)
+        for wait, is_known in tuple(listing.waits.items()):
+            if not (wait.called or (is_known and is_known(listing))):
+                wait.callback(listing)
+
 
 class Listings:
-    """The lists that clients have asked for."""
+    """Answers requests from listings, which it keeps up to date as members change."""
 
     def __init__(self, agent: Agent, *, fails_if_isolated: bool) -> None:
         self._agent = agent
@@ -101,14 +255,13 @@ class Listings:
         self._remembered = Remembered(agent, self._follow)
         self._followed: Mapping[str, Member] = {}
         """The remembered members as of the last `_follow`."""
-        agent.on_trust_change(lambda _: list(map(self._plan, self._kept.values())))
+        self._kept = ListingCache()
+        self._polls = LongPolls(agent.reactor, self._follow, self._advance)
+        agent.on_trust_change(lambda _: list(map(self._polls.schedule, self._kept.values())))
         agent.add_reader(self._apply)
-        self._kept: dict[Hashable, Listing] = {}
-        """The most recently used comes last."""
         self._catalog: Catalog | None = None
-        self._due: dict[Listing, None] = {}
-        self._turns = Wakeup(agent.reactor)
-        self._size = self._waiting = self._index = 0
+        self._index = 0
+        """The highest index that any listing has had."""
         self.topics_of: TopicsOf = lambda *_: ()
         """To be replaced by whoever makes lists with `topics`."""
 
@@ -121,36 +274,18 @@ class Listings:
         seconds: float = 0,
     ) -> Response:
         """Respond once the list is not the known one, or after `seconds`. Raises Refused."""
-        self._follow()
-        listing = self._kept.pop(question, None)
-        if listing is None:
+
+        def make_outdated() -> Listing:
             listing = make()
             listing.outdated.update(self._candidates(listing))
-        self._kept[question], listing.used_at = listing, self._agent.reactor.seconds()
+            return listing
+
+        self._follow()
+        listing = self._kept.use(question, make_outdated, self._agent.reactor.seconds())
         is_known = is_known if seconds > 0 else None
         if self._advance(listing) and not (is_known and is_known(listing)):
             return respond(listing)
-        if is_known and self._waiting >= WAITS_MAX:
-            raise Refused(429, f"limit reached: {WAITS_MAX} requests are waiting for a change")
-
-        def expire() -> None:
-            listing.waits[wait] = None
-            self._plan(listing)
-
-        def forget(result: Any) -> Any:
-            self._waiting -= 1
-            del listing.waits[wait]
-            listing.used_at = self._agent.reactor.seconds()
-            if timer.active():
-                timer.cancel()
-            return result
-
-        wait: Deferred[Listing] = Deferred()
-        listing.waits[wait] = is_known
-        self._waiting += 1
-        timer = self._agent.reactor.callLater(max(seconds, 0), expire)
-        self._plan(listing)
-        return wait.addBoth(forget).addCallback(respond)
+        return self._polls.wait(listing, is_known, seconds).addCallback(respond)
 
     def members_with(self, service: str) -> Mapping[str, Member]:
         """Return the members that have a service, which is given in lower case."""
@@ -159,9 +294,7 @@ class Listings:
     async def _apply(self, change: MaintenanceChange) -> None:
         """Let a drain wait until the requests that wait for its change have their answers."""
         self._follow()
-        await self._turns.until(
-            lambda: all(it.is_assembled and change.member not in it.outdated for it in self._due)
-        )
+        await self._polls.until_answered(change.member)
 
     def _candidates(self, listing: Listing) -> Iterable[str]:
         listed = self.members_with(listing.service) if listing.service else self.watch.by_name
@@ -188,31 +321,24 @@ class Listings:
         if catalog is not self._catalog:
             self._catalog = catalog
             self.watch.grouped(catalog.names_of)  # so that it grows with the cluster
-            for question, listing in tuple(self._kept.items()):
+            for question, listing in self._kept.items():
                 listing.is_touched = listing.topics is not None
                 self._outdate(question, listing, [*listing.parts, *self._candidates(listing)])
         if not (changes and self._kept):
             return
-        self._drop_abandoned()
+        self._kept.drop_abandoned(self._agent.reactor.seconds())
         by_service = {"": list(changes)}
         listed = {listing.service for listing in self._kept.values()}
         for name, both in changes.items():
             for service in {it for each in both if each for it in catalog.names_of(each) & listed}:
                 by_service.setdefault(service, []).append(name)
-        for question, listing in tuple(self._kept.items()):
+        for question, listing in self._kept.items():
             if names := list(filter(listing.may_have, by_service.get(listing.service, ()))):
                 self._outdate(question, listing, names)
         self._touch(catalog, changes.values())
 
-    def _drop_abandoned(self) -> None:
-        """Drop the lists that no client follows and that describe nothing as it is now."""
-        long_ago = self._agent.reactor.seconds() - WAIT_TIME_MAX
-        for question, listing in tuple(self._kept.items()):
-            is_followed = listing.used_at >= long_ago or listing.waits
-            if not is_followed and (listing.outdated or not listing.parts):
-                self._size -= self._kept.pop(question).size
-
     def _touch(self, catalog: Catalog, changes: Iterable[Sequence[Member | None]]) -> None:
+        """Move the index of each listing that has one of these changes among its topics."""
         untouched = [each for each in self._kept.values() if each.topics and not each.is_touched]
         if not untouched:
             return
@@ -220,77 +346,34 @@ class Listings:
         for listing in untouched:
             if listing.topics and not topics.isdisjoint(listing.topics()):
                 listing.is_touched = True
-                self._plan(listing)
+                self._polls.schedule(listing)
 
     def _outdate(self, question: Hashable, listing: Listing, names: Iterable[str]) -> None:
         listing.outdated.update(names)
-        self._plan(listing)
+        self._polls.schedule(listing)
         if len(listing.outdated) > OUTDATED_MAX and not listing.waits:
-            self._size -= self._kept.pop(question).size
-
-    def _plan(self, listing: Listing) -> None:
-        if listing.waits:
-            if not self._due:
-                self._agent.reactor.callLater(0, self._take_turn)
-            self._due[listing] = None
-
-    def _take_turn(self) -> None:
-        """Work on one list, and leave the others to later iterations of the reactor."""
-        self._follow()
-        listing = next(iter(self._due))
-        del self._due[listing]
-        self._turns.wake()
-        if self._due:
-            self._agent.reactor.callLater(0, self._take_turn)
-        try:
-            if not (listing.waits and self._advance(listing)):
-                return self._plan(listing)
-        except Refused as refusal:
-            for wait in tuple(listing.waits):
-                wait.errback(refusal)
-        for wait, is_known in tuple(listing.waits.items()):
-            if not (wait.called or (is_known and is_known(listing))):
-                wait.callback(listing)
+            self._kept.drop(question)
 
     def _advance(self, listing: Listing) -> bool:
         """Encode one slice, and return whether the list is up to date. Raises Refused."""
-        self._make_room(listing)
+        self._kept.make_room(listing)
         if listing.needs_trust and self._fails_if_isolated and not (trust := self._agent.trust):
             # After an error, clients keep the list that they have.
             raise Refused(503, f"the list may be incomplete: {trust.reason}")
-        parts, members = listing.parts, self.watch.by_name if listing.outdated else {}
-        remembered = self._followed if listing.has_remembered else {}
-        budget = SLICE
-        while listing.outdated and budget > 0:
-            name = listing.outdated.pop()
-            old, new = parts.get(name, b""), b""
-            if (member := members.get(name) or remembered.get(name)) is not None:
-                new, budget = listing.encode(member), budget - 1 - len(member.services)
-            if new != old:
-                parts[name], listing.is_assembled = new, False
-                if not new:
-                    del parts[name]
-                growth = 2 * (len(new) - len(old))  # once more in the body
-                listing.size += growth
-                self._size += growth
+        if listing.outdated:
+            members, size_before = self.watch.by_name, listing.size
+            remembered = self._followed if listing.has_remembered else {}
+            try:
+                listing.encode_slice(lambda name: members.get(name) or remembered.get(name))
+            finally:  # a listing's `encode` may refuse the request in the middle of a slice
+                self._kept.size += listing.size - size_before
         if listing.outdated:
             return False
         body = listing.body
         if not listing.is_assembled:
             listing.is_assembled = True
-            body = listing.assemble([parts[name] for name in sorted(parts)])
+            body = listing.assemble([listing.parts[name] for name in sorted(listing.parts)])
         if listing.is_touched or body != listing.body:
             self._index = max(self._index + 1, int(self._agent.wall_clock() * 1000))
             listing.body, listing.index, listing.is_touched = body, self._index, False
         return True
-
-    def _make_room(self, wanted: Listing) -> None:
-        while len(self._kept) > KEPT_MAX or self._size > max(KEPT_SIZE_MAX, wanted.size):
-            idle = (
-                key for key, each in self._kept.items() if not each.waits and each is not wanted
-            )
-            if (oldest := next(idle, None)) is None:
-                break
-            self._size -= self._kept.pop(oldest).size
-        if len(self._kept) > KEPT_MAX or self._size > max(WATCHED_SIZE_MAX, wanted.size):
-            raise Refused(429, f"limit reached: watched lists take {WATCHED_SIZE_MAX >> 20} MiB")

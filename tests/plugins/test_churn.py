@@ -24,7 +24,7 @@ def test_http_drops_the_lists_of_services_that_are_gone_once_nobody_asks_for_the
     cluster.run(20)
     cluster.update_tags("n2", any="change")
     assert {each.service for each in listings._kept.values()} == {"stays", "followed"}
-    assert listings._size == sum(each.size for each in listings._kept.values())
+    assert listings._kept.size == sum(each.size for each in listings._kept.values())
     assert ask(cluster, "GET", "/v1/services/followed").json["index"] == index
 
 
