@@ -1,18 +1,30 @@
-"""`Returns`: ends the withdrawals that wait for checks, as soon as those checks pass."""
+"""`Returns`: ends maintenance as soon as the checks for which it waits pass.
+
+A *withdrawal* puts a scope into maintenance: an instance, a service or the whole node. It is
+*ending* if it only waits for checks. An instance has *exited* if the plugin that provides it says
+that its program has ended, as for a container that has crashed.
+"""
 
 from collections.abc import Callable
+from typing import NamedTuple
 
 from serfd.agent.services.checks import Checks
 from serfd.agent.services.definitions import NODE
 from serfd.agent.services.maintenance import Maintenance
 from serfd.agent.services.registrations import Registrations
-from serfd.agent.services.withdrawals import WHOLE_NODE, Scope, Withdrawal
+from serfd.agent.services.withdrawals import VERSION_UNKNOWN, WHOLE_NODE, Scope, Withdrawal
 
 PROVIDERS_WAIT = 120.0
 """Seconds after serfd's start for which the node's return waits for a plugin's first instances.
 After that, a container engine that is broken no longer keeps the node's other services away."""
-_HELD = "held"
-"""The `step` with which `runner` withdraws a service only until it knows the wanted version."""
+
+
+class _Deploy(NamedTuple):
+    """The latest deploy of a scope."""
+
+    run: str
+    exited_before: set[str]
+    """The instances that had exited before the deploy began, and have not been started since."""
 
 
 class Returns:
@@ -36,37 +48,37 @@ class Returns:
         """Whether a plugin has had a resource, such as a unit or an address, since the start."""
         self.expected_providers: set[str] = set()
         """The plugins whose first instances the node's return waits for."""
-        self._ended_before: dict[Scope, tuple[str, set[str]]] = {}
-        """The run of the latest deploy of a scope, and the instances that have been ended since
-        before it began."""
+        self._deploys: dict[Scope, _Deploy] = {}
 
     def note_withdrawal(self, withdrawal: Withdrawal) -> None:
-        """Remember which instances have ended already, if this withdrawal begins a deploy."""
-        run, _ = self._ended_before.get(withdrawal.scope, (None, ()))
-        if withdrawal.author == "deploy" and withdrawal.service and withdrawal.run != run:
-            self._ended_before[withdrawal.scope] = withdrawal.run, self._ended()
+        """Remember which instances have exited already, if this withdrawal begins a deploy."""
+        latest = self._deploys.get(withdrawal.scope)
+        is_new_run = latest is None or latest.run != withdrawal.run
+        if withdrawal.author == "deploy" and withdrawal.service and is_new_run:
+            self._deploys[withdrawal.scope] = _Deploy(withdrawal.run, self._exited())
 
     def awaited(self, scope: Scope, *, is_deploy: bool) -> list[str]:
         """Return the instances in a scope that must pass for it to come back, or `NODE`.
 
-        One that has ended, such as a container of a version that crashed, does not keep the others
-        away. It does so only if it has ended during the deploy that waits, or if all have ended.
+        An instance that has exited is left out, so that it does not keep the others in maintenance.
+        There are two exceptions: it has exited during the deploy that asks (`is_deploy`), or all
+        instances in the scope have exited.
         """
-        instances, excused = self._maintenance.withdrawals.instances_in(scope), self._ended()
+        instances, excused = self._maintenance.withdrawals.instances_in(scope), self._exited()
         if is_deploy:
-            excused &= self._ended_before.get(scope, ("", set()))[1]
+            excused &= self._deploys[scope].exited_before if scope in self._deploys else set()
         return [each for each in instances if each not in excused] or instances
 
     def deciding(self, instance: str) -> list[str]:
         """Return the ids whose checks must pass for an instance, or `NODE`, to come back.
 
         The node needs its own checks and those of all instances that do not stay in maintenance,
-        and have not ended.
+        and have not exited.
         """
         if instance != NODE:
             return [instance]
-        ended = self._ended()
-        return [NODE, *(each for each in self._instances_in_service() if each not in ended)]
+        exited = self._exited()
+        return [NODE, *(each for each in self._instances_in_service() if each not in exited)]
 
     def fault(self, instance: str) -> str:
         """Return why an instance, or `NODE`, cannot come back yet; empty if it can."""
@@ -82,9 +94,9 @@ class Returns:
 
     def review(self) -> None:
         """End each withdrawal that waits for checks which pass now."""
-        for _, ended in self._ended_before.values():
-            if ended:  # a container that the job has started again is judged like a new one
-                ended &= self._ended()
+        for deploy in self._deploys.values():
+            if deploy.exited_before:  # a container that the job restarts is judged like a new one
+                deploy.exited_before.intersection_update(self._exited())
         for withdrawal in self._maintenance.ending():
             instances = self.awaited(withdrawal.scope, is_deploy=False)
             if withdrawal.author == "shutdown" and withdrawal.scope == WHOLE_NODE:
@@ -93,13 +105,14 @@ class Returns:
                 self._maintenance.end(withdrawal)
                 self._store()
 
-    def _ended(self) -> set[str]:
+    def _exited(self) -> set[str]:
+        """Return the ids of the instances whose programs have ended."""
         return set(self._registrations.provisions.ended())
 
-    def _is_only_held(self, instance: str) -> bool:
-        """Whether only `runner` withdraws an instance, and will end that without a check."""
+    def _only_awaits_version(self, instance: str) -> bool:
+        """Whether an instance stays withdrawn only until the node knows the wanted version."""
         covering = self._maintenance.withdrawals.covering(instance)
-        return {each.step for each in covering if not each.is_ending} == {_HELD}
+        return {each.step for each in covering if not each.is_ending} == {VERSION_UNKNOWN}
 
     def _instances_in_service(self) -> list[str]:
         """Return the ids of all instances but those that stay in maintenance."""
@@ -107,21 +120,25 @@ class Returns:
         return [each for each in self._registrations.defined.instances if not authors(each)]
 
     def _review_shutdown(self, shutdown: Withdrawal) -> None:
-        """Once the node's own checks pass, let each instance return by its checks.
+        """After a reboot, end the whole node's maintenance once the node's own checks pass.
 
-        The check of a database may pass only where it is held, so the node must be able to take
-        resources before that. It keeps health=maint until an instance shows that the host works,
-        for readers that select by tags, unless that tag would keep it from a resource.
+        Each instance that still fails gets a withdrawal of its own, and returns when it passes.
+
+        The node keeps the tag health=maint until a passing instance shows that the host works,
+        because some readers select members by that tag. It does not wait for that if the tag would
+        keep it from taking a resource: the check of a database may pass only on the member that
+        holds it. For the same reason, a node that keeps the tag no longer counts as drained.
         """
         maintenance = self._maintenance
         if self._checks.fault(NODE) or self.expected_providers:
             return
-        held = filter(self._is_only_held, self._registrations.defined.instances)
-        instances = [*self._instances_in_service(), *held]
+        unversioned = filter(self._only_awaits_version, self._registrations.defined.instances)
+        instances = [*self._instances_in_service(), *unversioned]
         failing = [each for each in instances if self._checks.fault(each)]
         passing = set(instances).difference(failing)
-        # One that has ended may yet be started, and so is handed down, but it holds up no other.
-        is_ready = self._ended().issuperset(failing) if passing else not failing
+        # An instance that has exited does not delay those that pass. It may yet be started, so it
+        # gets a withdrawal of its own too.
+        is_ready = self._exited().issuperset(failing) if passing else not failing
         # An instance without a check says nothing about the host. But the standby of a resource may
         # never pass its other checks, and would then keep that instance withdrawn for good.
         if not self.may_hold_resources:

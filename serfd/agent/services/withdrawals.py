@@ -5,7 +5,7 @@ withdrawal for a scope, and ends only its own; an operator can also end all that
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -15,6 +15,10 @@ from serfd.errors import CommandError
 
 WITHDRAWALS_MAX = 4096
 """The most withdrawals that one node may have, counting those whose instances are gone."""
+
+VERSION_UNKNOWN: Final = "held"
+"""The `step` of a withdrawal that lasts until this node knows that it has not missed a deploy.
+It then ends without waiting for a check."""
 
 Author: TypeAlias = Literal["operator", "deploy", "shutdown"]
 _PRECEDENCE: tuple[Author, ...] = ("operator", "deploy", "shutdown")
