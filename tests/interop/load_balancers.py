@@ -195,13 +195,13 @@ def haproxy(folder: Path) -> Balancer:
         port,
         "haproxy.cfg.j2",
         {
-            "    log /dev/log local0\n": "",
+            "log /dev/log local0": "log stderr local0 notice",
             "/run/haproxy/admin.sock": f"{folder}/admin.sock",
             "bind :80": f"bind 127.0.0.1:{port}\n"
             "    http-response set-header X-Members {{ members | length }}",
         },
         [program, "-W", "-f", str(target), "-p", str(pid)],
-        [program, "-c", "-f", "{}"],
+        [program, "-c", "-dW", "-f", "{}"],  # a warning is an error
         f"kill -USR2 $(cat {pid})",
     )
 

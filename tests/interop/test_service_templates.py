@@ -1,9 +1,11 @@
 """The bundled templates and the tutorial's, with a service, judged by HAProxy and nginx."""
 
 import http.client
+import os
 import re
 import select
 import socket
+import tomllib
 from collections import Counter
 from contextlib import suppress
 from pathlib import Path
@@ -17,6 +19,8 @@ from serfd.toolkit.host_names import HostNames
 from tests.interop import load_balancers
 from tests.interop.load_balancers import haproxy, nginx
 from tests.plugins.values import bundled, member
+from tests.programs import require
+from tests.system.pages import blocks
 from tests.system.processes import LIMIT, run, until
 
 pytestmark = pytest.mark.interop("haproxy", "nginx")
@@ -46,6 +50,7 @@ def written(balancer, members, template=""):
     balancer.target.write_bytes(render(members, member("first", 9), None))
     checked = run(*(part.replace("{}", str(balancer.target)) for part in balancer.check))
     assert checked.returncode == 0, checked.stderr
+    assert "[warn]" not in checked.stderr  # nginx has no option that makes a warning an error
     found = re.findall(r"server .*?(\S+:\d+) weight.(\d+)", balancer.target.read_text())
     return [(address, int(weight)) for address, weight in found]
 
@@ -182,3 +187,34 @@ def test_nginx_ends_connections_with_a_response_while_a_reload_is_announced(tmp_
         finally:
             servers.end()
     assert found == [(servers.ports[0], "keep-alive"), (servers.ports[0], "close")]
+
+
+def test_nginx_keeps_no_connection_to_a_backend(tmp_path):
+    """Since 1.29.7 it does by default, and sends requests into those of a dead host."""
+    balancer = nginx(tmp_path)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(LIMIT)
+        written(
+            balancer, [host("n1", 1, {"port": server.getsockname()[1], "address": "127.0.0.1"})]
+        )
+        with balancer.running(), until("it listens", lambda: connected(balancer)) as client:
+            client.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+            with server.accept()[0] as served:
+                assert b"\r\nconnection: close\r\n" in served.recv(9999).lower()
+
+
+@pytest.mark.parametrize(("server", "status"), [("10.0.0.2:8080", 0), ("10.0.0.2:99999", 1)])
+def test_the_guides_check_judges_a_file_that_nginx_includes_without_root(server, status):
+    table = next(it.text for it in blocks("guides/load-balancer.md") if "include {}" in it.text)
+    check = tomllib.loads(table)["plugins"]["template"]["check"]
+    as_nobody = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"]
+    with TemporaryDirectory() as folder:
+        Path(folder).chmod(0o777)
+        (new := Path(folder, ".upstream.conf.tmp")).write_text(
+            f"upstream web {{ server {server}; }}"
+        )
+        check = check.replace("{}", str(new)).replace("/run/serfd", folder)
+        check = check.replace("nginx -t", f"{require('nginx')} -t")
+        checked = run(*([] if os.geteuid() else as_nobody), "sh", "-c", check)
+    assert checked.returncode == status, checked.stderr
+    assert ("invalid port" in checked.stderr) == bool(status)

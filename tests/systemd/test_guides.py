@@ -115,7 +115,7 @@ def share_the_job_secret(hosts: Hosts) -> None:
 def test_balancing_a_service_deploying_it_and_running_other_jobs(hosts: Hosts) -> None:
     share_the_job_secret(hosts)
     follow("guides/deploys.md", hosts)  # first, because it must work without a balancer
-    follow("guides/load-balancer.md", hosts)
+    follow("guides/load-balancer.md", hosts, end="## A file that nginx includes")
     follow("guides/jobs.md", hosts)
     ((deploy, _),) = COMMAND.findall(documented("guides/deploys.md", "console", "serfctl run"))
     assert "finished the job: 2" in hosts["host1"].run(deploy)
