@@ -3,7 +3,8 @@
 It needs root, and serfd's Debian package from `make deb`. A client on one of the hosts begins 200
 requests a second at the site's address, however many still wait. Half of them are POSTs. It keeps
 its connections alive, gives a request up after 10 s, and repeats none. The version that fails its
-own test answers with 500, so a request that reaches it counts as failed.
+own test answers with 500, so a request that reaches it counts as failed. In two rows the clients
+are 100 browsers instead, each with one connection, and a pause of 1 to 25 s after each request.
 
 The first table is for planned work, and the second for power cuts. The exit status is 1 if a row
 misses its target.
@@ -29,6 +30,7 @@ from tests.systemd.machines import Cut, Machine
 from tests.systemd.whole_site import ADDRESS, Site, whole_site
 
 RATE = 200
+BROWSERS = 100
 OUTAGE_MAX = 2.0
 """Seconds after the death of the address's holder within which the site must answer again."""
 BUSY_TIME = 60.0
@@ -44,6 +46,8 @@ class Step(NamedTuple):
     """The host that goes down. A report that any other has failed is false."""
     moves: int | None = None
     """How often the address must move; by default once if its holder goes down."""
+    has_browsers: bool = False
+    """Whether the clients are browsers that pause, and keep no schedule."""
 
 
 class Result(NamedTuple):
@@ -56,14 +60,15 @@ class Result(NamedTuple):
     """How often a host has listed one as failed that was not down."""
     is_steady: bool
     """Whether there was no false failure, and the address has moved only when it had to."""
+    lateness: float | None
+    """The most seconds by which a request has begun late; None if there is no schedule."""
 
     def last_cells(self) -> list[object]:
         """Return the cells that end a row of either table."""
-        starts = sorted(each.began for each in self.requests)
-        lateness = max(began - starts[0] - number / RATE for number, began in enumerate(starts))
+        late = "-" if self.lateness is None else f"{self.lateness:.2f} s"
         slowest = max(each.seconds for each in self.requests if each.outcome == "200")
         load = f"{os.getloadavg()[0]:.1f}"
-        return [f"{slowest:.2f} s", self.moves, self.false_failures, f"{lateness:.2f} s", load]
+        return [f"{slowest:.2f} s", self.moves, self.false_failures, late, load]
 
 
 LAST_COLUMNS = "slowest answer", "moves", "false failures", "client late by", "load average"
@@ -75,7 +80,9 @@ def observe(site: Site, step: Step) -> Result:
     # A client on the host that has the address would connect from it, and lose it at a move.
     client = standby if step.down is site.hosts[2] else site.hosts[2]
     since = time.time()
-    with site.under_load(client, RATE) as requests:
+    with (
+        site.with_browsers(client, BROWSERS) if step.has_browsers else site.under_load(client, RATE)
+    ) as requests:
         step.work()
     read = f"journalctl --sync; journalctl --unit serfd --since @{since:.3f} --output cat"
     log = "".join(host.run(read) for host in site.hosts)
@@ -83,7 +90,10 @@ def observe(site: Site, step: Step) -> Result:
     failed = re.findall(r"EventMemberFailed: (\S+)", log)
     false_failures = sum(step.down is None or name != step.down.name for name in failed)
     needed = int(step.down is holder) if step.moves is None else step.moves
-    return Result(requests, moves, false_failures, moves == needed and not false_failures)
+    starts = sorted(each.began for each in requests)
+    late = max(began - starts[0] - number / RATE for number, began in enumerate(starts))
+    is_steady = moves == needed and not false_failures
+    return Result(requests, moves, false_failures, is_steady, None if step.has_browsers else late)
 
 
 def planned_work(site: Site) -> Iterator[Step]:
@@ -111,6 +121,11 @@ def planned_work(site: Site) -> Iterator[Step]:
     for bad, what in (("crashes", "crashes"), ("fails-its-test", "fails its own test")):
         yield Step(f"a deploy that {what}", partial(fail_to_deploy, bad))
         yield Step("the next deploy", partial(deploy, "good"))
+    for name, work in (
+        ("a deploy that fails its own test", partial(fail_to_deploy, "fails-its-test")),
+        ("the next deploy", partial(deploy, "good")),
+    ):
+        yield Step(f"{name}, with browsers that pause", work, has_browsers=True)
     with busy_cores(site):
         yield Step("a minute with all cores busy", partial(time.sleep, BUSY_TIME))
         yield Step("a deploy with all cores busy", partial(deploy, "good"))

@@ -127,7 +127,7 @@ def _do(block: Block, machine: Machine) -> str:
         return machine.run(f"cd; PASSWORD={PASSWORD}\n{text}", limit=DEPLOY_LIMIT)
     if block.language == "diff":
         path = CHANGED.search(block.before)[1]
-        machine.write(path, _patched(machine.run(f"cat {path}"), text))
+        machine.write(path, patched(machine.run(f"cat {path}"), text))
     elif file := ADDED.search(block.before):
         machine.write(file[1], machine.run(f"cat {file[1]}") + text)
     else:
@@ -135,7 +135,7 @@ def _do(block: Block, machine: Machine) -> str:
     return ""
 
 
-def _patched(text: str, diff: str) -> str:
+def patched(text: str, diff: str) -> str:
     """Apply a diff of the page, which does not show the comments at the ends of lines."""
     lines = diff.splitlines()
     old = "".join(rf"{re.escape(line[1:])}(?: +#.*)?\n" for line in lines if line[0] != "+")

@@ -12,10 +12,17 @@ from tests.system.processes import until
 from tests.systemd.machines import SOURCE
 from tests.systemd.whole_site import ADDRESS, DEPLOY_LIMIT, LOAD, PAGE, SLOW_START, VERSIONS, Site
 
+FOR_SERFD = "nsenter --mount --target $(systemctl show -P MainPID serfd)"
+"""Runs the command that follows with serfd's view of the files."""
+REQUEST = f"curl --fail --silent --max-time 5 http://{ADDRESS}/"
+CLOSE_PORT = """table inet mistake {
+    chain input { type filter hook input priority 0; iifname eth0 tcp dport 80 drop; }
+}"""
+
 
 def test_the_reader_edits_as_few_lines_as_the_page_says_and_writes_no_rule() -> None:
     files = "".join(path.read_text() for path in (SOURCE / "conf/examples/site").iterdir())
-    assert (files.count("# EDIT"), "the eight lines" in PAGE) == (8, True)
+    assert (files.count("# EDIT"), "the nine lines" in PAGE) == (9, True)
     assert not re.search(r"systemctl edit|/etc/systemd|/etc/polkit", PAGE + files)
 
 
@@ -31,14 +38,15 @@ def test_the_site_survives_planned_work_and_a_power_cut_and_tells_of_a_crash_loo
     assert sorted(found) == [host.address for host in site.hosts]
 
     with site.under_load(three, rate=50) as requests:
-        assert "missing_library" in site.deploy("crashes", works=False)
-        site.wait_for_version("1.28")
-        assert "missing_library" in one.run("cat ~serfd/crash-of-shop.log")
-        site.deploy("good")
+        with site.with_browsers(three, 50) as pages:
+            assert "missing_library" in site.deploy("crashes", works=False)
+            site.wait_for_version("1.28")
+            assert "missing_library" in one.run("cat ~serfd/crash-of-shop.log")
+            site.deploy("good")
         assert site.versions() == ["good"] * 3
         site.balancers()[0].reboot()
         site.settle()
-    assert [each for each in requests if each.outcome != "200"] == []
+    assert [each for each in requests + pages if each.outcome != "200"] == []
     assert "good" in two.run("serfctl deploys")
     assert "<title>" in two.run("curl -fsSL http://127.0.0.1:7380/")
     check_late_death(site)
@@ -47,6 +55,8 @@ def test_the_site_survives_planned_work_and_a_power_cut_and_tells_of_a_crash_loo
     check_slow_reboot(site)
     with nearly_full_disk(site):  # whose alert takes a minute
         check_stock_haproxy(site)
+    check_full_disk(site)
+    check_closed_port(site)
     check_database_outage(site)
     check_crash_loop(site)
 
@@ -82,10 +92,7 @@ def check_power_cut(site: Site) -> None:
 def check_slow_reboot(site: Site) -> None:
     """The balancer with the address reboots, and its application then takes long to start."""
     holder, standby = site.balancers()
-    as_serfd_sees_it = (
-        "nsenter --mount --target $(systemctl show -P MainPID serfd) "
-        "cat /proc/sys/kernel/random/boot_id"
-    )
+    as_serfd_sees_it = f"{FOR_SERFD} cat /proc/sys/kernel/random/boot_id"
     boot = holder.run(as_serfd_sees_it)
     holder.run("touch /srv/slow; docker cp /srv/slow $(docker ps --quiet):/slow")
     before, raised = site.alert_summaries(), set()
@@ -109,14 +116,13 @@ def check_slow_reboot(site: Site) -> None:
 def nearly_full_disk(site: Site) -> Iterator[None]:
     """The third host's disk fills up. The hosts share theirs, so its serfd is shown another one."""
     three = site.hosts[2]
-    for_serfd = "nsenter --mount --target $(systemctl show -P MainPID serfd)"
-    three.run(f"{for_serfd} mount -t tmpfs -o size=1000k tmpfs /var/lib/docker")
-    three.run(f"{for_serfd} fallocate --length 920k /var/lib/docker/images")
+    three.run(f"{FOR_SERFD} mount -t tmpfs -o size=1000k tmpfs /var/lib/docker")
+    three.run(f"{FOR_SERFD} fallocate --length 920k /var/lib/docker/images")
     yield
     words = "/var/lib/docker is 92% full"
     until("the disk's alert fires", lambda: words in str(site.alert_summaries()), limit=180)
     site.wait_until_well()
-    three.run(f"{for_serfd} umount /var/lib/docker")
+    three.run(f"{FOR_SERFD} umount /var/lib/docker")
     three.until(f"! serfctl status -all | grep '{words}'")
 
 
@@ -138,11 +144,50 @@ def check_stock_haproxy(site: Site) -> None:
     assert [each for each in requests if each.outcome != "200"] == []
 
 
+def check_full_disk(site: Site) -> None:
+    """The holder's disk is full: its application answers 500, and serfd cannot write the list."""
+    holder, three = site.balancers()[0], site.hosts[2]
+    holder.run(
+        f"{FOR_SERFD} sh -ec 'cp -a /etc/haproxy /tmp; mount -t tmpfs -o size=100k tmpfs "
+        "/etc/haproxy; cp -a /tmp/haproxy/. /etc/haproxy; ! cat /dev/zero > /etc/haproxy/log'"
+    )
+    holder.run("touch /srv/disk-is-full; docker cp /srv/disk-is-full $(docker ps --quiet):/")
+    three.until("serfctl status -all | grep 'No space left on device'")
+    three.until(" && ".join([REQUEST] * 6))
+    with site.under_load(three, rate=50) as requests:
+        assert holder.run("grep -c :8080 /etc/haproxy/haproxy.cfg") == "3\n"
+        holder.fails(f"curl --fail --silent http://{holder.address}:8080/")
+    assert [each for each in requests if each.outcome != "200"] == []
+    assert site.balancers()[0] is holder
+
+    remove = "/usr/bin/python3 -c 'import os; os.remove(\"/disk-is-full\")'"
+    holder.run(f"docker exec $(docker ps --quiet) {remove}")
+    three.until("[ $(serfctl services -healthy web | wc -l) = 3 ]")
+    holder.run(f"{FOR_SERFD} umount /etc/haproxy")
+    site.wait_until_well()
+
+
+def check_closed_port(site: Site) -> None:
+    """The holder's firewall shuts clients out, while all its own checks pass."""
+    (holder, standby), three = site.balancers(), site.hosts[2]
+    words = "job 'site-answers' has failed"
+    assert words not in three.run("serfctl status -all")
+    holder.run(f"nft '{CLOSE_PORT}'")
+    three.fails(REQUEST)
+    until("the site's alert fires", lambda: words in " ".join(site.alert_summaries()), limit=240)
+    three.fails(REQUEST)
+    assert len(three.run("serfctl services -healthy web").splitlines()) == 3
+
+    three.run(f"serfctl owner -move {ADDRESS} -to {standby.name}")
+    three.until(REQUEST)
+    holder.run("nft delete table inet mistake")
+    until("the problem ends", lambda: words not in three.run("serfctl status -all"), limit=120)
+
+
 def check_database_outage(site: Site) -> None:
     """The database goes away during `stable_for`, so that the deploy and its rollback both fail."""
     three = site.hosts[2]
     start_database = f"systemd-run --collect --unit database {LOAD} serve 5432"
-    request = f"curl --fail --silent --max-time 5 http://{ADDRESS}/"
     three.run(start_database)
     site.deploy("fragile")
     with ThreadPoolExecutor(1) as background:
@@ -153,12 +198,12 @@ def check_database_outage(site: Site) -> None:
         assert "has turned critical" in deploy.result()
     three.until("serfctl status -all | grep 'it is repeated until it succeeds'")
     three.fails("serfctl status -all -strict")
-    three.fails(request)
+    three.fails(REQUEST)
 
     three.run(start_database)  # and nobody types a further command
     site.wait_for_version("fragile")
     site.wait_until_well()
-    three.run(request)
+    three.run(REQUEST)
 
 
 def check_crash_loop(site: Site) -> None:

@@ -3,7 +3,7 @@
 import json
 import re
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
 from tests.system import http_load
@@ -16,7 +16,7 @@ PAGE = (
 INSTALL, DESCRIBE, ON_BALANCERS, ON_THE_THIRD, START, DEPLOY, LOOK = re.findall(
     r"^```sh\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE
 )
-EDITS = r"s/10\.0\.0\./10.9.0./; s/host3/three/; s/nginx:/shop:/; s,http: /,http: /health,"
+EDITS = r"s/10\.0\.0\./10.9.0./; s/host3/three/; s/nginx:/shop:/; s,\(http:\|GET\) /,&health,"
 """What the reader changes in the lines that are marked."""
 ADDRESS = "10.9.0.100"
 DEPLOY_LIMIT = 300.0
@@ -56,6 +56,8 @@ libraries=$(ldd /usr/bin/python3 /usr/lib/python3*/lib-dynload/*.so |
 tar -chf /srv/image.tar /usr/bin/python3 /usr/lib/python3.* /bin/sh /srv/http_load.py \
     $(echo "$libraries" | sort -u)
 """
+
+Requests = AbstractContextManager[list[http_load.Request]]
 
 
 class Site:
@@ -174,21 +176,13 @@ class Site:
         summaries = {each["annotations"]["summary"] for each in found}
         return {each for each in summaries if _OVERLOADED not in each}
 
-    @contextmanager
-    def under_load(self, client: Machine, rate: int) -> Iterator[list[http_load.Request]]:
+    def under_load(self, client: Machine, rate: int) -> Requests:
         """Send requests to the site's address; afterwards the result lists all that have begun."""
-        requests: list[http_load.Request] = []
-        output = "--property StandardOutput=truncate:/srv/requests"
-        client.run("rm -f /srv/requests")
-        client.run(f"systemd-run --collect --unit load {output} {LOAD} send {ADDRESS} 80 {rate}")
-        try:
-            client.until("[ -s /srv/requests ]")
-            yield requests
-            sent = int(client.run("wc -l < /srv/requests"))
-            client.until(f"[ $(wc -l < /srv/requests) -gt {sent + 2 * rate} ]")
-        finally:
-            client.run("systemctl stop load")
-        requests += http_load.requests_in(client.run("cat /srv/requests"))
+        return _running(client, "send", rate, afterwards=2 * rate)
+
+    def with_browsers(self, client: Machine, count: int) -> Requests:
+        """Like `under_load`, with browsers that pause between their requests."""
+        return _running(client, "browse", count, afterwards=count)
 
 
 @contextmanager
@@ -208,6 +202,25 @@ def whole_site(
         site = Site(machines)
         site.follow_page()
         yield site
+
+
+@contextmanager
+def _running(
+    client: Machine, command: str, number: int, *, afterwards: int
+) -> Iterator[list[http_load.Request]]:
+    """Run a command of http_load.py during the block, and for `afterwards` further requests."""
+    requests: list[http_load.Request] = []
+    file = f"/srv/requests-{command}"
+    unit = f"--collect --unit {command} --property StandardOutput=truncate:{file}"
+    client.run(f"rm -f {file}; systemd-run {unit} {LOAD} {command} {ADDRESS} 80 {number}")
+    try:
+        client.until(f"[ -s {file} ]")
+        yield requests
+        sent = int(client.run(f"wc -l < {file}"))
+        client.until(f"[ $(wc -l < {file}) -gt {sent + afterwards} ]")
+    finally:
+        client.run(f"systemctl stop {command}")
+    requests += http_load.requests_in(client.run(f"cat {file}"))
 
 
 def _import_images(host: Machine) -> None:

@@ -18,6 +18,8 @@ LABELS = {"serfd.service": "web", "serfd.check.http": "/", "serfd.check.interval
 """As in the example's compose.yaml."""
 START_TIME = 1.5
 """Seconds between the removal of a container and the start of the next."""
+RETRY_PAUSE, RETRY_TIME = 2.0, 20.0
+"""Seconds between curl's attempts in the example's job `site-answers`, and for all of them."""
 RELOAD_TIME = 0.7
 """Seconds for which HAProxy ignores its signal, because it is starting or reloading."""
 
@@ -158,6 +160,9 @@ class ShopMachine(SiteMachine):
             return Script(site, host, int(argv[1])).ended
         if argv[0] in ("gained", "lost"):
             return super().run_program(argv)
+        if argv[0] == "curl":
+            self._ask_site(ended := Deferred(), site.now)
+            return ended
         if "--signal=USR2" in argv:
             host.balancer.signal()
         site.after(PROGRAM_TIME, _report, self.reactor, ended := Deferred(), 0, PROGRAM_TIME)
@@ -166,6 +171,18 @@ class ShopMachine(SiteMachine):
     def running_for(self, pid_file):
         script = self._host.script
         return script and self.cluster.now - script.began_at
+
+    def _ask_site(self, ended, began_at):
+        """These hosts have no virtual address, so any balancer that serves will do."""
+        site = self.cluster
+        balancers = [site.hosts[key] for key in site.plan.balancers]
+        is_served = not self._host.faults["network"] and any(
+            it.is_up and not it.faults["network"] and site.serves(it) for it in balancers
+        )
+        if is_served or site.now >= began_at + RETRY_TIME:
+            _report(self.reactor, ended, 0 if is_served else 22, site.now - began_at)
+        else:
+            site.after(RETRY_PAUSE, self._ask_site, ended, began_at)
 
     def _connect(self, _, port, factory, **__):
         host = self._host

@@ -14,7 +14,7 @@ from tests.sweep.shop.plan import EXAMPLE, GOOD, SECRET, ShopPlan, _merge
 from tests.sweep.shop.site import Shop
 from tests.sweep.stand_ins import logging_to
 from tests.system.pages import blocks
-from tests.systemd.second_week import _patched
+from tests.systemd.second_week import patched
 
 pytestmark = pytest.mark.slow
 
@@ -35,6 +35,7 @@ class GuidePlan(ShopPlan):
         plugins = settings["plugins"]
         if name not in self.alerting:
             del settings["expected_instances"], plugins["alerts"]
+            del plugins["runner"]["jobs"]["site-answers"]
         if name in self.blogging:
             _merge(settings, tomllib.loads(BLOG_JOB))
         if name in self.balancers:
@@ -125,7 +126,7 @@ def test_the_site_has_no_problem_before_its_first_deploy_nor_while_it_gets_the_b
     template, seen = TEMPLATE, set()
     for block in SECOND_APPLICATION:
         if "backend blog" in block.text:
-            template = _patched(template, block.text)
+            template = patched(template, block.text)
         if "~/shop/push" in block.text:
             seen |= shop.push(template)
         if " deploy-blog " in block.text:
