@@ -318,6 +318,8 @@ class Plugin:
         self._queries = RunQueues(self._invoke_for_query, settings.for_queries, log)
         self._order = MemberOrder()
         self._failing = FailingScripts(agent)
+        self._update_scripts: Set[str] = set()
+        """With `resync_members`, the scripts that get `member-update`."""
         self._updates: dict[object, ServiceChange] = {}
         """The last update of each service instance, held back while events wait in the mailbox."""
         self._take(settings)
@@ -339,6 +341,20 @@ class Plugin:
             needs.run(parse_handler(spec).script, "runs a handler")
         if os.path.normpath(settings.handlers_dir).split("/")[1:2] in (["home"], ["root"]):
             needs.run([settings.handlers_dir], "runs the scripts in `handlers_dir`")  # hidden
+
+    @hookimpl
+    def start(self) -> None:
+        """Tell `resync_members` which changes of members have scripts."""
+        if (resync := resync_of(self._agent)) is None:
+            return
+        scripts = {
+            it: self._scripts(f"member-{it}") for it in ("join", "leave", "failed", "update")
+        }
+        self._update_scripts = updates = scripts["update"]
+        resync.follow(
+            [f"member_{kind}" for kind in scripts if scripts[kind]],
+            has_plain_pair=bool(scripts["join"] - updates and scripts["leave"] - updates),
+        )
 
     @hookimpl
     def member_join(self, members: Sequence[Member]) -> None:
@@ -399,6 +415,7 @@ class Plugin:
     def reload(self, settings: Settings) -> None:
         """Use the new settings from the next event on. Running and waiting scripts continue."""
         self._take(settings)
+        self.start()
         if (resync := resync_of(self._agent)) is not None:
             resync.repeat_joins()  # for new scripts; the others have succeeded, and do not run
 
@@ -470,7 +487,10 @@ class Plugin:
         if not (runs := self._runs(event, "", members)):
             return
         queues, resync = {each.queue for each in runs}, resync_of(self._agent)
-        done = {it.script: set(() if resync is None else resync.done_by(it.script)) for it in runs}
+        done = {each.script: set[str]() for each in runs}
+        if resync is not None:
+            for script, skipped in done.items():
+                skipped.update(resync.done_by(script, gets_updates=script in self._update_scripts))
         needed = []
         for group in self._order.split(members, queues):
             before = None
@@ -483,6 +503,10 @@ class Plugin:
                     if resync is not None and (report := resync.begin_script(run.script, names)):
                         run.when_over.append(report)
         self._events.put(needed)
+
+    def _scripts(self, event: str) -> Set[str]:
+        """Return the scripts that run for a change of members."""
+        return {run.script for run in self._runs(event, "", ())}
 
     def _runs(
         self, event: str, name: str, what: Sequence[Member] | ServiceEvent | UserEvent | Query

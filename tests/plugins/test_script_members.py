@@ -203,3 +203,71 @@ def test_a_handler_that_a_reload_adds_gets_all_members_and_no_other_runs(serf_cl
     cluster.load("script", handlers=[old], resync_members=True)
     cluster.reload(handlers=[new, old], resync_members=True)
     assert balancer.lines("old") == balancer.lines("new") == ["n1", "n2", "n3"]
+
+
+def noting(folder, *filters):
+    """Return a handler for each filter, which notes its calls in a file with that name."""
+    note = 'while read -r name ip _; do echo "${SERF_EVENT#member-} $name $ip"; done'
+    return [f"{each}={note} >> '{folder}/{each}'" for each in filters]
+
+
+def noted(folder, file):
+    path = folder / file
+    return path.read_text().splitlines() if path.exists() else []
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+@pytest.mark.parametrize(
+    ("filters", "expected"),
+    [
+        (
+            ["member-join", "member-leave", "*"],
+            [["join new"], ["leave old"], ["update new", "join new"]],
+        ),
+        (["member-join,member-leave"], [["leave old", "join new"]]),
+        (["member-join,member-update", "member-leave"], [["update new"], []]),
+        (["member-join", "member-failed", "*"], [[], [], ["update new"]]),
+    ],
+)
+def test_only_a_pair_without_updates_gets_a_move_as_a_leave_and_a_join(
+    serf_cluster, tmp_path, filters, expected, own_process
+):
+    cluster = serf_cluster(3)
+    handlers = noting(tmp_path, *filters)
+    cluster.load("script", handlers=handlers, resync_members=True, own_process=own_process)
+    for each in filters:
+        (tmp_path / each).unlink(missing_ok=True)
+    old = cluster.member("n3").ip
+    cluster.restart("n3", new_address=True)
+    cluster.run(30)
+    words = {f"n3 {old}": "old", f"n3 {cluster.member('n3').ip}": "new"}
+    calls = [[line.split(" ", 1) for line in noted(tmp_path, each)] for each in filters]
+    assert [[f"{event} {words[who]}" for event, who in lines] for lines in calls] == expected
+
+
+def test_a_script_that_has_failed_for_an_update_runs_again(serf_cluster, balancer):
+    cluster = serf_cluster(3)
+    cluster.load("script", handlers=balancer.handlers, resync_members=True)
+    note = f"member-update=cd {balancer.folder}; test ! -e broken && cut -f1,3 >> updates"
+    cluster.reload(handlers=[*balancer.handlers, note], resync_members=True)
+    balancer.broken.touch()
+    with cluster.errors_allowed():
+        cluster.update_tags("n3", role="web")
+    balancer.broken.unlink()
+    cluster.run(60)
+    assert balancer.lines("updates") == ["n3", "web"]
+
+
+def test_an_owed_failure_at_an_old_address_pages_nobody_again(serf_cluster, balancer):
+    cluster = serf_cluster(3)
+    remove = f"member-leave,member-failed=test ! -e {balancer.broken}"
+    add, _, page = balancer.handlers
+    cluster.load("script", handlers=[add, remove, page], resync_members=True)
+    balancer.broken.touch()
+    with cluster.errors_allowed():
+        cluster.fail("n3")
+        cluster.restart("n3", new_address=True)
+        cluster.run(20)
+    balancer.broken.unlink()
+    cluster.run(60)
+    assert (balancer.lines("pages"), cluster.problems()) == (["n3"], [])
