@@ -294,7 +294,7 @@ class Fleet(Cluster):
     def restart(self, key, **_):
         if self.machines[key].daemon is None:
             self.record.note(key, STARTS)
-            self.start(key, address_of=self.processes[key])
+            self.start(key, address_of=self._next_address(key))
 
     def kill(self, key):
         self._end(key, End.CRASHED)
@@ -407,6 +407,16 @@ class Fleet(Cluster):
                     self.restart_daemon(other, 0.2)
 
     # Steps.
+
+    def _next_address(self, key):
+        """Return the process whose address a machine takes at a restart; None for a new one.
+
+        As with DHCP, a machine that moves gets an address that another has given up, if any has.
+        """
+        if key not in self.plan.movers:
+            return self.processes[key]
+        taken = {one.addr for one in self.processes.values()}
+        return next((one for one in self.started if one.key != key and one.addr not in taken), None)
 
     def _cut_off(self, key):
         inflict(self, Fault(self.now, Kind.PARTITION, (key,), lasts=15.0), None)

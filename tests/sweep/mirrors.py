@@ -1,6 +1,7 @@
 """Mirrors: users' plugins and scripts that add members and remove them, with `resync_members`.
 
-Each keeps its list by running the simulated program `./mirror`, which fails or hangs at times.
+Each keeps a list of names and one of addresses by running the simulated program `./mirror`, which
+fails or hangs at times.
 """
 
 from collections import defaultdict
@@ -8,7 +9,7 @@ from pathlib import Path
 
 from twisted.internet.defer import Deferred
 
-from serfd.events import MemberEvent, MemberEventKind
+from serfd.events import MemberEvent, MemberEventKind, ip_text
 from serfd.sim.faults import Kind
 from serfd.sim.truth import ALL
 from serfd.subprocesses.process import ProcessResult
@@ -20,8 +21,15 @@ REFUSAL = "OSError: the mirror refuses"
 FOLDER = str(Path(__file__).with_name("plugins"))
 LIMIT = 120.0
 """Seconds after the last fault until each mirror must be exact."""
-KINDS = ("daemon", "process", "process with a list in memory", "scripts")
-TAKES = {"add": 0.05, "remove": 2.0, "clear": 0.05}
+KINDS = (
+    "daemon",
+    "daemon with updates",
+    "process",
+    "process with updates",
+    "process with a list in memory",
+    "scripts",
+)
+TAKES = {"add": 0.05, "update": 0.05, "remove": 2.0, "clear": 0.05}
 """Seconds for which the program runs after it has changed the list. A return can overtake that."""
 HANG = 8.0
 """Seconds after which a call that hangs is ended."""
@@ -55,6 +63,8 @@ def tables(plan, name, edits):
         table = {"handlers": handlers, "timeout": f"{HANG}s", "queue": 1000 + edits["mirror"]}
         return {"script": {**table, "resync_members": True}}
     table = {"own_process": kind != "daemon", "forgets": "memory" in kind, "edit": edits["mirror"]}
+    if "updates" in kind:
+        table["plugin"] = "mirror_with_updates"
     return {"mirror": {**table, "hook_timeout": f"{HANG}s", "resync_members": True}}
 
 
@@ -64,13 +74,17 @@ class Mirrors:
     def __init__(self, fleet):
         self._fleet = fleet
         self.names = defaultdict(set)
+        self.addresses = defaultdict(set)
         self.removals = []
-        """The time, the process and the member of each end that a mirror has handled."""
+        """The time and the process of each end that a mirror has handled, its name and address."""
         self._spoiled = []
         self._late = []
 
     def spoil_mirror(self, key, seconds, verb, how, victim):
-        """Let `add` or `remove` fail or hang; with `victim`, only when it comes to that member."""
+        """Let `add` or `remove` fail or hang; with `victim`, only when it comes to that member.
+
+        `update` fails together with either.
+        """
         what = f"`{verb}` {how} for {victim or 'all'}, for {seconds:.1f} s"
         self._fleet.record.note(key, "has a bad mirror:", what)
         self._spoiled.append((key, verb, how, victim, self._fleet.now + seconds))
@@ -100,19 +114,26 @@ class Mirrors:
                 plugin.child.kill("crashed")
 
     def run(self, key, verb, stdin):
-        """Run the program: it changes the list name by name, until it fails or hangs."""
-        fleet, names, how = self._fleet, self.names[key], ""
+        """Run the program: it changes the lists member by member, until it fails or hangs.
+
+        A line has a name and an address; for `update`, also the address before.
+        """
+        fleet, names, addresses, how = self._fleet, self.names[key], self.addresses[key], ""
         if verb == "clear":
             names.clear()
-        for name in (line.split("\t")[0] for line in stdin.decode().splitlines()):
+            addresses.clear()
+        for name, address, *more in (line.split("\t") for line in stdin.decode().splitlines()):
             if how := self._fault(key, verb, name):
                 break
-            fleet.record.note(key, f"mirror: {verb}", name)
-            if verb == "add":
-                names.add(name)
-            else:
+            fleet.record.note(key, f"mirror: {verb}", f"{name} at {address}")
+            if verb == "remove":
                 names.discard(name)
-                self.removals.append((fleet.now, fleet.processes[key], name))
+                addresses.discard(address)
+                self.removals.append((fleet.now, fleet.processes[key], name, address))
+            else:
+                addresses.difference_update(more if verb == "update" else ())
+                names.add(name)
+                addresses.add(address)
         seconds = HANG + 1 if how == "hangs" else TAKES[verb]
         result = ProcessResult(1 if how else 0, b"", b"", timed_out=how == "hangs", seconds=seconds)
         ended = Deferred(lambda _: call.cancel())
@@ -123,11 +144,14 @@ class Mirrors:
         """Yield the mirrors that are not exact now, or were not `LIMIT` after the last fault."""
         fleet = self._fleet
         up = {process.key for process in fleet.running}
+        addresses = {ip_text(process.addr) for process in fleet.running}
         for key in sorted(up & fleet.plan.mirrors.keys()):
             may_judge = not fleet.machines[key].daemon.agent.outages.doubt
-            if audit.shares.judges("mirrors are exact", may_judge) and self.names[key] != up:
-                what = f"{key} ({fleet.plan.mirrors[key]}) has {sorted(self.names[key])}"
-                complaint = Complaint(fleet.now, f"mirror: {what}, expected {sorted(up)}")
+            has_names = self.names[key] == up
+            has, expected = (self.addresses[key], addresses) if has_names else (self.names[key], up)
+            if audit.shares.judges("mirrors are exact", may_judge) and has != expected:
+                what = f"{key} ({fleet.plan.mirrors[key]}) has {sorted(has)}"
+                complaint = Complaint(fleet.now, f"mirror: {what}, expected {sorted(expected)}")
                 if fleet.now < calm_since + LIMIT:
                     yield complaint
                 elif not self._late:
@@ -136,13 +160,14 @@ class Mirrors:
 
     def false_ends(self, audit):
         """Yield the ends that serfd has made up for members that ran, on a healthy network."""
-        for at, process, name in self.removals:
+        for at, process, name, address in self.removals:
             if any(since <= at and _ends(event, name) for since, event in process.events):
                 continue
             is_calm = not audit.truth.during(at - RECOVERY, at, ALL - ORDERLY)
             audit.shares.count("made-up ends are true", judged=int(is_calm), cases=1, least=0.0)
             runs = any(
-                one.key == name and one.started_at + STARTUP < at < (one.ended_at or audit.end)
+                (one.key, ip_text(one.addr)) == (name, address)
+                and one.started_at + STARTUP < at < (one.ended_at or audit.end)
                 for one in self._fleet.started
             )
             if is_calm and runs and name not in audit.truth.ailing(at, at, {Kind.LEAVE}):
@@ -150,7 +175,8 @@ class Mirrors:
 
     def _fault(self, key, verb, name):
         for who, spoiled, how, victim, until in self._spoiled:
-            if (who, spoiled) == (key, verb) and victim in ("", name) and self._fleet.now < until:
+            is_spoiled = who == key and verb in (spoiled, "update") and victim in ("", name)
+            if is_spoiled and self._fleet.now < until:
                 return how
         return ""
 

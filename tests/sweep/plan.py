@@ -110,6 +110,8 @@ class Plan:
     wait_for_restart: float = 0.0
     mirrors: dict[str, str] = field(default_factory=dict)
     """The machines with a user's plugin or scripts that mirror the members, and of which kind."""
+    movers: list[str] = field(default_factory=list)
+    """The machines that have another address after each restart."""
     steps: list[Fault | Action] = field(default_factory=list)
 
     @classmethod
@@ -167,6 +169,7 @@ class Plan:
         plan._add_bad_deploy(Random(f"{seed} brakes"))
         plan.mirrors, steps = mirrors.draw(plan, Random(f"{seed} mirrors"))
         plan.steps += map(Action._make, steps)
+        plan._add_moves(Random(f"{seed} moves"))
         plan._add_slow_link(Random(f"{seed} links"))
         if plan.join != [NAME] and plan._has_start_without_a_way_in():
             plan.join = names
@@ -318,6 +321,18 @@ class Plan:
         if self.retries and is_refused:
             self.steps.append(Action(at + rng.uniform(20, 80), "repair_registry", ()))
         self.seconds += 90
+
+    def _add_moves(self, rng):
+        """Let one or two machines restart or leave, and come back at other addresses."""
+        if self.half or rng.random() >= 0.4:
+            return
+        self.movers = sorted(rng.sample(self.names, rng.randint(1, 2)))
+        for key in self.movers * rng.randint(1, 2):
+            at, seconds = rng.uniform(0, self.seconds - 15), rng.uniform(0.2, 10)
+            if rng.random() < 0.5:
+                self.steps.append(Action(at, "restart_daemon", (key, seconds)))
+            else:
+                self.steps.append(Fault(at, Kind.RETURN, (key,), lasts=seconds))
 
     def _add_slow_link(self, rng):
         """Add a minute of long round trips, for which the plans' `fail_after` is too short."""

@@ -17,3 +17,16 @@ def test_without_resync_members_each_kind_of_mirror_keeps_a_dead_member(monkeypa
         "mirror: n1 (daemon) has ['n0', 'n1', 'n2', 'n3']",
         "mirror: n2 (process) has ['n0', 'n1', 'n2', 'n3']",
     ]
+
+
+@pytest.mark.slow
+def test_without_resync_members_each_kind_of_mirror_keeps_an_old_address(monkeypatch, caplog):
+    caplog.set_level("INFO", "serfd.plugins.runner")
+    monkeypatch.setattr(Resyncs, "of", lambda *_: None)
+    monkeypatch.setattr(run, "SETTLING_MAX", 40.0)
+    played = run.Run(plan_files.read(plan_files.REGRESSIONS / "mirrors-miss-moves.toml"))
+    assert [what.partition(" has ")[0] for _, what in played.complaints if "::" in what] == [
+        "mirror: n0 (scripts)",
+        "mirror: n1 (daemon with updates)",
+        "mirror: n2 (process)",
+    ]

@@ -10,8 +10,12 @@ class Settings(Struct):
 
 
 async def change(agent, verb, members=()):
-    names = "".join(f"{each.name}\n" for each in members)
-    result = await agent.run(["./mirror", verb], stdin=names.encode())
+    lines = "".join(f"{each.name}\t{each.ip}\n" for each in members)
+    await run(agent, verb, lines)
+
+
+async def run(agent, verb, lines):
+    result = await agent.run(["./mirror", verb], stdin=lines.encode())
     if result.status:
         raise OSError("the mirror refuses")
 
