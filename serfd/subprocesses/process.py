@@ -5,7 +5,7 @@ import logging
 import os
 import re
 import signal
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
@@ -272,6 +272,12 @@ def last_lines(output: bytes) -> Iterator[str]:
         yield f"({len(lines) - OUTPUT_LINES_MAX} lines omitted)"
     for line in lines[-OUTPUT_LINES_MAX:]:
         yield escape_line(line)
+
+
+def as_one_line(lines: Iterable[str], length_max: int) -> str:
+    """Join the lines of a program's output, and return the last `length_max` characters."""
+    text = " | ".join(filter(None, map(str.strip, lines)))
+    return text if len(text) <= length_max else "…" + text[-length_max:]
 
 
 class _State(Enum):

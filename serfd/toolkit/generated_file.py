@@ -38,7 +38,7 @@ from serfd.storage.disk_deadline import DiskDeadline
 from serfd.storage.full_disk import due_to_disk
 from serfd.storage.writer import eagerly
 from serfd.subprocesses.command import Command, argv_of
-from serfd.subprocesses.process import last_lines
+from serfd.subprocesses.process import as_one_line, last_lines
 from serfd.toolkit.common_settings import common_settings
 from serfd.toolkit.file_digest import Digests, digests_in
 from serfd.toolkit.file_verdict import FileFacts, FileVerdict, judge
@@ -72,8 +72,7 @@ class _ProgramError(RenderError):
 
     def __init__(self, message: str, lines: Sequence[str]) -> None:
         super().__init__(message)
-        text = " | ".join(filter(None, map(str.strip, lines)))
-        self.output = text if len(text) <= OUTPUT_SHOWN_MAX else "…" + text[-OUTPUT_SHOWN_MAX:]
+        self.output = as_one_line(lines, OUTPUT_SHOWN_MAX)
 
 
 Render: TypeAlias = Callable[[Sequence[Member], Member, bytes | None], bytes]
@@ -228,6 +227,7 @@ class GeneratedFile:
         self._sharer = Sharer(
             lambda: argv_of(self._settings.reload),
             lambda: max(self._written_by, self._runs.begins_by + self._settings.check_timeout),
+            self._runs.hurry,
         )
         self._digests = Digests()
         self._digest: str | None = None

@@ -127,6 +127,15 @@ class Runs:
             self._changed_since = now
         self._schedule(max(0.0, min(self.wait, self._changed_since + self.wait_max - now)))
 
+    def hurry(self) -> None:
+        """Begin the run that `begins_by` announces now, or right after the one under way."""
+        now = self._agent.reactor.seconds()
+        latest = now + WAIT_MAX if self.is_running else now
+        if self.begins_by > latest:
+            # As if `wait_max` ended then, so that further changes do not postpone the run again.
+            self._changed_since = latest - self.wait_max
+            self._schedule(0)
+
     def repeat(self) -> None:
         """Run now, although nothing has changed."""
         self._schedule(0)

@@ -20,6 +20,8 @@ class Sharer(NamedTuple):
     """Returns its reload command, as a program with arguments."""
     written_by: Callable[[], float]
     """Returns the time by which it should be written and checked; a past time if it is not due."""
+    hurry: Callable[[], None]
+    """Has it written now, if it is only waiting for the members to stop changing."""
 
 
 @dataclass
@@ -38,16 +40,16 @@ class SharedReloads:
     """The generated files of one process; get it from `agent.shared`."""
 
     def __init__(self) -> None:
-        self._files: set[Sharer] = set()
+        self._files: dict[Sharer, None] = {}
         self._batches: dict[tuple[str, ...], _Batch] = {}
 
     def add(self, file: Sharer) -> None:
         """Let the reloads of other files wait for this one whenever it is due."""
-        self._files.add(file)
+        self._files[file] = None
 
     def remove(self, file: Sharer) -> None:
         """Forget a file that is stopping; a reload that it waits for begins at once."""
-        self._files.discard(file)
+        self._files.pop(file, None)
         for batch in self._batches.values():
             batch.changes.wake()
 
@@ -60,7 +62,9 @@ class SharedReloads:
     async def reload(
         self, file: Sharer, reactor: Any, run: Callable[[float], Awaitable[None]], timeout: float
     ) -> None:
-        """Reload for a file that has been written, once the other files that are due are too.
+        """Reload for a file that has been written, once the other changed files are too.
+
+        Those are written at once, so that a long `wait` of one file delays no other.
 
         The first of these files calls its `run` with the longest `timeout` of all, in seconds. All
         of them raise what that call raises.
@@ -74,7 +78,7 @@ class SharedReloads:
         batch = self._batches[command] = _Batch(Wakeup(reactor), timeout, {file})
         try:
             try:
-                while (left := self._time_left(command, batch, reactor.seconds())) > 0:
+                while (left := self._hurry_others(command, batch, reactor.seconds())) > 0:
                     await batch.changes.wait(left)
             finally:
                 del self._batches[command]
@@ -91,9 +95,13 @@ class SharedReloads:
             if not each.called:
                 each.callback(None)
 
-    def _time_left(self, command: tuple[str, ...], batch: _Batch, now: float) -> float:
-        """Return for how many seconds the batch may still wait for files that are due."""
-        if not batch.done <= self._files:
+    def _hurry_others(self, command: tuple[str, ...], batch: _Batch, now: float) -> float:
+        """Have the files that are due written; return the seconds that the batch may still wait."""
+        if not batch.done <= self._files.keys():
             return 0.0
-        others = (it for it in self._files - batch.done if tuple(it.command()) == command)
+        others = [
+            it for it in self._files if it not in batch.done and tuple(it.command()) == command
+        ]
+        for each in others:
+            each.hurry()
         return max((each.written_by() - now for each in others), default=0.0)

@@ -4,6 +4,7 @@ A reload command that succeeds proves little. HAProxy ignores a signal that come
 and no signal tells that the new configuration has failed to start.
 """
 
+import re
 from collections.abc import Callable
 from math import inf
 from typing import TYPE_CHECKING, NamedTuple
@@ -12,6 +13,7 @@ from twisted.internet.defer import CancelledError, Deferred, TimeoutError
 from twisted.internet.error import ConnectError
 
 from serfd.config.durations import Seconds
+from serfd.config.redaction import HIDDEN, redacted
 from serfd.host.plugin_agent import PluginAgent
 from serfd.http.exchange import Url, tls_context
 from serfd.http.fetch import Request, fetch
@@ -19,6 +21,7 @@ from serfd.limits import Backoff
 from serfd.net.timer import Timer
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.subprocesses.command import Command, argv_of
+from serfd.subprocesses.process import as_one_line, last_lines
 from serfd.toolkit.file_digest import BLANK, digests_in
 
 if TYPE_CHECKING:
@@ -33,6 +36,12 @@ RELOAD_AGAIN = Backoff(first=2.0, longest=600.0)
 because each reload may leave old workers behind."""
 OUTAGE_AFTER = Seconds(60.0)
 """Seconds after which it is an outage that a program uses another version of its file."""
+STDERR_SHOWN_MAX = 250
+"""Characters from the end of a failed command's standard error that `serfctl status` shows."""
+
+_PRINTED = "; it printed: "
+_CREDENTIALS = re.compile(r"""(?<![^\s'"])[^\s'":/]+:(?!//)\S*@""")
+"""Matches the user and the password of a URL that lacks its scheme."""
 
 
 class Question(NamedTuple):
@@ -154,7 +163,9 @@ class Verifier:
         try:
             shown = await self._ask(question)
         except _NoAnswerError as error:
-            self._why_silent = str(error)
+            # A new duration or time in the program's output is no news for the other members.
+            if _gist(why := str(error)) != _gist(self._why_silent):
+                self._why_silent = why
             if self._is_silent:
                 self._give_up()
             return []
@@ -202,7 +213,8 @@ class Verifier:
         self._list(problem)
 
     def _list(self, problem: NodeProblem | None) -> None:
-        if problem is not None and problem != self._problem.current:
+        before = self._problem.current
+        if problem is not None and (before is None or _headline(problem) != _headline(before)):
             self._agent.logger.warning("%s", problem.cause)
         self._problem.set(problem)
 
@@ -217,7 +229,7 @@ class Verifier:
         except TimeoutError:
             raise _NoAnswerError from None
         except (OSError, ValueError, ConnectError) as error:
-            raise _NoAnswerError(str(error)) from None
+            raise _NoAnswerError(_without_secrets(str(error))) from None
         if not (shown := digests_in(answer)):
             raise _NoAnswerError("the answer has no digest")
         return shown
@@ -237,5 +249,25 @@ class Verifier:
     async def _run(self, command: Command) -> bytes:
         result = await self._agent.run(argv_of(command), timeout=None)
         if result.status != 0:
-            raise _NoAnswerError(f"the command failed: {result.status_text}")
+            # Not the standard output, which may be a whole configuration with its secrets.
+            stderr = _without_secrets(result.stderr.decode("utf-8", "backslashreplace"))
+            output = as_one_line(last_lines(stderr.encode()), STDERR_SHOWN_MAX)
+            printed = _PRINTED + output if output else ""
+            raise _NoAnswerError(f"the command failed: {result.status_text}{printed}")
         return result.stdout
+
+
+def _without_secrets(text: str) -> str:
+    """Return an error as it may be shown. It quotes a URL that was taken for a program's name."""
+    return redacted(_CREDENTIALS.sub(f"{HIDDEN}@", text))
+
+
+def _gist(why: str) -> tuple[str, str]:
+    """Return why there is no answer, and what the program has printed apart from numbers."""
+    reason, _, output = why.partition(_PRINTED)
+    return reason, re.sub(r"\d+", "", output)
+
+
+def _headline(problem: NodeProblem) -> tuple[str, bool]:
+    """Return what must change for a problem to be logged again; the output may change often."""
+    return problem.cause.partition(_PRINTED)[0], problem.is_outage

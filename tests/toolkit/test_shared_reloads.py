@@ -55,6 +55,45 @@ def test_files_that_are_both_due_get_one_reload_after_both_are_written(cluster, 
     assert files.map.others == files.config.others == set()
 
 
+def test_a_file_with_a_long_wait_is_written_for_the_reload_of_another(cluster, tmp_path):
+    files = Files(cluster, tmp_path, wait=25, wait_max=120)
+    files.change("a")
+    cluster.run(1.51)
+    assert files.reloads == [["a", "a"]]
+    files.config.change("b")  # by itself, it still waits
+    cluster.run(25.9)
+    assert len(files.reloads) == 1
+    cluster.run(0.2)
+    assert files.reloads == [["a", "a"], ["b", "a"]]
+
+
+def test_a_file_with_a_long_wait_is_not_hurried_by_another_command(cluster, tmp_path):
+    files = Files(cluster, tmp_path, wait=25, wait_max=120, reload=("another",))
+    files.change("a")
+    cluster.run(20)
+    assert files.reloads == [["n1", "a"]]
+
+
+@pytest.mark.slow
+def test_no_reload_waits_for_the_next_attempt_of_a_file_with_a_long_wait(cluster, tmp_path):
+    files = Files(cluster, tmp_path, wait=100, wait_max=120)
+    files.check = lambda: succeed(exited(1))
+    files.change("a")
+    cluster.run(1)
+    files.map.settle("b")
+    assert files.reloads == [["n1", "a"], ["n1", "b"]]
+
+
+def test_a_file_with_a_long_wait_that_hangs_delays_a_reload_like_any_other(cluster, tmp_path):
+    files = Files(cluster, tmp_path, wait=25, wait_max=120)
+    files.check = lambda: deferLater(files.map.agent.reactor, 40, exited)
+    files.change("a")
+    cluster.run(11)
+    files.change("b")
+    cluster.run(15.6)
+    assert files.reloads == [["n1", "a"], ["n1", "b"]]
+
+
 def test_a_file_does_not_wait_for_one_that_is_not_due(cluster, tmp_path):
     files = Files(cluster, tmp_path)
     files.map.settle("a")
@@ -115,12 +154,14 @@ def test_a_failed_reload_is_a_problem_of_both_and_is_repeated_once_for_both(clus
 
 @pytest.mark.parametrize("name", ["map", "config"])
 def test_the_stop_of_either_file_ends_the_wait(cluster, tmp_path, name):
-    files = Files(cluster, tmp_path, wait=3)
+    files = Files(cluster, tmp_path)
     files.change("a")
-    cluster.run(1)
+    cluster.run(1)  # the check of `config` is under way
     stopped = Deferred.fromCoroutine(getattr(files, name).file.stop())
     cluster.run(0.1)
-    assert (stopped.called, files.reloads) == (True, [["n1", "a"]])
+    assert (stopped.called, files.reloads) == (name == "map", [["n1", "a"]])
+    cluster.run(0.5)
+    assert (stopped.called, files.reloads) == (True, [["n1", "a"], ["a", "a"]])
 
 
 def test_a_file_whose_shared_reload_is_aborted_reloads_by_itself(cluster, tmp_path):

@@ -1,12 +1,13 @@
 """The setting `verify` of generated files, with a program that loads its file as HAProxy does."""
 
 import re
-from itertools import pairwise
+from itertools import count, pairwise
 
 import pytest
 from twisted.internet.defer import Deferred, fail, succeed
 
-from serfd.hooks import FileSettings
+from serfd.config.redaction import remember_secrets
+from serfd.hooks import FileSettings, ProcessResult, Seconds
 from serfd.toolkit.file_digest import BLANK, digests_in
 from tests.toolkit.test_generated_file import Generated, exited, names
 
@@ -126,6 +127,58 @@ def test_a_new_version_gets_its_reload_repeated_soon_but_does_not_end_the_outage
     program.fails_to_start = False
     cluster.run(3)
     assert (program.is_current, program.problems) == (True, [])
+
+
+def fails_with(stderr):
+    return succeed(ProcessResult(1, b"password = in-the-configuration", stderr, False, Seconds(0)))
+
+
+def test_the_end_of_a_failing_commands_stderr_is_shown_without_secrets(cluster, program, caplog):
+    remember_secrets("n1", ["a-long-t0ken"])
+    stderr = b"x" * 900 + b"\nhttp://lb/?key=1234: a-long-t0ken is refused\n\x1b[0m\n"
+    program.answer = lambda: fails_with(stderr)
+    program.generated.settle("a")
+    cluster.run(11)
+    (problem,) = program.problems
+    assert "exit status 1; it printed: …xx" in problem.cause
+    assert problem.cause.endswith("http://lb/<hidden>: <hidden> is refused | \\x1b[0m")
+    assert problem.cause in caplog.text
+    assert "in-the-configuration" not in caplog.text
+
+
+def test_an_error_that_changes_with_each_question_does_not_fill_the_log(cluster, program, caplog):
+    numbers = count()
+    program.answer = lambda: fails_with(b"refused after %d ms" % next(numbers))
+    program.generated.settle("a")
+    cluster.run(11)
+    first = program.problems
+    cluster.run(10)
+    assert program.problems == first
+    program.answer = lambda: fails_with(b"no access")
+    cluster.run(3)
+    assert program.problems[0].cause.endswith("no access")
+    assert caplog.text.count("cannot verify") == 1
+
+
+@pytest.mark.parametrize(
+    "verify",
+    [
+        ("http://admin:pw123@127.0.0.1:9000/digest",),
+        ("http://admin:pw123/4@127.0.0.1:9000/digest",),
+        ("admin:pw123@127.0.0.1:9000/digest",),
+        "admin:pw123@127.0.0.1:9000/digest",
+    ],
+)
+def test_a_url_that_is_taken_for_a_program_does_not_show_its_password(
+    cluster, tmp_path, caplog, verify
+):
+    generated = Generated(cluster, tmp_path, with_digest, verify=verify)
+    del generated.agent.run  # real programs
+    generated.start()
+    cluster.run(11)
+    (problem,) = generated.agent.problems()
+    assert "<hidden>" in problem.cause
+    assert "pw123" not in problem.cause + caplog.text
 
 
 @pytest.mark.parametrize(
