@@ -17,6 +17,7 @@ from serfd.events import Instance, Member, Status
 from serfd.host.hook_calls import RetryLater
 from serfd.host.plugin_agent import PluginAgent
 from serfd.host.retries import pause_after
+from serfd.net.timer import Timer
 from serfd.ownership.one_caller import OneCaller
 from serfd.problems import NodeProblem, ProblemSet
 from serfd.text import is_printable
@@ -27,6 +28,9 @@ from serfd.toolkit.serial_calls import Ended, SerialCalls
 
 NAME_MAX = 128
 """Bytes of the name of what is kept in step, which travels in questions to the holder."""
+OVERDUE = 0.9
+"""The share of its `timeout` after which a call without `service` no longer holds up the drain of
+an instance. It is below 1, because a drain with the same timeout has begun before the call."""
 
 log = logging.getLogger("serfd.hooks.in_step")
 
@@ -84,7 +88,8 @@ def keep_in_step(
 
     A drain or a deploy waits until a call has succeeded with its change; with `all_members`, none
     does. Without `service`, a drain of an instance waits only while the function works: if it
-    fails, cannot start, has no holder or keeps its old list, the drain names it as unconfirmed.
+    fails, cannot start, has no holder, keeps its old list or has used nine tenths of `timeout`, the
+    drain names it as unconfirmed.
 
     Args:
         agent: the plugin's agent.
@@ -218,6 +223,8 @@ class InStep:
         self._is_closed = False
         self._runs = runs = Runs(agent, self._run, self._inputs)
         runs.subject = name
+        why = f"{self._label} has not ended within {OVERDUE * timeout:g} s"
+        self._overdue = Timer(agent.reactor, lambda: runs.progress.run_failed(why))
         self._lease: OneCaller | None = None
         if quorum is not None:
             self._lease = OneCaller(
@@ -298,11 +305,15 @@ class InStep:
     async def _run(self) -> float | None:
         if not self._is_caller:
             return None
+        if not self._service:
+            self._overdue.set(OVERDUE * self._timeout)
         attempt = defer.Deferred.fromCoroutine(self._attempt())
         try:
             ended = await attempt.addTimeout(self._timeout, self._agent.reactor)
         except defer.TimeoutError:
             ended = Ended(TimeoutError(f"it has not ended within {self._timeout:g} s"))
+        finally:
+            self._overdue.cancel()
         if self._is_closed:  # by the function itself
             return None
         if self._lease is not None:

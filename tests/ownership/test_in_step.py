@@ -471,6 +471,50 @@ def test_a_list_of_members_that_does_not_work_is_named_as_unconfirmed(
 
 
 @pytest.mark.parametrize("quorum", [None, QUORUM])
+def test_a_list_of_members_that_hangs_is_unconfirmed_before_the_drain_times_out(
+    web, outside, quorum
+):
+    web.load(outside.plugin(quorum=quorum), on=web.names if quorum else "n1")
+    web.run(15)
+    outside.takes = 1000
+    with web.errors_allowed():
+        drain = Drain(web, outside, "n2")
+        web.run(61)
+        outside.takes = 0
+        web.run(5)
+    assert drain.has_succeeded
+    assert drain.result.confirmed == ()
+    assert "update() has not ended within 54 s" in drain.result.unconfirmed[outside.caller]
+
+
+@pytest.mark.parametrize(
+    ("options", "instance", "timeout"),
+    [({"service": "web"}, "web", 60), ({}, "", 60), ({}, "web", 50)],
+    ids=["with a service", "the whole member", "a shorter drain"],
+)
+def test_other_drains_fail_if_the_function_hangs(web, outside, options, instance, timeout):
+    web.load(outside.plugin(**options))
+    outside.takes = 1000
+    with web.errors_allowed():
+        drain = Drain(web, outside, "n2", instance, timeout=timeout)
+        web.run(61)
+        outside.takes = 0
+        web.run(5)
+    assert isinstance(drain.result, DrainIncomplete)
+
+
+def test_a_call_that_ends_just_in_time_leaves_no_failure_behind(web, outside):
+    step = web.load(outside.plugin()).step
+    outside.takes = 57
+    step.refresh()
+    web.run(58)
+    outside.takes = 3
+    drain = Drain(web, outside, "n2")
+    web.run(10)
+    assert (drain.result.confirmed, drain.result.unconfirmed) == (("n1",), {})
+
+
+@pytest.mark.parametrize("quorum", [None, QUORUM])
 @pytest.mark.parametrize("was_removed", [False, True])
 def test_the_drain_of_a_critical_instance_waits_only_if_the_outside_may_have_it(
     web, outside, quorum, was_removed
