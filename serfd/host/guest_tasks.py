@@ -48,8 +48,19 @@ class _LikeStockTask(ABCMeta):
         return type.__subclasscheck__(StockTask if cls is Task else cls, subclass)
 
 
+def _of_runner(name: str) -> Any:
+    """Return a property of `Task` that a moved task reads from the task which runs its steps."""
+    stock = getattr(StockTask, name)
+    return property(lambda task: stock.__get__(getattr(task, "serfd_runner", task)))
+
+
 class Task(StockTask[Any], metaclass=_LikeStockTask):
     """`asyncio.Task` from the import of `GuestLoop` on; on other loops it is the stock one."""
+
+    # AnyIO reads these private attributes of the current task.
+    _loop = _of_runner("_loop")
+    _fut_waiter = _of_runner("_fut_waiter")
+    _must_cancel = _of_runner("_must_cancel")
 
     def __init__(self, coro: Any, *, loop: Any = None, **options: Any) -> None:
         loop = asyncio.get_event_loop() if loop is None else loop
@@ -108,6 +119,7 @@ def move_task(task: "asyncio.Task[Any]", guest: Guest, own: asyncio.AbstractEven
     if task.cancelling():
         runner.cancel()
     move_future(task, own)
+    task.serfd_runner = runner  # type: ignore[attr-defined]
     for method in ("cancel", "cancelling", "uncancel"):
         setattr(task, method, getattr(runner, method))
 
@@ -124,6 +136,9 @@ class _StepsAs(Coroutine[Any, Any, None]):
 
     def throw(self, *error: Any) -> Any:
         return self._step(self._inner.throw, *error)
+
+    def close(self) -> None:
+        self._inner.close()
 
     def __await__(self) -> Any:
         return self._inner.__await__()

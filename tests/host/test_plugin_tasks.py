@@ -229,6 +229,22 @@ def test_timeouts_and_task_groups_cancel_a_task_on_a_hooks_own_loop(run):
     assert (seen, cluster.stats().errors) == ([0, True], 0)
 
 
+def test_a_task_on_a_hooks_own_loop_has_the_private_state_that_anyio_reads(run):
+    _, seen = run("""
+        async def look():
+            seen.extend([waiting._loop is loop, waiting._fut_waiter is future])
+            asyncio.current_task().cancel()
+            seen.append(asyncio.current_task()._must_cancel)
+            future.set_result(None)
+        async def wait(): await future
+        loop = asyncio.new_event_loop()
+        future, waiting = loop.create_future(), asyncio.ensure_future(wait())
+        loop.run_until_complete(asyncio.gather(waiting, look(), return_exceptions=True))
+        loop.close()
+    """)
+    assert seen == [True, True, True]
+
+
 MAKERS = [
     "asyncio.Task(work(), loop=loop)",
     "asyncio.tasks.Task(work())",
