@@ -57,9 +57,10 @@ LIBRARY_TESTS = tests/checks tests/config tests/discovery tests/http tests/net t
 	tests/plugins/test_runner.py::test_a_crontab_entry_follows_the_clocks_of_its_time_zone
 PYTHON_TESTS = tests/host/child tests/http tests/net tests/subprocesses tests/client/test_aio.py \
 	tests/client/test_tls.py tests/ctl/test_invocation.py tests/host/test_hook_caller.py \
-	tests/host/test_plugin_tasks.py tests/host/test_watchdog.py tests/system/test_plugin_workers.py \
+	tests/host/interpreter tests/system/test_plugin_workers.py \
 	tests/system/test_plugin_logging.py tests/storage/test_outdated_files.py tests/testing/test_own_clock.py \
-	tests/test_aio.py tests/test_text.py tests/test_user_files.py
+	tests/test_aio.py tests/test_text.py tests/test_user_files.py \
+	tests/ctl/commands/test_plugin_try.py::test_no_line_has_the_secret_that_a_hook_or_its_thread_raises
 
 # .ci/run puts the programs here that Debian lacks, or that must not be installed.
 export PATH := $(PATH):/lib/systemd:$(CURDIR)/build/programs/bin:$(CURDIR)/build/resolved/lib/systemd:$(CURDIR)/build/resolved/usr/lib/systemd

@@ -29,8 +29,8 @@ from serfd.storage.writer import eagerly
 if TYPE_CHECKING:  # imported only by a daemon that has plugins
     from serfd.agent.mailbox import Journal
     from serfd.host.child.process import Spawn
-    from serfd.host.guest_loop import GuestLoop
     from serfd.host.host import PluginHost
+    from serfd.host.interpreter.guest_loop import GuestLoop
     from serfd.host.loader import LoadedPlugin
     from serfd.net.ports import Opener
 

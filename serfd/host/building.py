@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 from serfd.config.durations import Seconds
 from serfd.config.settings import TlsFiles
 from serfd.errors import ConfigError
-from serfd.host import origins, specs
+from serfd.host import specs
 from serfd.host.checking import (
     Definition,
     HostKeys,
@@ -26,11 +26,12 @@ from serfd.host.checking import (
 )
 from serfd.host.dead_hooks import dead_hooks
 from serfd.host.finding import Found, PluginFile, run_plugin_code
-from serfd.host.origins import Origin
+from serfd.host.interpreter import origins
+from serfd.host.interpreter.origins import Origin
+from serfd.host.interpreter.plugin_log import adopt_logger
+from serfd.host.interpreter.plugin_modules import forget_module
 from serfd.host.plugin_agent import PluginAgent
 from serfd.host.plugin_folders import outdated_modules
-from serfd.host.plugin_log import adopt_logger
-from serfd.host.plugin_modules import forget_module
 from serfd.host.specs import HOOKS, PROJECT
 from serfd.net.load_tls import import_tls
 

@@ -16,11 +16,12 @@ from msgspec import Struct, structs
 from serfd.config.load import OWN_TABLES
 from serfd.config.redaction import redacted
 from serfd.errors import ConfigError, UnavailableError
-from serfd.host import own_writes
 from serfd.host.checking import Definition, hook_options
 from serfd.host.dead_hooks import classes_with_hooks
 from serfd.host.drop_ins import INIT, PLUGIN_NAME, is_safe_name
 from serfd.host.installed_packages import may_have_entry_points
+from serfd.host.interpreter import own_writes
+from serfd.host.interpreter.plugin_modules import Source, offer_to_workers
 from serfd.host.other_writers import other_writers
 from serfd.host.plugin_folders import (
     Stamp,
@@ -30,7 +31,6 @@ from serfd.host.plugin_folders import (
     stamps_of,
     version_of,
 )
-from serfd.host.plugin_modules import Source, offer_to_workers
 from serfd.host.specs import HOOKS
 from serfd.installation import are_added_packages_outdated, install_command
 from serfd.text import nearest

@@ -15,13 +15,13 @@ from twisted.python.failure import Failure
 
 from serfd.agent.plugin_problems import stall_remedy
 from serfd.errors import ConfigError
-from serfd.host.attribution import Owner
 from serfd.host.building import LoadedPlugin
-from serfd.host.guest_loop import GuestLoop
 from serfd.host.hook_calls import DONE, HookCall, HookResult, Outcome, Tally, postponement
+from serfd.host.interpreter.attribution import Owner
+from serfd.host.interpreter.guest_loop import GuestLoop
+from serfd.host.interpreter.plugin_tasks import PluginTasks
+from serfd.host.interpreter.watchdog import BLOCKING_MAX, Interrupted, Watchdog
 from serfd.host.plugin_ports import PluginPorts
-from serfd.host.plugin_tasks import PluginTasks
-from serfd.host.watchdog import BLOCKING_MAX, Interrupted, Watchdog
 from serfd.http.messages import HttpAnswer
 from serfd.limits import LimitedLog
 from serfd.net.ports import Opener

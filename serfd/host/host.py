@@ -26,15 +26,15 @@ from serfd.errors import AnswerTooLong, CommandError, ConfigError, SerfdError
 from serfd.events import Event, Query, ServiceEvent
 from serfd.host.building import LoadedPlugin, in_call_order
 from serfd.host.first_tags import FirstTags
-from serfd.host.guest_loop import GuestLoop
 from serfd.host.hook_caller import Runtime
 from serfd.host.hook_calls import SERVICE_CHANGED, HookCall, HookResult, Outcome, call_for
-from serfd.host.leftovers import Leftovers
+from serfd.host.interpreter.guest_loop import GuestLoop
+from serfd.host.interpreter.leftovers import Leftovers
+from serfd.host.interpreter.watchdog import Watchdog
 from serfd.host.loader import without_waiting
 from serfd.host.reload_report import changes_between
 from serfd.host.resync.resyncs import Resyncs
 from serfd.host.runner import PluginRunner, PluginState
-from serfd.host.watchdog import Watchdog
 from serfd.http.messages import HttpAnswer, HttpRequest, problem
 from serfd.limits import LimitedLog, Shares
 from serfd.net.ports import Opener, PortOpener

@@ -28,9 +28,9 @@ from serfd.host.checking import (
 )
 from serfd.host.drop_ins import DropIns, Refusal
 from serfd.host.finding import Found, Places, PluginFile, UnsafeFile
+from serfd.host.interpreter.plugin_modules import forget_module
+from serfd.host.interpreter.watchdog import Watchdog, load_time
 from serfd.host.plugin_agent import PluginAgent
-from serfd.host.plugin_modules import forget_module
-from serfd.host.watchdog import Watchdog, load_time
 from serfd.package_files import bundled_plugins
 
 if TYPE_CHECKING:  # `host/child/` is imported only by a daemon that has such plugins

@@ -30,7 +30,7 @@ from serfd.events import Event, Instance, Member, ServiceEvent, Status
 from serfd.formats import ignored
 from serfd.gossip.leases.votes import Ballot, Vote
 from serfd.gossip.questions import Question
-from serfd.host.plugin_log import if_unawaited, logs_unawaited_failures
+from serfd.host.interpreter.plugin_log import if_unawaited, logs_unawaited_failures
 from serfd.host.plugin_ports import PluginPorts
 from serfd.host.plugin_topics import PluginTopics, Reply, name_on_the_wire
 from serfd.host.retries import Retries

@@ -12,7 +12,7 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import NamedTuple
 
-from serfd.host import own_writes
+from serfd.host.interpreter import own_writes
 from serfd.user_files import is_litter
 
 ENTRIES_MAX = 20_000

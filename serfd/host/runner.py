@@ -38,9 +38,9 @@ from serfd.host.hook_calls import (
     call_for,
     hook_of,
 )
+from serfd.host.interpreter.watchdog import STALL_SHOWN
 from serfd.host.log_readers import is_read
 from serfd.host.set_aside import set_aside
-from serfd.host.watchdog import STALL_SHOWN
 from serfd.limits import Backoff
 from serfd.metrics import Metrics
 from serfd.net.timer import Timer

@@ -8,7 +8,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from serfd.host.guest_loop import GuestLoop
+from serfd.host.interpreter.guest_loop import GuestLoop
 from serfd.net.timer import Timer
 
 PATIENCE = 1.0

@@ -12,9 +12,9 @@ from serfd.config.load import load as load_config
 from serfd.config.settings import Config
 from serfd.errors import ConfigError
 from serfd.host import drop_ins
-from serfd.host.attribution import Authors
+from serfd.host.interpreter.attribution import Authors
+from serfd.host.interpreter.watchdog import Watchdog
 from serfd.host.loader import load, load_again, prepare_all, without_waiting
-from serfd.host.watchdog import Watchdog
 
 NOBODY = 65534
 GOOD = "from serfd.hooks import hookimpl\n@hookimpl\ndef start(): pass\n"

@@ -7,7 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from serfd.host import loader, own_writes, plugin_folders
+from serfd.host import loader, plugin_folders
+from serfd.host.interpreter import own_writes
 from tests.host.hosting import start, turns
 
 CODE = """

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import wraps
 from typing import Any
 
-from serfd.host.guest_tasks import Guest, StockTask, move_future, move_task
+from serfd.host.interpreter.guest_tasks import Guest, StockTask, move_future, move_task
 
 _DEPTH_MAX = 4
 """Levels of arguments and lists that are searched, as in `wait_for(wait([task]), 5)`."""

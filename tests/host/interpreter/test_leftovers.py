@@ -11,8 +11,8 @@ from twisted.internet.task import Clock
 
 from serfd.config.durations import Seconds
 from serfd.host import host as host_module
-from serfd.host import origins
 from serfd.host.host import PluginHost
+from serfd.host.interpreter import origins
 from serfd.net.threads import ThreadPools
 from tests.host.hosting import outcome
 

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from functools import cache, wraps
 from typing import Any
 
-from serfd.host.attribution import callers, module_of
+from serfd.host.interpreter.attribution import callers, module_of
 from serfd.logs.others import Others
 from serfd.logs.setup import collect_all_fields
 

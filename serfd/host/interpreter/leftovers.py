@@ -15,12 +15,12 @@ from typing import Any, NamedTuple
 
 from twisted.internet.task import LoopingCall, deferLater
 
-from serfd.host import origins
-from serfd.host.attribution import callers, module_of
 from serfd.host.building import LoadedPlugin
-from serfd.host.left_timers import CANCELLED, LeftTimers
-from serfd.host.origins import Origin, origin_of
-from serfd.host.plugin_tasks import CLEANUP_TIME
+from serfd.host.interpreter import origins
+from serfd.host.interpreter.attribution import callers, module_of
+from serfd.host.interpreter.left_timers import CANCELLED, LeftTimers
+from serfd.host.interpreter.origins import Origin, origin_of
+from serfd.host.interpreter.plugin_tasks import CLEANUP_TIME
 from serfd.net.threads import pool_of
 from serfd.net.timer import Timer
 from serfd.problems import NodeProblem, ProblemSet, Report

@@ -18,7 +18,7 @@ from weakref import WeakSet
 
 from twisted.internet.task import LoopingCall
 
-from serfd.host.attribution import callers, module_of
+from serfd.host.interpreter.attribution import callers, module_of
 from serfd.net.threads import CURRENT_POOL
 
 _ATTRIBUTE = "_serfd_origin"

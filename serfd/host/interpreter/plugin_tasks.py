@@ -9,10 +9,10 @@ from typing import Any, NamedTuple, TypeVar
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.python.failure import Failure
 
-from serfd.host.attribution import OWNER, Owner
-from serfd.host.guest_loop import GuestLoop
-from serfd.host.guest_tasks import Steps, StockTask
 from serfd.host.hook_calls import HookCall
+from serfd.host.interpreter.attribution import OWNER, Owner
+from serfd.host.interpreter.guest_loop import GuestLoop
+from serfd.host.interpreter.guest_tasks import Steps, StockTask
 from serfd.net.threads import CURRENT_POOL
 
 T = TypeVar("T")

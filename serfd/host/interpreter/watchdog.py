@@ -32,9 +32,9 @@ from typing import ClassVar
 
 from serfd.config.durations import Seconds
 from serfd.errors import UnavailableError
-from serfd.host.attribution import Author, Authors, call_of, callers, module_of
 from serfd.host.hook_calls import HookCall
-from serfd.host.off_cpu import OffCpu, Reading
+from serfd.host.interpreter.attribution import Author, Authors, call_of, callers, module_of
+from serfd.host.interpreter.off_cpu import OffCpu, Reading
 
 BLOCKING_MAX = Seconds(0.1)
 """Seconds for which a plugin may hold the reactor before that counts as a stall."""
@@ -54,7 +54,7 @@ LOOK_INTERVAL = Seconds(BLOCKING_MAX / 2)
 such as a Twisted callback. The duration of such code is known only this precisely."""
 FRAMES_MAX = 8
 """The most stack frames that are logged for a plugin that blocks; the innermost are kept."""
-_HOST = os.path.dirname(__file__) + os.sep
+_HOST = os.path.dirname(os.path.dirname(__file__)) + os.sep
 
 _RETRY, _CLEANUP_TIME = 0.0005, 1.0
 """Seconds until the watchdog tries again to interrupt a blocking plugin: the first if serfd's own
@@ -65,8 +65,8 @@ _NOT_INTERRUPTED = ("serfd", "twisted", "logging", "bdb")
 _CALLERS = frozenset(
     f"serfd.host.{name}"
     for name in (
-        "hook_caller", "guest_loop", "guest_tasks", "plugin_ports",
-        "finding", "plugin_modules", "checking", "building",
+        "hook_caller", "interpreter.guest_loop", "interpreter.guest_tasks", "plugin_ports",
+        "finding", "interpreter.plugin_modules", "checking", "building",
     )
 )  # fmt: skip
 """The modules of serfd that call plugins' code, and are prepared for it to raise `Interrupted`."""
@@ -404,7 +404,7 @@ class Watchdog:
         for each in callers(frame):
             module = module_of(each)
             package = module.partition(".")[0]
-            if module == "serfd.host.nested_loops" and callee.startswith("asyncio."):
+            if module == "serfd.host.interpreter.nested_loops" and callee.startswith("asyncio."):
                 package = "asyncio"
             if module in _CALLERS:
                 return Interrupted if is_foreign else None

@@ -15,7 +15,7 @@ from twisted.internet import defer
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from serfd.host.attribution import OWNER
+from serfd.host.interpreter.attribution import OWNER
 
 T = TypeVar("T")
 

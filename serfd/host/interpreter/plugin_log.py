@@ -17,7 +17,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from serfd.config.redaction import redacted
-from serfd.host.ordinary_logging import OwnMessages, prepare_for_plugins
+from serfd.host.interpreter.ordinary_logging import OwnMessages, prepare_for_plugins
 from serfd.logs.others import Others
 
 C = TypeVar("C", bound=type)

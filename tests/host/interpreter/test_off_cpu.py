@@ -9,7 +9,7 @@ import time
 
 import pytest
 
-from serfd.host.off_cpu import OffCpu, Reading, seconds_between, seconds_lost
+from serfd.host.interpreter.off_cpu import OffCpu, Reading, seconds_between, seconds_lost
 
 BEFORE = Reading(at=10.0, on_cpu=1.0, queued=2.0, sleeps=5, continuations=0)
 
@@ -31,9 +31,9 @@ def test_what_counts_of_one_second(after, expected):
 
 STEPS = """
 import json, os, signal, subprocess, sys, time
-from serfd.host.attribution import Authors
+from serfd.host.interpreter.attribution import Authors
 from serfd.host.hook_calls import HookCall
-from serfd.host.watchdog import Watchdog
+from serfd.host.interpreter.watchdog import Watchdog
 
 dog, found = Watchdog(Authors()), []
 for _ in range(3):

@@ -17,10 +17,17 @@ from typing import Any, NamedTuple, TypeVar
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
-from serfd.host import nested_loops
-from serfd.host.attribution import OWNER, Authors, Owner, call_of
-from serfd.host.guest_tasks import Guest, Steps, StockTask, Task, moved_to, replace_stock_task
-from serfd.host.watchdog import Interrupted
+from serfd.host.interpreter import nested_loops
+from serfd.host.interpreter.attribution import OWNER, Authors, Owner, call_of
+from serfd.host.interpreter.guest_tasks import (
+    Guest,
+    Steps,
+    StockTask,
+    Task,
+    moved_to,
+    replace_stock_task,
+)
+from serfd.host.interpreter.watchdog import Interrupted
 from serfd.net.threads import Executors
 
 T = TypeVar("T")

@@ -12,11 +12,11 @@ import pytest
 from serfd.config.durations import Seconds
 from serfd.config.settings import Config
 from serfd.errors import UnavailableError
-from serfd.host.attribution import Authors
 from serfd.host.hook_calls import HookCall
 from serfd.host.host import PluginHost
+from serfd.host.interpreter.attribution import Authors
+from serfd.host.interpreter.watchdog import Watchdog
 from serfd.host.loader import load
-from serfd.host.watchdog import Watchdog
 from tests.host.hosting import start, stats, turns
 
 CALL = HookCall("start")

@@ -18,7 +18,7 @@ from twisted.internet.base import DelayedCall
 from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall
 
-from serfd.host import origins
+from serfd.host.interpreter import origins
 
 LOOK_INTERVAL = 1.0
 """Seconds between two looks at the timers, for as long as one is pending or may start again."""

@@ -1,0 +1,1 @@
+"""Shares one Python interpreter with the code of plugins."""
