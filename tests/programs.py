@@ -14,6 +14,7 @@ PACKAGES = {
     "ip": "iproute2",
     "man": "man-db",
     "musl-gcc": "musl-tools",
+    "named": "bind9",
     "nft": "nftables",
     "nginx": "nginx-light",
     "pkaction": "polkitd",

@@ -30,7 +30,7 @@ smartquotes = False
 nitpicky = True
 root_doc = HOME
 # Pygments does not know these languages; forges do.
-lexers.update(dict.fromkeys(("dnsmasq", "haproxy", "unbound"), TextLexer()))
+lexers.update(dict.fromkeys(("dnsmasq", "haproxy", "named", "unbound"), TextLexer()))
 
 
 def linked_files():

@@ -148,6 +148,20 @@ def unbound(machine: Machine) -> AbstractContextManager[None]:
     return machine.start(require("unbound"), "-d", "-c", "/run/unbound.conf")
 
 
+def bind(machine: Machine, domain: str = "serf.internal") -> AbstractContextManager[None]:
+    """It validates, as Debian's does. The network's server has no signatures for `test` either."""
+    machine.use("127.0.0.1")
+    options = changed(recipe("/etc/bind/named.conf.options"), {"{ ": '{ "test"; '})
+    zones = changed(recipe("/etc/bind/named.conf.local"), {"serf.internal": domain})
+    machine.write(
+        "/run/named.conf",
+        f'options {{ directory "/run"; pid-file none; dnssec-validation auto; {options}\n'
+        f"listen-on {{ 127.0.0.1; }}; listen-on-v6 {{ none; }};\n"
+        f"forward only; forwarders {{ {SITE}; }}; }};\ncontrols {{ }};\n{zones}",
+    )
+    return machine.start(require("named"), "-g", "-n", "1", "-c", "/run/named.conf")
+
+
 def systemd_resolved(machine: Machine) -> AbstractContextManager[None]:
     """The network's server belongs to the interface, as systemd-networkd would have noted it."""
     program = require("systemd-resolved")
@@ -166,7 +180,7 @@ def port_53(machine: Machine) -> AbstractContextManager[None]:
     return nullcontext()
 
 
-@pytest.mark.parametrize("resolver", [dnsmasq, unbound, systemd_resolved, port_53])
+@pytest.mark.parametrize("resolver", [dnsmasq, unbound, bind, systemd_resolved, port_53])
 def test_programs_find_all_names(
     machine: Machine, resolver: Callable[[Machine], AbstractContextManager[None]]
 ) -> None:
@@ -177,6 +191,16 @@ def test_programs_find_all_names(
             assert machine.find(library, *EXPECTED) == EXPECTED, library
             found = machine.find(library, large)[large]
             assert (len(found), found <= LARGE) == (16, True), library
+
+
+@pytest.mark.parametrize(
+    ("domain", "status"), [("serf.internal", "NOERROR"), ("service.serf.internal", "SERVFAIL")]
+)
+def test_bind_needs_the_whole_domain(machine: Machine, domain: str, status: str) -> None:
+    name = "near.service.serf.internal"
+    with bind(machine, domain):
+        machine.wait_for(name)
+        assert f"status: {status}" in machine.host.run(require("dig"), "@127.0.0.1", name, "AAAA")
 
 
 def test_a_resolver_that_is_its_own_recursor_is_named_in_the_status(machine: Machine) -> None:
