@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 
 from serfd.checks import dns
 from serfd.checks.plan import import_grpc, parse_address, parse_grpc, parse_statuses, request_of
-from serfd.checks.verdict import Finding, Health, one_line
+from serfd.checks.verdict import Finding, Health, SilentWarning, one_line
 from serfd.config.checks import CheckSettings
 from serfd.http.exchange import tls_context
 from serfd.http.fetch import Request, fetch
@@ -95,8 +95,8 @@ class Check:
 
     def _conclude(self, outcome: Finding | Failure, unfinished: list[Response]) -> Finding:
         if not isinstance(outcome, Failure):
-            health, note = outcome
-        elif not outcome.check(TimeoutError):
+            return outcome._replace(note=one_line(outcome.note))
+        if not outcome.check(TimeoutError):
             _ = outcome.trap(OSError, ValueError, ConnectError, CannotListenError)
             health, note = Health.CRITICAL, str(outcome.value)
         elif unfinished:
@@ -240,6 +240,8 @@ class _SharedContext:
 def judge_command(result: ProcessResult) -> Finding:
     """Return what the exit status of a program means, in the convention of Nagios."""
     note = output_of(result)
+    if result.status == Health.WARNING and not result.stdout.strip():
+        return SilentWarning(Health.WARNING, note)
     if result.status in (Health.PASSING, Health.WARNING):
         return Finding(Health(result.status), note)
     if result.status == Health.CRITICAL:

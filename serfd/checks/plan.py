@@ -90,6 +90,15 @@ class CheckPlan(NamedTuple):
             )
 
 
+def target_of(check: CheckSettings) -> tuple[str, int] | None:
+    """Return the host and the port to which an HTTP, TCP or gRPC check connects; else None."""
+    if check.http:
+        url = Url.parse(check.http)
+        return url.host, url.port
+    server = check.tcp or check.grpc.partition("/")[0]
+    return parse_address("server", server) if server else None
+
+
 def request_of(check: CheckSettings) -> Request:
     """Return the request of an HTTP check. Raises ValueError."""
     try:

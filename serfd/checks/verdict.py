@@ -57,6 +57,14 @@ class Finding(NamedTuple):
     """What was found, one line."""
 
 
+class SilentWarning(Finding):
+    """The warning of a command that has exited with 1, and printed nothing on standard output.
+
+    A Nagios plugin always prints a line. `pidof` and keepalived's scripts do not, and mean by 1
+    that a program is gone.
+    """
+
+
 class Verdict:
     """The status of a check."""
 
@@ -64,6 +72,8 @@ class Verdict:
         self.health: Health | None = None
         """None before the first result, which decides alone."""
         self.latest = Finding(Health.CRITICAL, "no result yet")
+        self.confirmed = self.latest
+        """The latest result that has agreed with the status."""
         self._streak = 0
         """How many of the last results were worse than the status; if negative, better."""
 
@@ -89,6 +99,8 @@ class Verdict:
         if self._streak >= failures or self._streak <= -successes:
             self.health = finding.health
             self._streak = 0
+        if finding.health == self.health:
+            self.confirmed = finding
 
 
 def one_line(text: str) -> str:

@@ -20,6 +20,7 @@ from serfd.agent.joining import ClusterJoin
 from serfd.agent.problem_list import loopback_problem, stream_problem
 from serfd.config.settings import GossipConfig
 from serfd.doctor.findings import Here, findings, untested
+from serfd.doctor.listening import checked_at_loopback, try_announced_address
 from serfd.doctor.visit import Visit
 from serfd.effects import Address
 from serfd.errors import CommandError, UnavailableError
@@ -95,6 +96,7 @@ class Doctor:
         try:
             await deferLater(agent.reactor, 0)  # the caller is not ready for progress yet
             tests = [self._test_seed(*seed, seeds, progress) for seed in self._join.seeds()]
+            tests += [try_announced_address(agent.reactor, it) for it in checked_at_loopback(agent)]
             results = await _all([self._visit(visits, progress, is_thorough=True), *tests])
         finally:
             self._running -= 1

@@ -73,6 +73,8 @@ class Candidates:
         self._failed: set[str] = set()
         self._ailing: set[str] = set()
         """Those whose health is `AILING`. A change matters for what the holder reports."""
+        self._warning: set[str] = set()
+        """Those whose health is a warning, which matters in the same way."""
         self._in_maintenance: set[str] = set()
         self._tagged: dict[str, frozenset[str]] = {}
         """The candidates that have tags about ownership, with the names of those tags."""
@@ -289,7 +291,8 @@ class Candidates:
                 self._outdated()
 
     def _groups(self) -> Iterable[set[str]]:
-        return self._alive, self._unwell, self._failed, self._ailing, self._in_maintenance
+        by_health = self._ailing, self._warning, self._in_maintenance
+        return self._alive, self._unwell, self._failed, *by_health
 
     def _facts(self, name: str) -> object:
         groups = [name in group for group in self._groups()]
@@ -312,6 +315,8 @@ class Candidates:
             self._unwell.add(name)
         if health_in(member.tags) in AILING:
             self._ailing.add(name)
+        if health_in(member.tags) == "warning":
+            self._warning.add(name)
         if health_in(member.tags) == "maint":
             self._in_maintenance.add(name)
         if member.status is Status.FAILED:

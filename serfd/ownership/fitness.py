@@ -1,9 +1,10 @@
 """`Fitness`: whether this node would serve a resource, judged by its checks and its starts."""
 
 import math
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 
 from serfd.checks.verdict import Health
+from serfd.events import Member, health_in
 from serfd.host.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
 from serfd.ownership.candidates import AILING, HEALTH
@@ -72,6 +73,8 @@ class Fitness:
         """For each requirement, whether it passes; None before its first result."""
         self._unknown: list[str] = []
         """The requirements that name nothing on this node."""
+        self._silent_check = ""
+        """A required check that passes only by exiting with 1 in silence; empty if none does."""
         self._unfollow: Callable[[], None] = lambda: None
         self._problem = ProblemSlot(agent.report_problem)
         if requires:
@@ -124,15 +127,31 @@ class Fitness:
             cause = f"{what} stays on {me}, which is critical, although {healthy} is healthy"
             remedy = "name the checks that it needs in `requires`, or use serfctl owner -move"
             problem = NodeProblem("owner", cause, remedy, subject=what)
+        elif is_held and self._silent_check and (passing := self._passing(view, strangers)):
+            cause = (
+                f"{what} stays on {me}, where the required check {self._silent_check!r} exits with "
+                f"1, which is only a warning, although {passing} is passing"
+            )
+            remedy = "if that status means that the program is gone, add `|| exit 2` to the command"
+            problem = NodeProblem("owner", cause, remedy, subject=what)
         self._problem.set(problem)
 
     def _healthier(self, view: View, strangers: Collection[str]) -> str:
         """Return a healthy candidate that could take over, if this node is critical."""
         if self._agent.tags.get(HEALTH) != Health.CRITICAL.text:
             return ""
+        able = self._able(view, strangers)
+        return next((it.name for it in able if it.tags.get(HEALTH) not in AILING), "")
+
+    def _passing(self, view: View, strangers: Collection[str]) -> str:
+        """Return a candidate that could take over, and that has not even a warning."""
+        able = self._able(view, strangers)
+        return next((it.name for it in able if health_in(it.tags) == Health.PASSING), "")
+
+    def _able(self, view: View, strangers: Collection[str]) -> Iterator[Member]:
+        """Return the other candidates that could take over."""
         able = (name for name in view.order if name not in view.unfit and name not in strangers)
-        members = (self._agent.member(name) for name in able)
-        return next((it.name for it in members if it and it.tags.get(HEALTH) not in AILING), "")
+        return filter(None, (self._agent.member(it) for it in able if it != self._agent.name))
 
     def _follow_checks(self) -> None:
         unfollow = self._agent.registry.follow_checks(self._checks_changed)
@@ -140,9 +159,9 @@ class Fitness:
         self._checks_changed()
 
     def _checks_changed(self) -> None:
-        before = dict(self._passes), self._unknown
+        before = dict(self._passes), self._unknown, self._silent_check
         self._read_checks()
-        if (self._passes, self._unknown) == before:
+        if (self._passes, self._unknown, self._silent_check) == before:
             return
         for name, passes in self._passes.items():
             if passes is False and before[0][name]:
@@ -160,3 +179,5 @@ class Fitness:
                 passes = None if self._passes[name] is None else False
             if passes is not None:
                 self._passes[name] = passes
+        silent = map(self._agent.registry.silent_warning, self._passes)
+        self._silent_check = next(filter(None, silent), "")

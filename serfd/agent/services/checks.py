@@ -17,7 +17,7 @@ from serfd.agent.services.maintenance import Maintenance
 from serfd.agent.services.node_checks import NodeChecks
 from serfd.agent.services.node_health import MAINTENANCE, NodeHealth
 from serfd.agent.services.registrations import Registrations
-from serfd.checks.verdict import Health, one_line
+from serfd.checks.verdict import Health, SilentWarning, one_line
 from serfd.errors import CommandError
 from serfd.events import Query, Service
 
@@ -280,6 +280,28 @@ class Checks:
             return None
         raise LookupError(f"this node has no check or service {one_line(name)!r}")
 
+    def passing_targets(self) -> list[tuple[str, str, int]]:
+        """Answer `Registry.passing_targets`."""
+        from serfd.checks.plan import target_of  # not at the start: it loads the HTTP client
+
+        return [
+            (instance, *target)
+            for check, (instance, _, plan) in self._defined.items()
+            if self.statuses[check] is Health.PASSING and (target := target_of(plan.check))
+        ]
+
+    def silent_warning(self, name: str, instances: Sequence[Service]) -> str:
+        """Answer `Registry.silent_warning`; `instances` are those with that id or name."""
+        all_rounds = self._rounds, *(each.rounds for each in self._of_plugins.values())
+        named = [(it, name) for it in all_rounds if it is not None and name in it.verdicts]
+        if not any(each.health == Health.PASSING for each in instances):
+            named += self._checks_of(each.id for each in instances)
+        for rounds, check in named:
+            verdict = rounds.verdicts[check]
+            if verdict.health is Health.WARNING and isinstance(verdict.confirmed, SilentWarning):
+                return check
+        return ""
+
     def answer(self, query: Query) -> bytes:
         """Answer `_checks` with the checks that do not pass; the payload may name an instance."""
         wanted = query.payload.decode(errors="replace")
@@ -357,8 +379,12 @@ class Checks:
         if self._status(check) is not self.statuses.get(check):
             self._outdated[check] = None
             self._announce()
-        elif is_first or self._maintenance.ending():
+        elif is_first or self._maintenance.ending() or self._is_warning_command(check):
             self._announce()
+
+    def _is_warning_command(self, check: str) -> bool:
+        """Each result of such a check may change the answer of `silent_warning`."""
+        return bool(self._defined[check].settings.command) and self._status(check) is Health.WARNING
 
     def _plan_removals(self) -> None:
         due: set[tuple[str, float]] = {

@@ -296,8 +296,16 @@ class Registry:
         """
         return self._checks.passes(name, [it for it in self._published if name in (it.id, it.name)])
 
+    def silent_warning(self, name: str) -> str:
+        """Return the id of a check that lets `name` pass with a `SilentWarning`; else empty."""
+        instances = [it for it in self._published if name in (it.id, it.name)]
+        return self._checks.silent_warning(name, instances)
+
     def follow_checks(self, listener: Callable[[], object]) -> Callable[[], None]:
-        """Call `listener` whenever `passes` may have changed, until the result is called."""
+        """Call `listener` whenever `passes` or `silent_warning` may have changed.
+
+        Calling the result ends that.
+        """
         return self._check_listeners.add(listener)
 
     def need_health_tag(self) -> Callable[[], None]:
@@ -323,6 +331,12 @@ class Registry:
         """
         if not self._is_past_start:
             self._returns.expected_providers.add(plugin)
+
+    # For the doctor.
+
+    def passing_targets(self) -> list[tuple[str, str, int]]:
+        """Return the instance's id, the host and the port of each passing check that connects."""
+        return self._checks.passing_targets()
 
     # For the daemon, and for plugins written for 0.3.0.
 

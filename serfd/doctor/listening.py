@@ -1,0 +1,57 @@
+"""Finds instances that pass their checks at a loopback address, but that no client can reach."""
+
+from ipaddress import ip_address
+from typing import Any
+
+from twisted.internet.defer import Deferred, TimeoutError
+from twisted.internet.error import ConnectError, ConnectionRefusedError
+
+from serfd.address import unmap_host
+from serfd.agent.agent import Agent
+from serfd.events import Instance
+from serfd.net.dial import dial
+from serfd.problems import NodeProblem
+
+CONNECT_TIMEOUT = 3.0
+"""Seconds after which a connection to an instance's announced address is given up."""
+
+
+def checked_at_loopback(agent: Agent) -> list[Instance]:
+    """Return the instances that are announced elsewhere than at the loopback port that passes."""
+    member = agent.member(agent.name)
+    assert member is not None
+    local = {
+        (it, port) for it, host, port in agent.registry.passing_targets() if _is_loopback(host)
+    }
+    found = (Instance(member, each) for each in member.services if (each.id, each.port) in local)
+    return [each for each in found if not _is_loopback(each.host)]
+
+
+async def try_announced_address(reactor: Any, instance: Instance) -> list[NodeProblem]:
+    """Return a warning if the instance's announced address refuses connections.
+
+    Other failures prove nothing: many routers do not send a host's own connection back to it.
+    """
+    name, port = instance.service.id, instance.service.port
+    connecting = Deferred.fromCoroutine(dial(reactor, instance.host, port))
+    try:
+        (await connecting.addTimeout(CONNECT_TIMEOUT, reactor)).close()
+    except ConnectionRefusedError:
+        cause = (
+            f"the check of {name} passes at a loopback address, but its announced address "
+            f"{instance.address} refuses connections"
+        )
+        remedy = 'let the program listen there, and check it there, as with http = "/health"'
+        return [NodeProblem("loopback", cause, remedy, nodes=(instance.member.name,), subject=name)]
+    except (ConnectError, TimeoutError, OSError, ValueError):
+        pass
+    return []
+
+
+def _is_loopback(host: str) -> bool:
+    """Whether connections to this host stay on loopback, as those to `0.0.0.0` do too."""
+    try:
+        ip = ip_address(unmap_host(host))
+    except ValueError:
+        return host.lower().rstrip(".").rpartition(".")[2] == "localhost"
+    return ip.is_loopback or ip.is_unspecified
