@@ -44,6 +44,10 @@ class ThingSettings(ResourceSettings, frozen=True, kw_only=True):
     unit: str = ""
     """A systemd unit, which is started on the holder and stopped on all others."""
 
+    check: str | tuple[str, ...] = ()
+    """A program that runs on the holder every 10 s. After three failures in a row, the resource is
+    started again."""
+
     def __post_init__(self) -> None:
         """Check the values that types cannot describe."""
         super().__post_init__()
@@ -84,7 +88,7 @@ class Plugin:
         for name, thing in settings.things.items():
             for verb in ("start", "stop") if thing.unit else ():
                 needs.run(("systemctl", verb, thing.unit), f"{verb}s the unit of {name}")
-            for command in (thing.gained, thing.lost, thing.rank):
+            for command in (thing.gained, thing.lost, thing.rank, thing.check):
                 needs.run(command, f"runs a program of {name}")
 
     @hookimpl
@@ -140,6 +144,9 @@ class Thing:
         self.holder = self.resource.holder(
             name, take=self._take, release=self._release, changed=self._changed
         )
+        self._tell_supervision = self.resource.supervise(
+            settings.check, take=self._take, failed_unit=self._failed_unit
+        )
 
     async def settled(self) -> None:
         """Wait until no program is running for the resource."""
@@ -162,7 +169,7 @@ class Thing:
             await self._systemctl("start")
         except HolderError:
             # A second attempt might run a backup again that has just ended.
-            if not await self._is_starting():
+            if await self._unit_state() != "activating":
                 raise
         await self.holder.run(self.settings.gained)
 
@@ -177,13 +184,20 @@ class Thing:
         if unit := self.settings.unit:
             await self.holder.run(("systemctl", "--no-ask-password", verb, unit))
 
-    async def _is_starting(self) -> bool:
+    async def _failed_unit(self) -> str:
+        unit = self.settings.unit
+        return unit if unit and await self._unit_state() == "failed" else ""
+
+    async def _unit_state(self) -> str:
+        """Return what `systemctl is-active` prints for the unit; empty if it cannot be run."""
         argv = ("systemctl", "is-active", self.settings.unit)
         try:
             result = await self._agent.run(argv, timeout=self.settings.timeout)
         except OSError:
-            return False
-        return result.stdout == b"activating\n"
+            return ""
+        return result.stdout.decode(errors="replace").strip()
 
     def _changed(self) -> None:
         self._agent.metrics.gauge(f"held.{self._name}", float(self.holder.is_held is True))
+        if self.settings.unit or self.settings.check:
+            self._tell_supervision()

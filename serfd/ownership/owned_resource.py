@@ -19,12 +19,13 @@ from serfd.host.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
 from serfd.ownership.fitness import Fitness
 from serfd.ownership.groups import Groups, NoLeaderError
-from serfd.ownership.holder import RETRY_MAX, Holder, OwnedSettings
+from serfd.ownership.holder import LOOK_INTERVAL, RETRY_MAX, Holder, OwnedSettings
 from serfd.ownership.lease_problems import subject_of
 from serfd.ownership.protocol.values import STEPS, View
 from serfd.ownership.restarts import RestartWait
 from serfd.ownership.scores import Scores
 from serfd.ownership.splits import Splits
+from serfd.ownership.supervision import Supervision
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.subprocesses.command import Command
 from serfd.toolkit.common_settings import common_settings
@@ -162,6 +163,7 @@ class OwnedResource:
         self._holders: list[Holder] = []
         self._reported: bool | None = None
         self._is_fit: bool | None = None
+        self._supervision: Supervision | None = None
         self._has_told_fitness = False
         self._groups: Groups[OwnedResource] = agent.shared(Groups)
         self._followed: OwnedResource | None = None
@@ -235,6 +237,31 @@ class OwnedResource:
         for holder in self._holders:
             await holder.settled()
 
+    # For the plugin `owner`.
+
+    def supervise(
+        self,
+        check: Command,
+        *,
+        take: Callable[[], Awaitable[object]],
+        failed_unit: Callable[[], Awaitable[str]],
+    ) -> Callable[[], None]:
+        """Test the resource while its only holder has it, as `Supervision` describes.
+
+        Call the result whenever that holder's `is_held` has changed.
+        """
+        self._supervision = Supervision(
+            self._agent,
+            self.name,
+            self._holders[0],
+            check=check,
+            timeout=self._settings.timeout,
+            restart=partial(self._restart_when_granted, take),
+            failed_unit=failed_unit,
+            changed=self._update,
+        )
+        return self._supervision.holder_changed
+
     # What is known.
 
     def _leader(self) -> "OwnedResource":
@@ -259,6 +286,9 @@ class OwnedResource:
 
     def _has_started(self) -> bool:
         return self._may_run() and all(holder.is_held for holder in self._holders)
+
+    def _is_working(self) -> bool | None:
+        return True if self._supervision is None else self._supervision.is_working
 
     def _is_running(self) -> bool:
         is_own = bool(self._reported) or any(holder.is_running for holder in self._holders)
@@ -431,10 +461,11 @@ class OwnedResource:
 
     def _judge_fitness(self) -> None:
         fitness, lease, parts = self._fitness, self._lease, self._parts()
+        has_failed_start = any(it.has_failed_start for part in parts for it in part._holders)
         fitness.note_start(
             is_held=lease.is_held,
-            has_started=all(part._has_started() for part in parts),
-            has_failed=any(it.has_failed_start for part in parts for it in part._holders),
+            has_started=all(part._has_started() and part._is_working() for part in parts),
+            has_failed=has_failed_start or any(part._is_working() is False for part in parts),
         )
         fitness.report(lease.view, is_held=lease.is_held, strangers=lease.strangers)
         # A node that has given up must not take the resource from one on which it works.
@@ -447,6 +478,19 @@ class OwnedResource:
         if known or self._has_told_fitness:
             self._has_told_fitness = True
             self.owners.set_fit(self.name, is_fit=bool(self.follows) or all(known))
+
+    async def _restart_when_granted(self, take: Callable[[], Awaitable[object]]) -> None:
+        """Start the resource again, once the voters know that it is starting.
+
+        Suppose that n1 is cut off, and begins a slow `gained`. The voters have only its short
+        request, so they would let n2 start before n1 has got to `lost`.
+        """
+        since = self._agent.reactor.seconds()
+        while self.is_wanted:
+            if not self._lease.terms.quorum or self._lease.is_confirmed(since):
+                await take()
+                return
+            await self._agent.sleep(LOOK_INTERVAL)
 
     def _look_for_split(self, splits: Splits) -> None:
         if splits is not self._splits:

@@ -9,6 +9,7 @@ from serfd.config.settings import Config
 from serfd.hooks import ConfigError, Holder, HolderError, OwnedSettings, Status, Trust, hookimpl
 from serfd.ownership.protocol.knowledge import Knowledge
 from serfd.sim.cluster import Cluster
+from tests.plugins.agents import agent_in
 from tests.plugins.http_clients import TOKENS, get
 from tests.sim.clusters import seeds
 
@@ -115,10 +116,23 @@ def test_a_unit_that_is_still_starting_is_not_started_again(serf_cluster, system
     cluster = serf_cluster(1)
     cluster.load("owner", things={"backup": {"unit": "backup.service", "settle": "0s"}})
     cluster.run(100)
-    assert systemctl.read_text().splitlines() == [
-        "--no-ask-password start backup.service", "is-active backup.service",
-    ]  # fmt: skip
+    calls = [it for it in systemctl.read_text().splitlines() if it != "is-active backup.service"]
+    assert calls == ["--no-ask-password start backup.service"]
     assert "backup: taken" in cluster.log
+
+
+def test_a_unit_that_has_failed_is_a_warning_but_is_not_started_again(serf_cluster, systemctl):
+    program, state = systemctl.with_name("systemctl"), systemctl.with_name("state")
+    program.write_text(f"{program.read_text()}[ $1 != is-active ] || {{ cat {state}; exit 3; }}\n")
+    cluster = serf_cluster(1)
+    cluster.load("owner", things={"backup": {"unit": "backup.service", "settle": "0s"}})
+    agent = agent_in(cluster)
+    failed = ("owner backup is held, but its unit backup.service has failed", False)
+    for text, expected in (("inactive", []), ("failed", [failed]), ("activating", [])):
+        state.write_text(f"{text}\n")
+        cluster.run(11)
+        assert [(it.cause, it.is_outage) for it in agent.problems()] == expected
+    assert systemctl.read_text().count("start") == 1
 
 
 def test_the_state_is_shown_by_a_query_http_and_a_gauge(serf_cluster):
