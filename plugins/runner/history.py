@@ -52,6 +52,10 @@ class KeptRuns:
         """Return the JSON of a run's record, or None if there is none. Raises OSError."""
         return await self._disk.run(self._agent.in_thread, self._files.read, run)
 
+    def file_of(self, run: str) -> Path:
+        """Return the path of the file that has a run's result and output."""
+        return self._files.file_of(run)
+
     def _report_hanging(self, why: str) -> None:
         cause = f"cannot keep the output of jobs in {self._directory}: {why}"
         self._problem.set(NodeProblem("file", cause, "check that disk") if why else None)
@@ -71,16 +75,20 @@ class History:
         """
         with self._writing:
             self._directory.mkdir(mode=0o700, exist_ok=True)
-            write_atomically(file := self._file(record.id), msgspec.json.encode(record))
+            write_atomically(file := self.file_of(record.id), msgspec.json.encode(record))
             with suppress(FileNotFoundError):  # the plugin from before a reload deletes them too
                 self._delete_old(now=file.stat().st_mtime)
 
     def read(self, run: str) -> bytes | None:
         """Return the stored JSON record of the run with the valid id `run`, or None."""
         try:
-            return self._file(run).read_bytes()
+            return self.file_of(run).read_bytes()
         except FileNotFoundError:
             return None
+
+    def file_of(self, run: str) -> Path:
+        """Return the path of a run's file, without touching the disk."""
+        return self._directory / f"{run}.json"
 
     def _delete_old(self, now: float) -> None:
         ages = [(now - file.stat().st_mtime, file) for file in self._directory.iterdir()]
@@ -89,6 +97,3 @@ class History:
         for place, (age, file) in enumerate(ages):
             if place >= RUNS_MAX or age > DAYS_MAX * 86_400:
                 file.unlink()
-
-    def _file(self, run: str) -> Path:
-        return self._directory / f"{run}.json"

@@ -236,6 +236,11 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         """The program and its arguments, with `{NAME}` not yet replaced."""
         return self.command or ("systemctl", "start", "--", self.unit)
 
+    @property
+    def unit_pattern(self) -> str:
+        """The name of the unit with `*` in place of each argument, since those can be secret."""
+        return _PLACE.sub("*", self.unit)
+
     def argv(self, values: Mapping[str, str]) -> list[str]:
         """Return the program and its arguments. Raises Refused if a value is not allowed."""
         if wrong := sorted(values.keys() ^ self.arguments.keys()):

@@ -2,12 +2,15 @@
 
 import json
 import re
+from pathlib import Path
 
 import pytest
+from twisted.internet.defer import succeed
 
 from plugins.runner.timing import HOLD_TIME, RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX
-from serfd.hooks import Agent
+from serfd.hooks import Agent, ProcessResult, Seconds
 from tests.plugins.test_runner_brakes import last_deploy, run_until, site, stop
+from tests.plugins.test_runner_records import Site
 
 __all__ = ["site"]
 
@@ -240,3 +243,39 @@ def test_a_failed_rollback_does_not_call_the_good_deploy_failed(site):
     assert "has failed" not in site.agent("n2").registry.withdrawals()[0].reason
     run_until(site, lambda: len(site.runs) == 3)
     assert outage() == repeated, "the next attempt is no news"
+
+
+def remedy_of_outage(site, name):
+    (remedy,) = [it.remedy for it in site.problems(name) if it.is_outage]
+    return remedy
+
+
+@pytest.mark.parametrize("retries", [False, True])
+def test_a_failed_rollback_leads_to_its_output_and_says_who_must_act(site, retries):
+    site = site(2, converge=True, converge_retry=retries)
+    site.broken = {("n2", 2), ("n2", 1)}
+    good = last_deploy(site).id
+    site.deploy(2, seconds=9)
+    advice, _, place = remedy_of_outage(site, "n2").partition("; for the job's output, see ")
+    if retries:
+        assert (
+            advice == "serfd keeps trying to install version v1: if that fails, correct the cause"
+        )
+    else:
+        assert advice.startswith("run the job again")
+    kept = json.loads(Path(place.removesuffix(" on n2")).read_text())
+    assert (kept["id"], kept["exit"]) == (good, 1)
+
+
+def test_serfd_promises_no_retries_without_a_version_to_go_back_to(serf_cluster):
+    site = Site(serf_cluster(3), converge=True, converge_retry=True)
+    site.broken = {("n2", 1)}
+    site.deploy(1, seconds=9)
+    assert remedy_of_outage(site, "n2").startswith("run the job again")
+
+
+def test_the_output_of_a_unit_is_in_the_journal_and_its_arguments_stay_secret(serf_cluster):
+    site = Site(serf_cluster(3), command=[], unit="deploy@{version}-{password}.service")
+    site.program = lambda agent, argv: succeed(ProcessResult(1, b"", b"", False, Seconds(0)))
+    site.deploy(1, seconds=9)
+    assert remedy_of_outage(site, "n2").endswith("see journalctl -u 'deploy@*-*.service' on n2")

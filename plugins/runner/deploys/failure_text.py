@@ -3,14 +3,17 @@
 None of it is a program's output or an argument other than the version, since both can be secret.
 """
 
+import shlex
 from collections.abc import Mapping
 
 from serfd.hooks import Withdrawal
 
+from ..history import KeptRuns
 from ..jobs import Job
 from .ledger import Ledger
 from .records import EXPECTED, Record
 from .steps import Step
+from .withdrawals import Explanation
 
 
 def failure_text(
@@ -25,7 +28,28 @@ def failure_text(
     return f"{what} has failed (job {record.job}): {why}{then}"
 
 
-def why_withdrawn(withdrawal: Withdrawal, me: str, ledger: Ledger, jobs: Mapping[str, Job]) -> str:
+def explain_withdrawal(
+    withdrawal: Withdrawal, me: str, ledger: Ledger, jobs: Mapping[str, Job], kept: KeptRuns
+) -> Explanation:
+    """Return what people are told of a withdrawal that a deploy has left on the member `me`."""
+    why = _why_withdrawn(withdrawal, me, ledger, jobs)
+    if (job := jobs.get(withdrawal.job)) is None:
+        return Explanation(why)
+    wanted = ledger.wanted(job.drain.lower())
+    is_kept_out = withdrawal.is_lasting and not withdrawal.returned
+    goal = wanted.as_goal if wanted and wanted.request else ""
+    if job.unit:
+        output = f"journalctl -u {shlex.quote(job.unit_pattern)}"
+    else:
+        output = str(kept.file_of(withdrawal.run))
+    return Explanation(
+        why,
+        retried=goal if job.converge_retry and is_kept_out else "",
+        output=f"{output} on {me}" if withdrawal.step == Step.FAILED else "",
+    )
+
+
+def _why_withdrawn(withdrawal: Withdrawal, me: str, ledger: Ledger, jobs: Mapping[str, Job]) -> str:
     """Return why the member `me` still has a withdrawal that a deploy has left behind."""
     if (record := ledger.get(withdrawal.run)) is None:
         return withdrawal.reason

@@ -18,7 +18,7 @@ from .aftermath import Aftermath
 from .announcer import Announcer, entry_of
 from .catch_up import CatchUp
 from .exchange import Exchange
-from .failure_text import failure_text, why_withdrawn
+from .failure_text import explain_withdrawal, failure_text
 from .ledger import Ledger
 from .loose_ends import LooseEnds
 from .older_releases import PENDING
@@ -46,9 +46,10 @@ class Deploys:
         """Set up the deploys, and fail those that a crash has interrupted on this member."""
         self._agent, self._slots, self._gate, self._outcomes = agent, slots, gate, outcomes
         self._jobs, self._ledger, self._programs = jobs, ledger, programs
-        self._withdrawals = Withdrawals(
-            agent, jobs, partial(why_withdrawn, me=agent.name, ledger=ledger, jobs=jobs)
+        explain = partial(
+            explain_withdrawal, me=agent.name, ledger=ledger, jobs=jobs, kept=programs.kept
         )
+        self._withdrawals = Withdrawals(agent, jobs, explain)
         self._announcer = Announcer(agent, gate)
         self._roll_call = RollCall(agent, self._state)
         has_versions = any(job.version or job.converge for job in jobs.values())

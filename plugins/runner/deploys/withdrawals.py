@@ -6,7 +6,7 @@ without saying why.
 
 import shlex
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -21,6 +21,16 @@ NODE: Final = ""
 _TAG_PREFIX: Final = "deploy~"
 _DOWN_PREFIX: Final = _TAG_PREFIX + "down~"
 """The rules for expected services read the tags with this prefix (docs/concepts/services.md)."""
+
+
+class Explanation(NamedTuple):
+    """What the problem says about a withdrawal that a failed deploy has left."""
+
+    why: str
+    retried: str = ""
+    """What serfd keeps trying to install by itself, such as `version 1.2`; otherwise empty."""
+    output: str = ""
+    """The command or the file that shows the job's output; empty if that is unknown."""
 
 
 def is_left_without_instance(member: Member, service: str) -> bool:
@@ -54,14 +64,14 @@ class Withdrawals:
     """
 
     def __init__(
-        self, agent: Agent, jobs: Mapping[str, Job], explain: Callable[[Withdrawal], str]
+        self, agent: Agent, jobs: Mapping[str, Job], explain: Callable[[Withdrawal], Explanation]
     ) -> None:
         """`explain(withdrawal)` returns why a failed deploy has left that withdrawal."""
         self._agent, self._explain = agent, explain
         self._services = {name: job.drain.lower() for name, job in jobs.items() if job.drain}
         """The service that each job drains, in lower case, by the job's name."""
         self._problems = ProblemSet(agent.report_problem)
-        self._left: dict[tuple[str, str], tuple[Withdrawal, str]] = {}
+        self._left: dict[tuple[str, str], tuple[Withdrawal, Explanation]] = {}
         """By scope, the withdrawals of failed deploys that are listed as problems, and why."""
         self._broken: set[str] = set()
         """The services whose instances here are critical or gone, or were so before a deploy."""
@@ -201,16 +211,24 @@ class Withdrawals:
     def _service_of(self, withdrawal: Withdrawal) -> str:
         return withdrawal.service or self._services.get(withdrawal.job, "")
 
-    def _list_problems(self, left: Iterable[tuple[Withdrawal, str]], missing: set[str]) -> None:
+    def _list_problems(
+        self, left: Iterable[tuple[Withdrawal, Explanation]], missing: set[str]
+    ) -> None:
         problems = []
-        for each, why in left:
+        for each, (why, retried, output) in left:
             name, is_missing = each.scope.name, each.service in missing
             command = "serfctl maint -disable" + (f" -service {shlex.quote(name)}" if name else "")
             cause = f"{named([name])} stays in maintenance: {why}"
-            if is_missing:
+            if retried:
+                remedy = (
+                    f"serfd keeps trying to install {retried}: if that fails, correct the cause"
+                )
+            elif is_missing:
                 remedy = f"it has no instance now: run the job again, or give it up with {command}"
             else:
                 remedy = f"run the job again, or repair it and type {command} -wait"
+            if output:
+                remedy += f"; for the job's output, see {output}"
             problems.append(
                 NodeProblem(
                     "deploy", cause, remedy, subject=each.job, is_outage=True, may_pass=False
