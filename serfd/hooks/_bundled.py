@@ -14,6 +14,7 @@ from serfd.agent import history
 from serfd.agent.asking import INTERVAL, TIMEOUT, A, NoAnswer, Q, Topic
 from serfd.agent.outages.rules import vanished
 from serfd.agent.outages.values import UNMET
+from serfd.agent.services.withdrawals import VERSION_UNKNOWN
 from serfd.agent.view import may_act
 from serfd.agent.view.may_act import Situation
 from serfd.config.redaction import redacted
@@ -33,12 +34,14 @@ from serfd.toolkit.remembered import Remembered
 
 if TYPE_CHECKING:
     from serfd.host.resync.resync import Resync
+    from serfd.ownership.lease import Lease
 
 __all__ = [
     "FAILURES_MAX",
     "LAN_ANSWER_TIME",
     "TIMEOUT",
     "UNMET",
+    "VERSION_UNKNOWN",
     "Causes",
     "Remembered",
     "Situation",
@@ -47,6 +50,7 @@ __all__ = [
     "expect_service",
     "expected_instances",
     "follow_reloads",
+    "has_lost_mark",
     "is_due_to_absence",
     "is_outdated",
     "may_act",
@@ -83,6 +87,11 @@ def answer_time(
 ) -> float:
     """Return the seconds to wait for these members' answers, if a LAN would need `on_lan`."""
     return on_lan + agent._agent.allowance(tuple(members))
+
+
+def has_lost_mark(lease: "Lease") -> bool:
+    """Whether a wrong clock has cost a voter its watermark, so that `lease.mark` may be too low."""
+    return any(vote.has_lost_mark for vote in lease._known.votes.values())
 
 
 def situation_of(agent: PluginAgent) -> Situation:

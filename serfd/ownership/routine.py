@@ -16,7 +16,8 @@ from serfd.wire.ballots import Ballot, Release, Role, Vote
 _HOLDING, _STANDBY = Phase.HOLDING, Phase.STANDBY  # Python 3.11 is slow to look these up
 _content = attrgetter(
     "rivals", "mark", "knows_holder", "mark_since", "role", "holder", "settings", "leftovers",
-    "announced", "is_unfit", "local.given_back_by", "local.chosen", "local.is_superseded",
+    "announced", "is_unfit", "has_lost_mark", "local.given_back_by", "local.chosen",
+    "local.is_superseded",
 )  # fmt: skip
 """Returns the fields of a vote whose change needs a full step. Those are all but its times and
 `ended`, which the lease only passes on in its next ballot."""

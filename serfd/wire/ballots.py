@@ -159,6 +159,9 @@ class Vote(Struct, frozen=True):
     """The first watermark above `mark` that another session has announced."""
     is_unfit: bool = False
     """Whether the voter is an unfit candidate whose tags have no room to say so."""
+    has_lost_mark: bool = False
+    """Whether the voter has just discarded a watermark from a wrong clock. That one had replaced a
+    right one, which may have been higher than `mark`."""
     local: LocalNews = NO_NEWS
     """Empty unless the voter is on this node."""
 
@@ -184,6 +187,7 @@ class _WireVote(Struct, array_like=True):
     ended: Annotated[tuple[Ended, ...], Meta(max_length=RIVALS_MAX)] = ()
     announced: _Number = 0
     is_unfit: bool = False
+    has_lost_mark: bool = False
 
 
 class _WireBallot(Struct, array_like=True):
@@ -247,15 +251,16 @@ def encode_vote(vote: Vote) -> bytes:
     """Return the payload of an ack.
 
     Releases up to 0.5.0 do not read `is_unfit`. They are told that such a candidate only votes, or
-    an unfit holder among them would let go for it.
+    an unfit holder among them would let go for it. `has_lost_mark` is sent only if it is true,
+    because releases up to 0.8.0 report a vote that has it as a problem.
     """
     role = Role.VOTER if vote.is_unfit else vote.role
     wire = _WireVote(
         tuple(map(as_bytes, vote.rivals)), vote.mark, vote.uptime or 0.0, vote.knows_holder,
         vote.mark_since, role, vote.memory, as_bytes(vote.holder), vote.settings,
-        vote.leftovers, vote.ended, vote.announced, vote.is_unfit,
+        vote.leftovers, vote.ended, vote.announced, vote.is_unfit, vote.has_lost_mark,
     )  # fmt: skip
-    return _VERSION + msgpack.encode(wire)
+    return _VERSION + msgpack.encode(wire if vote.has_lost_mark else structs.astuple(wire)[:-1])
 
 
 def decode_vote(voter: str, ballot: Ballot, payload: bytes) -> Vote:
@@ -274,7 +279,7 @@ def decode_vote(voter: str, ballot: Ballot, payload: bytes) -> Vote:
     return Vote(
         voter, ballot, tuple(map(_name, wire.rivals)), wire.mark, wire.uptime, wire.knows_holder,
         wire.mark_since, role, memory, _name(wire.holder), wire.settings, wire.leftovers,
-        wire.ended, wire.announced, wire.is_unfit,
+        wire.ended, wire.announced, wire.is_unfit, wire.has_lost_mark,
     )  # fmt: skip
 
 

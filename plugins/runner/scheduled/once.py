@@ -13,7 +13,7 @@ from typing import Annotated, Final, Literal, Protocol
 import msgspec
 
 from serfd.hooks import Agent, Meta, Owners, Selection, StateFile, Struct, Timer
-from serfd.hooks._bundled import may_act, situation_of
+from serfd.hooks._bundled import has_lost_mark, may_act, situation_of
 
 from ..jobs import Job
 from ..timing import CLOCK_CHECK, PUNCTUAL, SKEW_MAX, UNHEARD_MAX, UNSEEN_TIME
@@ -69,6 +69,8 @@ class OnceJob:
         """When this member last asked the lease's voters whether a scheduled run may begin."""
         self._unheard_since = math.inf
         """The reactor time since which this member has waited for the voters to confirm a run."""
+        self._held_since: float | None = None
+        """The reactor time at which this member took the lease; None while it does not hold it."""
         self._is_unfit = agent.tags.get(f"unfit-{name}") == "1"
         """Whether this member leaves the job to others because it gets no votes. This is announced
         in a tag, so with a tags file it outlasts a crash."""
@@ -121,6 +123,10 @@ class OnceJob:
     def _check(self) -> None:
         now = self._now()
         self._raise_mark(0)  # discards a watermark from before the clock was set back
+        if not self._lease.is_held:
+            self._held_since = None
+        elif self._held_since is None:
+            self._held_since = self._agent.reactor.seconds()
         self._old_holder.review(now)
         if self._lease.is_held and not self._lease.mark:
             # Nobody has left a watermark: begin where this member saw the job without a holder.
@@ -157,6 +163,10 @@ class OnceJob:
             self._skip(due, oldest, "catch_up has passed")
         elif due < (known := self._known_since(now)):
             self._skip(due, known, "a member that is away may have run it")
+        elif has_lost_mark(lease) and due < (taken := self._taken_at(now)):
+            # n1 runs the job of 3:00. n2 takes over with a clock that is ahead, and its watermark
+            # replaces n1's. n3 was cut off at 3:00, takes over, and discards that watermark.
+            self._skip(due, taken, "a wrong clock has erased whether another member has run it")
         elif lease.is_announced_by_another(int(due)):
             self._skip(due, due, "another holder was about to run it, and may have")
         elif lease.announced != int(due):
@@ -256,6 +266,11 @@ class OnceJob:
         if old is not None and old.union(self._members.by_name) <= uptimes.keys():
             return -math.inf
         return now - max(uptime or 0.0 for uptime in uptimes.values())
+
+    def _taken_at(self, now: float) -> float:
+        """Return when this member, which holds the lease, took it; in seconds since 1970."""
+        assert self._held_since is not None
+        return self._date_of(self._held_since, now)
 
     def _oldest(self, now: float) -> float:
         return now - max(self._job.catch_up, PUNCTUAL)

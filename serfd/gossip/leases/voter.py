@@ -76,6 +76,8 @@ class _Discarded(NamedTuple):
     mark: int
     mark_since: int
     at: float
+    mark_max: int
+    """The limit in that ballot. No right watermark can have been higher at that time."""
 
 
 class _Renewal(NamedTuple):
@@ -370,7 +372,7 @@ class Voter:
             if entry.mark < old.mark <= mark_max_then:
                 entry.mark, entry.mark_since, entry.discarded = old.mark, old.mark_since, None
         if entry.mark > ballot.mark_max:
-            entry.discarded = _Discarded(entry.mark, entry.mark_since, now)
+            entry.discarded = _Discarded(entry.mark, entry.mark_since, now, ballot.mark_max)
         if not ballot.mark <= entry.mark <= ballot.mark_max:
             entry.mark, entry.mark_since = ballot.mark, min(ballot.mark_since, ballot.mark)
 
@@ -428,6 +430,7 @@ class Voter:
             ended=self._ended(now, entry, member, ballot),
             announced=_announced(entry, (member, ballot.session)),
             is_unfit=local_role.is_unfit,
+            has_lost_mark=entry.discarded is not None and entry.mark < entry.discarded.mark_max,
             local=news,
         )
 

@@ -397,7 +397,7 @@ class LeaseState:
             announced=watermark.announced,
             restart_wait=restart_wait,
         )
-        own = [known.name], replace(ballot, local_role=self._local_role())
+        own = [known.name], replace(watermark.for_own_voter(ballot), local_role=self._local_role())
         others = self._schedule.address(self.phase, duration)
         if not self._schedule.requested:
             # Only a holder spreads its watermark: that of a standby may come from a wrong clock.

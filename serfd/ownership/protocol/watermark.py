@@ -3,7 +3,9 @@
 A mistake here loses or repeats an occurrence.
 """
 
-from serfd.wire.ballots import Vote
+from msgspec.structs import replace
+
+from serfd.wire.ballots import Ballot, Vote
 
 
 class Watermark:
@@ -18,6 +20,8 @@ class Watermark:
         """A higher watermark comes from a wrong clock."""
         self.announced = 0
         """The watermark of work that this member is about to begin, or has begun."""
+        self._rejected: tuple[int, int] | None = None
+        """A `mark` above the limit with its `since`, until this node's voter has been told."""
 
     def note_vote(self, vote: Vote) -> None:
         """Take over a voter's watermark if it is higher, and can be right."""
@@ -26,11 +30,22 @@ class Watermark:
 
     def raise_to(self, mark: int, *, limit: int, since: int) -> None:
         """Raise the watermark, discarding any above `limit`. The first one begins at `since`."""
+        if mark > limit:
+            self._rejected = mark, since
         if not 0 < self.mark <= limit:
             self.mark, self.since = 0, since if mark <= limit else 0
             self.withdraw_announcement()
         self.mark = max(self.mark, mark if mark <= limit else 0)
         self.limit = limit
+
+    def for_own_voter(self, ballot: Ballot) -> Ballot:
+        """Return the ballot for this node's voter; once, it has a watermark that was too high.
+
+        n1 stores a watermark while its clock is ahead, and restarts with the right time. Unless its
+        voter discards that watermark, the next holder is not told that n1 has lost the right one.
+        """
+        rejected, self._rejected = self._rejected, None
+        return replace(ballot, mark=rejected[0], mark_since=rejected[1]) if rejected else ballot
 
     def withdraw_announcement(self) -> None:
         """Let the next ballot say so if the announced work has not begun."""

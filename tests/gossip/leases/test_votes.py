@@ -176,6 +176,17 @@ def test_a_discarded_watermark_returns_if_the_clock_was_wrong(now, mark_max, exp
     assert (vote.mark, vote.mark_since) == expected
 
 
+def test_a_voter_says_that_it_has_lost_a_watermark_until_the_holders_have_got_past_it():
+    table = Table("v", 0)
+    steps = [(7200, 7500), (10, 320), (319, 620), (320, 620)]
+    sent = [ballot(at, mark=mark, mark_max=limit) for at, (mark, limit) in enumerate(steps)]
+    payloads = [encode_vote(table.vote(0, "a", each)) for each in sent]
+    lost = [decode_vote("v", sent[0], each).has_lost_mark for each in payloads]
+    assert lost == [False, True, True, False]
+    # 0.8.0 knows 13 fields, and reports a longer vote as a problem.
+    assert [len(msgpack.decode(each[2:])) for each in payloads] == [13, 14, 14, 13]
+
+
 def test_a_full_table_forgets_no_request_that_still_stands():
     table = Table("v", 0)
     for session in range(REQUESTS_MAX):
