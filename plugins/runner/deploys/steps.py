@@ -8,6 +8,8 @@ from collections.abc import Collection, Mapping
 from enum import Enum, StrEnum
 from typing import Final, Literal
 
+from serfd.hooks._bundled import VERSION_UNKNOWN
+
 from ..jobs import Job
 from ..messages import EventState
 from ..timing import MARGIN
@@ -107,7 +109,7 @@ def roll_call_state(step: Step, *, is_repair: bool = False) -> DeployState:
 INTERRUPTED: Final = "interrupted"
 """The `step` that a service's withdrawal gets when serfd has stopped in the middle of its
 deploy."""
-HELD: Final = "held"
+HELD: Final = VERSION_UNKNOWN
 """The `step` of a withdrawal that keeps a service out of use because this member may have missed a
 deploy, and so may run an old version."""
 ENDINGS: Final[Mapping[str, str]] = {Step.FAILED: "has failed", INTERRUPTED: "was interrupted"}
