@@ -59,6 +59,17 @@ class Start(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """When the request was signed, in seconds since 1970."""
 
 
+class Excepting(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A request for a deploy that leaves some members out, as `serfctl run -except` sends it.
+
+    Releases before 0.9.0 refuse this message, but can catch up with the request inside it.
+    """
+
+    members: Annotated[tuple[str, ...], Meta(min_length=1)] = msgspec.field(name="except")
+    request: str
+    """A `Start` as it would be sent alone, with its own signature."""
+
+
 class Stop(Struct, frozen=True, kw_only=True):
     """A request to stop a deploy. Repeating one changes nothing, so it needs no time."""
 
@@ -171,6 +182,20 @@ class Gate:
             return msgspec.json.decode(payload, type=kind), signature is not None
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise Refused(f"it is not valid: {error}") from None
+
+    def unwrap(self, payload: bytes) -> tuple[bytes, tuple[str, ...]]:
+        """Return the request in an `Excepting`, and the members that it leaves out.
+
+        Any other payload is returned as it is. Raises Refused if only the request is signed.
+        """
+        try:
+            excepting, is_signed = self.open(payload, Excepting)
+        except Refused:
+            return payload, ()
+        request = excepting.request.encode()
+        if not is_signed and _split(request)[0] is not None:
+            raise Refused("its exceptions are not signed")
+        return request, excepting.members
 
     def open_report(self, payload: bytes, kind: type[T]) -> T:
         """Decode another member's report on a run as `kind`.

@@ -1,10 +1,11 @@
 """`Requests`: verifies the requests to run a job, and holds each until its run can begin.
 
-A request may have to wait for three things, in this order: its id must be on disk, the member must
-trust its view, and the lease of a job with `once` must be here. `dispatcher.py` then gets the run.
+A request may have to wait for four things, in this order: its id must be on disk, the member must
+trust its view, the members of a deploy with exceptions must say that they understand these, and the
+lease of a job with `once` must be here. `dispatcher.py` then gets the run.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from hashlib import sha256
 from secrets import token_hex
@@ -12,7 +13,7 @@ from typing import Any, Final
 
 import msgspec
 from msgspec import structs
-from twisted.internet.defer import succeed
+from twisted.internet.defer import Deferred, succeed
 
 from serfd.hooks import Agent, Query, Selection, Timer
 
@@ -20,7 +21,7 @@ from .deploys.rolling import Deploys
 from .dispatcher import Dispatcher
 from .failures import Refusals, watch
 from .jobs import Job
-from .messages import RUN, Gate, NotHere, Refused, Start
+from .messages import RUN, Excepting, Gate, NotHere, Refused, Start
 from .outcomes import Outcomes
 from .run import Reply, Request, Run, Runs, RunState
 from .scheduled.once import OnceJob
@@ -86,13 +87,16 @@ class Requests:
 
         `user` names the client, or is "". Raises Refused or CommandError.
         """
-        start, job, is_signed = self._checked(payload)
+        request, excepted = self._gate.unwrap(payload)
+        start, job, is_signed = self._checked(request, excepted)
         job.argv(start.args)
         if not is_signed:  # a new id tells this request from the same one an hour later
             start = structs.replace(start, id=token_hex(8))
-            payload = msgspec.json.encode(start)
+            payload = request = msgspec.json.encode(start)
+            if excepted:
+                payload = msgspec.json.encode(Excepting(members=excepted, request=request.decode()))
         await self._agent.user_event(RUN, payload, coalesce=False)
-        identity = _identity(payload, start, "", is_signed=is_signed)
+        identity = _identity(request, start, "", is_signed=is_signed)
         if self._deploys and job.drain:
             self._deploys.name_author(identity, f"{user or 'HTTP'} on {self._agent.name}")
         return identity
@@ -117,10 +121,11 @@ class Requests:
         the member that has sent the request, if that is known.
         """
         try:
-            start, job, is_signed = self._checked(payload)
+            payload, excepted = self._gate.unwrap(payload)
+            start, job, is_signed = self._checked(payload, excepted)
             identity = _identity(payload, start, occasion, is_signed=is_signed)
             if self._deploys and job.drain:
-                self._view_wait.call(partial(self._deploys.announce, identity, job))
+                self._view_wait.call(partial(self._deploys.announce, identity, job, excepted))
             argv = job.argv(start.args)
             stored = self._gate.admit(start) if is_signed else succeed("")
         except NotHere as error:
@@ -130,12 +135,13 @@ class Requests:
             self._refusals.log("request", error)
             reply({"error": f"refused: {error}"})
             return None
-        run = Run(identity, start.job, job, argv, reply, Request(payload, start.args, author))
+        request = Request(payload, start.args, author, excepted)
+        run = Run(identity, start.job, job, argv, reply, request)
         self._runs.add(run)
         watch(self._agent, stored.addCallback(self._id_stored, run), f"Job {run.name!r}")
         return run
 
-    def _checked(self, payload: bytes) -> tuple[Start, Job, bool]:
+    def _checked(self, payload: bytes, excepted: Sequence[str]) -> tuple[Start, Job, bool]:
         """Decode and verify a request to run a job; return it, its job, and whether it is signed.
 
         Raises Refused.
@@ -146,6 +152,8 @@ class Requests:
             raise Refused("it is not signed")
         if job is None:
             raise NotHere(f"it has no job {start.job!r:.50}")
+        if excepted and not job.drain:
+            raise Refused("-except needs a job with `drain`")
         if is_signed:
             self._gate.check(start)
         return start, job, is_signed
@@ -154,13 +162,25 @@ class Requests:
         """Go on with a request whose id is on disk; `error` says why writing it has failed."""
         deadline = self._agent.reactor.seconds() + VIEW_WAIT
         if error:
-            self._runs.end(run)
-            self._refusals.log("request", error)
-            run.refuse(error)
+            self._refuse(run, error)
+        elif run.request.excepted:
+            self._view_wait.call(partial(self._check_exceptions, run, deadline))
         elif run.job.drain or run.job.at_once:
             self._view_wait.call(partial(self._begin_if_here, run, deadline))
         else:
             self._begin_if_here(run, deadline)
+
+    def _check_exceptions(self, run: Run, deadline: float) -> None:
+        """Begin a deploy that leaves members out, unless one that takes part is too old for it."""
+
+        async def check() -> None:
+            assert self._deploys is not None
+            if why := await self._deploys.why_no_exceptions(run):
+                self._refuse(run, why)
+            else:
+                self._begin_if_here(run, deadline)
+
+        watch(self._agent, Deferred.fromCoroutine(check()), f"Job {run.name!r}")
 
     def _begin_if_here(self, run: Run, deadline: float) -> None:
         """Begin a run, unless the job's tags or its lease assign it to another member.
@@ -175,7 +195,9 @@ class Requests:
         if self._deploys and run.job.drain:
             self._deploys.open(run)
         owner = once.owners.owner(name) if once else None
-        if not Selection(tags=run.job.tags)(agent.me):
+        if agent.name in run.request.excepted:
+            self._skip(run, "it is left out with -except")
+        elif not Selection(tags=run.job.tags)(agent.me):
             if once is None:
                 self._outcomes.resolve(name, "is no longer for this node")
             self._skip(run, "this member's tags do not match")
@@ -190,6 +212,11 @@ class Requests:
             why = agent.trust.reason or "it has not been handed over to this member"
             agent.logger.warning("Job %r is not run here: %s", name, why)
             self._skip(run, why)
+
+    def _refuse(self, run: Run, why: str) -> None:
+        self._runs.end(run)
+        self._refusals.log("request", why)
+        run.refuse(why)
 
     def _skip(self, run: Run, why: str) -> None:
         self._runs.end(run)

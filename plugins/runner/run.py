@@ -33,6 +33,8 @@ class Request:
     arguments: Mapping[str, str] = field(default_factory=dict)
     author: str = ""
     """The member that has sent the request, if that is known."""
+    excepted: tuple[str, ...] = ()
+    """The members that the deploy leaves out, as `serfctl run -except` asks."""
 
 
 @dataclass(eq=False)

@@ -472,6 +472,7 @@ COMMANDS = {
             example="serfctl run -secret-file ~/.serfd-secret deploy version=1.2",
             options=(
                 Option("secret-file", "FILE", "the plugin's `secret`, in a file"),
+                Option("except", "MEMBER", "leave this member out of a rolling deploy", many=True),
                 Option("timeout", "DURATION", "wait this long for results", default="10m"),
                 _FORMAT,
                 *AGENT_OPTIONS,

@@ -1,5 +1,6 @@
 """Stopping a deploy and going back, on real daemons of releases and of today."""
 
+import json
 import os
 import subprocess
 
@@ -99,3 +100,68 @@ def test_members_of_both_releases_wait_for_the_rollback_of_the_one_at_fault(agen
     until("all have gone back", lambda: {"n1:1", "n2:1"} <= set(log.read_text().split()), limit=60)
     assert log.read_text().split()[:5] == ["n1:2", "n2:2", "n3:2", "n3:1", "n3:1"]
     wait_until_all_serve(running)
+
+
+def logging_job(name, log):
+    return {
+        "command": ["sh", "-c", f"echo {name}:$0 >> {log}", "{version}"],
+        "arguments": {"version": "[12]"},
+        "drain": "web",
+        "drain_delay": "0s",
+        "healthy_for": "0s",
+        "converge": True,
+    }
+
+
+def deploy_without(agent, excepted, version):
+    options = [f"-rpc-addr={agent.rpc_addr}", "-except", excepted]
+    return subprocess.run(
+        [SERFCTL, "run", *options, "deploy", f"version={version}"],
+        env=os.environ | {"SERFD_RUNNER_SECRET": SECRET},
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+
+
+def deploys(agent):
+    words = [SERFCTL, "deploys", "-format=json", f"-rpc-addr={agent.rpc_addr}"]
+    services = json.loads(subprocess.check_output(words))["services"]
+    return [deploy for each in services for deploy in each["deploys"]]
+
+
+def test_an_older_member_can_be_excepted_and_catches_up_but_cannot_take_part(agents, tmp_path):
+    old, log = code_of("0.8.0", tmp_path / "old"), tmp_path / "log"
+    running = []
+    for name, code in ("n1", old), ("n2", ROOT), ("n3", ROOT):
+        start(agents, tmp_path / name, logging_job(name, log), code, running)
+    wait_until_all_serve(running)
+
+    refused = deploy_without(running[0], "n3", 1)
+    assert refused.returncode == 1
+    assert "n1: refused: its serfd is too old for -except" in refused.stdout
+    assert "n2: refused: n1 would take part, and its serfd is too old" in refused.stdout
+    assert not log.exists()
+    assert deploys(running[2]) == []
+
+    done = deploy_without(running[0], "n1", 2)
+    assert done.returncode == 0, done.stdout + done.stderr
+    until_is("the runs", lambda: log.read_text().split(), ["n2:2", "n3:2", "n1:2"])
+    wait_until_all_serve(running)
+
+
+def test_an_older_release_reads_the_stored_record_of_a_deploy_with_exceptions(agents, tmp_path):
+    old, log = code_of("0.8.0", tmp_path / "old"), tmp_path / "log"
+    running, jobs = [], {}
+    for name in "n1", "n2", "n3":
+        jobs[name] = logging_job(name, log)
+        start(agents, tmp_path / name, jobs[name], ROOT, running)
+    wait_until_all_serve(running)
+    assert deploy_without(running[0], "n3", 1).returncode == 0
+    until("n3 has caught up", lambda: "n3:1" in log.read_text())
+    for agent in running:
+        agent.kill()
+    running.clear()
+    start(agents, tmp_path / "n1", jobs["n1"], old, running)
+    until_is("the deploys", lambda: [it["result"] for it in deploys(running[0])], ["succeeded"])

@@ -225,7 +225,7 @@ class CatchUp:
         if (wanted := self._ledger.wanted(self._service)) is None:
             return _Target()
         if self._peers is None or self._peers.deploy != wanted.id:
-            self._peers = Peers(self._agent, self._exchange, wanted)
+            self._peers = Peers(self._agent, self._ledger, self._exchange, wanted)
         job = self._jobs.get(wanted.job)
         argv, remedy = self._command(wanted, job)
         difference = self._difference(wanted, converges=argv is not None)

@@ -89,6 +89,13 @@ class Ledger:
         goes_back = wanted and wanted.request and wanted.order < record.order
         return wanted if goes_back and self.installs(record) else None
 
+    def excepted(self, service: str) -> set[str]:
+        """Return the members that a deploy has excepted, and that no later deploy has included."""
+        names: set[str] = set()
+        for record in filter(self.installs, reversed(self.of(service))):
+            names = names.difference(record.parts).union(record.excepted)
+        return names
+
     def should_run(self, service: str) -> bool:
         """Whether a job with `everywhere` and `converge` has installed the service."""
         wanted = self.wanted(service)

@@ -6,18 +6,22 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from serfd.hooks import Agent, CommandError, Topic
-from serfd.hooks._bundled import answer_time
+from serfd.hooks import Agent, CommandError, NoAnswer, Topic
+from serfd.hooks._bundled import answer_time, request
 
 from ..messages import RUN, Gate, Start
 from ..timing import OLD_ANSWER_TIME
 from .ledger import Ledger
 from .records import EXPECTED
+from .roll_call import RollCall
 from .steps import DeployState, Step
 
 PENDING: Final = Topic("catch-up", str, bool)
 """What 0.6.0 knows instead of a member's standing. The question is a service's name; the answer is
 whether the members after this one must wait before they catch up."""
+KNOWS_EXCEPTIONS: Final = Topic("except", str, bool)
+"""Members answer True from 0.9.0 on, the first release that can leave members out of a deploy. The
+question is the job's name."""
 
 
 class OldMembers:
@@ -48,16 +52,30 @@ class OldMembers:
         run the job. So this one has an argument that no job has: it is refused where the job
         exists, and skipped elsewhere.
         """
-        request, found = self._gate.seal(Start(job=self._job, args={"": ""})), set()
+        payload, found = self._gate.seal(Start(job=self._job, args={"": ""})), set()
         timeout = answer_time(self._agent, members, OLD_ANSWER_TIME)
         try:
-            answers = self._agent.query(RUN, request, nodes=list(members), timeout=timeout)
+            answers = self._agent.query(RUN, payload, nodes=list(members), timeout=timeout)
             async for answer in answers:
                 if "error" in msgspec.json.decode(answer.payload, type=dict):
                     found.add(answer.sender)
         except (CommandError, msgspec.MsgspecError) as error:
             raise CommandError(f"cannot ask {min(members)} for its jobs: {error}") from None
         return found
+
+
+async def too_old_for_exceptions(
+    agent: Agent, roll_call: RollCall, run: str, job: str, members: Collection[str]
+) -> list[str]:
+    """Return the sorted names of those `members` that would refuse a request with exceptions.
+
+    A member that is silent or lacks the job is not among them: the deploy itself deals with it.
+    """
+    asked = {name: request(agent, name, KNOWS_EXCEPTIONS, job) for name in members}
+    answers = {name: await answer for name, answer in asked.items()}
+    unable = [name for name, it in answers.items() if it in (NoAnswer.ABSENT, NoAnswer.TOO_OLD)]
+    states = await roll_call.ask(run, job, unable)
+    return sorted(name for name, it in states.items() if it is not DeployState.ABSENT)
 
 
 def adopt_older_parts(ledger: Ledger, service: str, me: str) -> None:

@@ -61,7 +61,8 @@ class Part:
         # n2, the deploy that brings the fix could never drain n1, which has the only instance.
         own = agent.catalog.instances([agent.me], self._service)
         needs_job = bool(self._left_before) or job.everywhere
-        self._is_repair = needs_job and not any(each.is_healthy for each in own)
+        self._served_nothing = not any(each.is_healthy for each in own)
+        self._is_repair = needs_job and self._served_nothing
         self._result: dict[str, Any] = {}
         """The outcome of the job's program, such as its exit status; empty until the program has
         ended."""
@@ -351,6 +352,9 @@ class Part:
             self._outcomes.deploy_succeeded(self.run.name)
         else:
             outcome |= self._record_failure(last, text)
+            is_at_fault = last in (Step.RUNNING, Step.CHECKING) and not self._objection
+            if is_at_fault and self._served_nothing:
+                outcome["served_nothing"] = True  # so that serfctl can suggest -except
         self.run.answer(**outcome)
         self._say(text, is_drained=bool(withdrawn))
         self._withdrawals.make_known()  # the record now has the reason

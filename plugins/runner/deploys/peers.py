@@ -8,6 +8,8 @@ if the member is merely critical, or repeats a failed attempt.
 Before it begins, a member *claims* a place, and then asks all others. Of two that do so at the same
 time, at least one sees the other's claim. While it has to wait, a member asks only those that are
 in its way.
+
+A member that a deploy has left out with `-except` is in nobody's way, and its failures stop nobody.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -20,6 +22,7 @@ from serfd.hooks import Agent, NoAnswer, Status, Struct, Topic
 from serfd.hooks._bundled import request
 
 from .exchange import Exchange
+from .ledger import Ledger
 from .older_releases import PENDING
 from .records import Record
 from .stability import any_works
@@ -108,8 +111,9 @@ def awaited_to_repair(me: str, ticket: float, positions: Positions) -> list[str]
 class Peers:
     """What this member has learned from the others about one wanted deploy."""
 
-    def __init__(self, agent: Agent, exchange: Exchange, wanted: Record) -> None:
+    def __init__(self, agent: Agent, ledger: Ledger, exchange: Exchange, wanted: Record) -> None:
         self._agent, self._exchange, self._service = agent, exchange, wanted.service
+        self._ledger = ledger
         self.deploy = wanted.id
         self._known: dict[str, Position] = {}
         """The last answer of each member."""
@@ -138,6 +142,7 @@ class Peers:
             has_died = entry.is_under_way and status is Status.FAILED
             if has_died or (entry.step is Step.FAILED and status is not Status.ALIVE):
                 names.add(name)
+        names -= self._ignored()
         now = self._agent.reactor.seconds()
         self._failures = {name: self._failures.get(name, now) for name in names}
         return sorted(names)
@@ -184,14 +189,25 @@ class Peers:
         return await self._are_current(lacking[-1:]) and await self._are_current(members())
 
     async def ask(self, members: Collection[str]) -> Positions:
-        """Return the position of each of these members that is alive, except this one."""
+        """Return the position of each of these members that is alive, except this one.
+
+        A member that a deploy has excepted is not asked either.
+        """
         agent = self._agent
         asked = {
             name: agent.as_task(self._ask(name))
-            for name in sorted(members)
+            for name in sorted(set(members) - self._ignored())
             if name != agent.name and (it := agent.member(name)) and it.status is Status.ALIVE
         }
         return {name: await answer for name, answer in asked.items()}
+
+    def _ignored(self) -> set[str]:
+        """Return the members that deploys have excepted; none if this member is one of them.
+
+        So an excepted member still takes its turn, also beside another excepted one.
+        """
+        excepted = self._ledger.excepted(self._service)
+        return set() if self._agent.name in excepted else excepted
 
     async def _claim(self, members: Collection[str]) -> Positions:
         self.is_claiming = True

@@ -64,7 +64,9 @@ class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
     parts: Mapping[str, Entry] = {}
     """The entries of the members that the deploy is for, by their names."""
     left_out: tuple[str, ...] = ()
-    """The members that would have taken part, but counted as failed when the deploy began."""
+    """The members that would have taken part, but counted as failed or were excepted."""
+    excepted: tuple[str, ...] = ()
+    """The members that the request has left out, as `serfctl run -except` asks."""
     catch_ups: Mapping[str, Entry] = {}
     """The entries of the members that have later run the job by themselves, for `converge`."""
 
@@ -125,6 +127,7 @@ class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
             request=max(self.request, other.request),
             result=prevailing(self.result, other.result),
             left_out=tuple(sorted({*self.left_out, *other.left_out})),
+            excepted=tuple(sorted({*self.excepted, *other.excepted})),
             catch_ups=catch_ups,
         ).with_parts(heard)
 

@@ -1,6 +1,6 @@
 """`Deploys`: chooses the members of a rolling deploy, and starts this member's share, its part."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -21,7 +21,7 @@ from .exchange import Exchange
 from .failure_text import explain_withdrawal, failure_text
 from .ledger import Ledger
 from .loose_ends import LooseEnds
-from .older_releases import PENDING
+from .older_releases import KNOWS_EXCEPTIONS, PENDING, too_old_for_exceptions
 from .part import Part
 from .peers import POSITION, STANDING, Position, Standing
 from .records import EXPECTED, TEXT_MAX, Entry, Record
@@ -82,6 +82,7 @@ class Deploys:
         agent.answer(
             PENDING, lambda _, it: it in self._catch_ups and self._catch_ups[it].holds_others_up
         )
+        agent.answer(KNOWS_EXCEPTIONS, lambda _member, _job: True)
         agent.on_trust_change(self._report_interrupted)
         agent.watch(lambda it: it.name == agent.name, lambda _: self.review(), trusted=False)
         ledger.changed = self.review
@@ -90,14 +91,16 @@ class Deploys:
     def open(self, run: Run) -> None:
         """Begin the record of a deploy, unless it has one."""
         job, request, ledger = run.job, run.request, self._ledger
-        if ledger.get(run.id) is None and (roster := self.roster(job)):
+        if ledger.get(run.id) is None and (roster := self.roster(job, excepted=request.excepted)):
             service = job.drain.lower()
+            excepted = {*self.roster(job)} - {*roster}
             record = Record(
                 id=run.id, job=run.name, service=service, time=ledger.next_time(service),
                 version=job.version_of(request.arguments)[:TEXT_MAX],
                 request=request.payload.decode() if job.converge else "",
                 parts=dict.fromkeys(roster, EXPECTED),
-                left_out=tuple(self.roster(job, Status.FAILED)),
+                left_out=tuple(sorted({*self.roster(job, Status.FAILED), *excepted})),
+                excepted=tuple(sorted(set(request.excepted))),
             )  # fmt: skip
             named_author = self._authors.get(run.id, "")
             ledger.put(record.with_author(request.author).with_author(named_author))
@@ -129,9 +132,9 @@ class Deploys:
         for each in self._catch_ups.values():
             each.review_soon()
 
-    def announce(self, run: str, job: Job) -> None:
+    def announce(self, run: str, job: Job, excepted: Collection[str]) -> None:
         """If this member goes first in a deploy, tell `serfctl run` whose results to wait for."""
-        me, roster = self._agent.me, self.roster(job)
+        me, roster = self._agent.me, self.roster(job, excepted=excepted)
         if not roster or roster[0] == me.name:
             self._announcer.roster(run, job.drain, roster)
             for name in self.roster(job, Status.FAILED):
@@ -142,6 +145,17 @@ class Deploys:
             self._announcer.roster(
                 run, job.drain, roster
             )  # the first member may not know of this one
+
+    async def why_no_exceptions(self, run: Run) -> str:
+        """Return why a deploy cannot leave members out, or "" if it can."""
+        agent, roster = self._agent, self.roster(run.job, excepted=run.request.excepted)
+        others = [name for name in roster if name != agent.name]
+        older = await too_old_for_exceptions(agent, self._roll_call, run.id, run.name, others)
+        if not older:
+            return ""
+        if roster[0] in older and agent.name == min({*roster} - {*older}, default=agent.name):
+            self._announcer.roster(run.id, run.job.drain, roster)  # in place of the first member
+        return f"{older[0]} would take part, and its serfd is too old for -except: upgrade it"
 
     def refuse_if_busy(self, run: Run, *, running: str = "") -> bool:
         """Refuse a deploy if another is under way on this member; return whether it was refused.
@@ -221,10 +235,13 @@ class Deploys:
         me = self._agent.me
         return Selection(tags=job.tags)(me) and self._is_target(me, job)
 
-    def roster(self, job: Job, status: Status = Status.ALIVE) -> list[str]:
+    def roster(
+        self, job: Job, status: Status = Status.ALIVE, *, excepted: Collection[str] = ()
+    ) -> list[str]:
         """Return the sorted names of the members with this status that `job` deploys to."""
         members = self._agent.members(status=status, tags=job.tags)
-        return sorted(each.name for each in members if self._is_target(each, job))
+        targets = (each.name for each in members if self._is_target(each, job))
+        return sorted(name for name in targets if name not in excepted)
 
     def is_busy(self, service: str) -> bool:
         """Whether this member cannot begin a deploy of a service now.
@@ -296,7 +313,7 @@ class Deploys:
 
     def _new_part(self, run: Run) -> Part:
         agent, job = self._agent, run.job
-        roster = self.roster(job)
+        roster = self.roster(job, excepted=run.request.excepted)
         in_turn = replace(job, at_once=job.at_once or 1, stop_on_failure=True)
         turn = Turn(
             agent, run, roster, slot=self._slots.take(run.id, in_turn, roster),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import signal
 import time
 from contextlib import suppress
@@ -46,17 +47,25 @@ def run(given: Parsed) -> str:
     secret = given_secret(given)
     payload = request(job, _arguments(words), secret)
     deploy = Deploy(payload, secret)
+    if excepted := sorted(set(given.texts("except"))):
+        payload = excepting(payload, excepted, secret)
     results = _Results(deploy, as_json=as_json)
     outcomes = results.outcomes
     on_terminate = signal.getsignal(signal.SIGTERM)
     with connect(given, "the members to finish; Ctrl-C leaves the job running") as client:
-        members = render(_alive, client.members())
+        listed = client.members()
+        members = render(_alive, listed)
+        if unknown := set(excepted) - render(_names, listed):
+            raise Failure(f"-except: there is no member {min(unknown)!r}")
+        for name in excepted:
+            results.take(name, {"skipped": "it is left out with -except"})
         client.start("stream", {"Type": EVENTS})
         timeout = given.seconds("timeout", TIMEOUT)
         try:
             for record in client.answers(query("run", payload, timeout=timeout), streams=True):
                 if "Event" not in record:
-                    results.answered(str(record["From"]), render(_outcome, record))
+                    if (name := str(record["From"])) not in excepted:
+                        results.answered(name, render(_outcome, record))
                 else:
                     was_known = deploy.is_known
                     results.heard(render(deploy.news, record))
@@ -96,7 +105,7 @@ def _summary(outcomes: Mapping[str, Any], deploy: Deploy, given: Parsed) -> str:
     bad = sum("exit" in each or "error" in each for each in outcomes.values()) - good
     expected = deploy.members(otherwise=set())
     finished = sum(outcomes[name].get("exit") == 0 for name in expected)
-    hints = secret_hint(outcomes.values()) + deploy.stop_hint(given)
+    hints = secret_hint(outcomes.values()) + deploy.stop_hint(given) + _except_hint(outcomes)
     if finished < len(expected):
         share = f"{finished} of {len(expected)} members"
         raise Failure(f"The deploy has finished on {share}{deploy.warning()}{hints}")
@@ -105,6 +114,18 @@ def _summary(outcomes: Mapping[str, Any], deploy: Deploy, given: Parsed) -> str:
     if not good:
         raise Failure("No member has finished the job")
     return f"Members that have finished the job: {good}{deploy.warning()}\n"
+
+
+def _except_hint(outcomes: Mapping[str, Any]) -> str:
+    """Return a further line if a deploy has failed on members that served nothing before it."""
+    names = sorted(name for name, outcome in outcomes.items() if outcome.get("served_nothing"))
+    if not names:
+        return ""
+    options = shlex.join(word for name in names for word in ("-except", name))
+    return "\n" + escape_line(
+        f"{', '.join(names)} served nothing before this deploy. If the host is at fault, and not "
+        f"the version, leave it out: add {options} before the job's name"
+    )
 
 
 class _Results:
@@ -180,10 +201,18 @@ def request(job: str, arguments: Mapping[str, str], secret: str) -> bytes:
     return sealed(json.dumps(fields, separators=(",", ":")).encode(), secret)
 
 
+def excepting(request: bytes, members: Sequence[str], secret: str) -> bytes:
+    """Return the payload that asks for the deploy in `request` without these members."""
+    fields = {"except": members, "request": request.decode()}
+    return sealed(json.dumps(fields, separators=(",", ":")).encode(), secret)
+
+
 def outcome_text(name: str, outcome: Mapping[str, Any]) -> str:
     """Format a member's result: a line, and the end of the program's output below it."""
     if "error" in outcome:
         how = str(outcome["error"])
+        if how.endswith("unknown field `except`"):
+            how = "refused: its serfd is too old for -except"
     elif "skipped" in outcome:
         how = f"not run, {outcome['skipped']}"
     elif "exit" in outcome:
@@ -207,6 +236,10 @@ def _status(code: int | None) -> str:
 
 def _alive(members: Sequence[Mapping[str, Any]]) -> set[str]:
     return {str(member["Name"]) for member in members if member["Status"] == "alive"}
+
+
+def _names(members: Sequence[Mapping[str, Any]]) -> set[str]:
+    return {str(member["Name"]) for member in members}
 
 
 def _outcome(answer: Mapping[str, Any]) -> dict[str, Any]:

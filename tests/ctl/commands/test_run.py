@@ -252,3 +252,24 @@ def test_a_stop_that_has_no_effect_fails(run):
         "No member has stopped the deploy of Web\n"
         "Pass the secret of the plugin runner with -secret-file or SERFD_RUNNER_SECRET\n",
     )
+
+
+def test_an_excepted_member_is_shown_once_whatever_it_answers(deploy):
+    refusal = answer("lb", error="refused: it is not valid: Object contains unknown field `except`")
+    ends = (answer(name, exit=0, seconds=1, tail="") for name in ("n1", "n2"))
+    code, out, _ = deploy(refusal, *ends, options=["-except", "lb"])
+    assert (code, out.count("lb: ")) == (0, 1)
+    assert out.startswith("lb: not run, it is left out with -except\n")
+
+
+def test_an_exception_must_name_a_member(deploy):
+    code, out, err = deploy(options=["-except", "n22"])
+    assert (code, out) == (1, "")
+    assert "there is no member 'n22'" in err
+
+
+@pytest.mark.parametrize("more", [{}, {"served_nothing": True}])
+def test_a_failure_suggests_an_exception_only_for_a_member_that_served_nothing(deploy, more):
+    failed = answer("n2", exit=1, seconds=1, tail="", **more)
+    code, _, err = deploy(failed, answer("n1", skipped="it failed on n2"))
+    assert (code, "add -except n2 before" in err) == (1, bool(more))
