@@ -426,8 +426,8 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     own_process: Reloadable[bool] = False
     """Give each plugin that is not bundled its own process, unless its table says otherwise."""
     resync_members: Reloadable[bool] = False
-    """Make up for the joins, leaves and failures that a plugin has missed or failed to handle. This
-    applies to each plugin that is not bundled, unless its table says otherwise."""
+    """Make up for the joins, leaves, failures and updates that a plugin has missed or failed to
+    handle. This applies to each plugin that is not bundled, unless its table says otherwise."""
 
     tags: Reloadable[dict[str, str]] = field(default_factory=dict)
     """What this node announces about itself."""
