@@ -10,6 +10,8 @@ RELEASE ?= 4f392a8e
 UPGRADED ?= 1c5f72d9 $(RELEASE)
 # The newest Python that serfd supports. If it is empty, the stages that need it are left out.
 NEWEST ?= $(or $(wildcard build/python/bin/python),python3.15)
+# The folder with the newest releases of other programs, which .ci/run fills. Without it, their stage is left out.
+NEWEST_PROGRAMS ?= $(wildcard $(CURDIR)/build/newest-programs/bin)
 # Where the Debian package gets its Python libraries: `own` or `debian`.
 LIBRARIES ?= own
 VERSION = $(shell sed -n 's/^__version__ = "\(.*\)"/\1/p' serfd/__init__.py)
@@ -40,13 +42,13 @@ CI_STAGES = $(CI_COMPUTING) / $(CI_WAITING)
 ALL_STAGES = $(CI_COMPUTING) test-release-compute test-seeds \
 	/ $(CI_WAITING) test-system test-release-wait / wheel test-systemd test-site
 NIGHTLY_STAGES = test-series test-release-series sim+sweep sweep-outages sweep-shop \
-	lowest-rest$(and $(NEWEST),+newest-rest)
+	lowest-rest$(and $(NEWEST),+newest-rest) $(and $(NEWEST_PROGRAMS),newest-programs)
 
 # What `make ci` takes from the long tests. `make test-all` runs the others, or else `make test-nightly`.
 REGRESSIONS = tests/lease_search tests/sim/test_regressions.py tests/sweep/test_regressions.py
 PROGRAMS = tests/client/test_real_agents.py tests/system/test_pages.py tests/system/test_walk_through.py \
 	$(patsubst %,tests/interop/test_%.py,consul dns foreign_command_lines http mixed_answers \
-	mixed_encryption mixed_events mixed_membership service_templates)
+	mixed_encryption mixed_events mixed_membership reloaded_haproxy service_templates)
 # The tests of the code that calls third-party packages, and of the code that differs between Pythons.
 LIBRARY_TESTS = tests/checks tests/config tests/discovery tests/http tests/net tests/subprocesses \
 	tests/host/test_checking.py tests/host/test_journal.py tests/host/test_specs.py \
@@ -61,6 +63,9 @@ PYTHON_TESTS = tests/host/child tests/http tests/net tests/subprocesses tests/cl
 	tests/system/test_plugin_logging.py tests/storage/test_outdated_files.py tests/testing/test_own_clock.py \
 	tests/test_aio.py tests/test_text.py tests/test_user_files.py \
 	tests/ctl/commands/test_plugin_try.py::test_no_line_has_the_secret_that_a_hook_or_its_thread_raises
+# The tests that give other programs our templates, or configurations from the manual.
+CONFIGURATION_TESTS = $(patsubst %,tests/interop/test_%.py,alertmanager ansible dns http keepalived load_balancers \
+	prometheus redis reloaded_haproxy service_templates verified_reloads)
 
 # .ci/run puts the programs here that Debian lacks, or that must not be installed.
 export PATH := $(PATH):/lib/systemd:$(CURDIR)/build/programs/bin:$(CURDIR)/build/resolved/lib/systemd:$(CURDIR)/build/resolved/usr/lib/systemd
@@ -84,7 +89,8 @@ check lowest lowest-rest newest newest-rest: export PYTHONHASHSEED = 1
 .PHONY: help run demo test test-system test-systemd test-series check lowest newest lock format reference docs man sim sim-nightly \
 	sweep sweep-outages sweep-shop lease-search experiments mutants bench bench-release storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
 	test-all test-nightly compiled test-fast test-daemons test-slow test-regressions test-programs lowest-rest newest-rest \
-	test-seeds test-release test-release-compute test-release-series test-release-wait static formatted lint types
+	test-seeds test-release test-release-compute test-release-series test-release-wait static formatted lint types \
+	newest-programs
 
 # Files that are built from the same commit are equal.
 deb release: export SOURCE_DATE_EPOCH ?= $(shell git log -1 --format=%ct 2>/dev/null || date +%s)
@@ -174,6 +180,10 @@ newest: .venv-newest/dev  ## the tests of what differs between Pythons, on anoth
 newest-rest: .venv-newest/dev
 	.venv-newest/bin/pytest $(REPORT) $(FEW_EXAMPLES) $(FAST) $(PYTHON_TESTS:%=--deselect %) --ignore tests/test_site.py
 	.venv-newest/bin/pytest $(REPORT) -m daemon tests/system/test_plugin*.py tests/host
+
+newest-programs: .venv/dev  ## our templates and the manual's configurations, with the programs in NEWEST_PROGRAMS=folder
+	$(if $(NEWEST_PROGRAMS),,$(error name a folder with programs in NEWEST_PROGRAMS, or let .ci/run install them))
+	PATH="$(abspath $(NEWEST_PROGRAMS)):$$PATH" $(BIN)/pytest $(WAIT) $(CONFIGURATION_TESTS)
 
 lock: .venv/dev  ## update the versions in packaging/requirements.txt
 	$(BIN)/pip install --quiet uv
