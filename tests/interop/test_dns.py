@@ -160,7 +160,7 @@ def test_haproxy_finds_all_members_with_few_queries(
     def figures() -> dict[str, int]:
         return {k: int(v) for k, v in re.findall(r"(\w+): +(\d+)", command("show resolvers serfd"))}
 
-    with running(tmp_path, require("haproxy"), "-f", str(config)):
+    with running(tmp_path, require("haproxy"), "-dW", "-f", str(config)):
         until_is("servers with an address", found, members)
         # It asks once a second. If an answer lacks something, it asks for each member.
         until("more queries", lambda: figures()["valid"] >= 3)
@@ -186,7 +186,7 @@ def test_nginx_finds_a_server_for_each_request(server: Server, tmp_path: Path) -
     )
     config = tmp_path / "nginx.conf"
     config.write_text(
-        f"pid {tmp_path}/pid;\ndaemon off;\nerror_log stderr;\nevents {{}}\n"
+        f"user www-data;\npid {tmp_path}/pid;\ndaemon off;\nerror_log stderr;\nevents {{}}\n"
         f"http {{ access_log off; {places}\n{served}\n"
         f'server {{ listen 127.0.0.1:{backend}; return 200 "found"; }} }}\n'
     )

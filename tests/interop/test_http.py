@@ -21,6 +21,7 @@ JSON = ("-H", "Content-Type: application/json")
 ADMIN = (*JSON, "-H", f"Authorization: Bearer {TOKEN}")
 
 NGINX = """
+user www-data;
 pid {folder}/nginx.pid;
 error_log {folder}/nginx.log;
 events {{}}
