@@ -97,7 +97,7 @@ def has_lost_mark(lease: "Lease") -> bool:
 def situation_of(agent: PluginAgent) -> Situation:
     """Return the facts by which the rules of `may_act` judge this member now."""
     # In a process of its own, the plugin has a copy of the members, and its trust belongs to that.
-    return agent._agent.outages.situation()._replace(trust=agent.trust)
+    return agent._agent.outages.hand_out_situation()._replace(trust=agent.trust)
 
 
 def resync_of(agent: PluginAgent) -> "Resync | None":

@@ -32,6 +32,7 @@ from serfd.gossip.memberlist import TIME_LOST
 from serfd.net.timer import Timer
 
 if TYPE_CHECKING:
+    from serfd.serf.missing import MissingMembers
     from serfd.serf.node import Node
 
 GATHER_TIME = 0.1
@@ -50,7 +51,10 @@ class End(NamedTuple):
 
 
 class Outages:
-    """Decides when this node may judge, and tells its listeners when the list changes."""
+    """Decides when this node may judge, and tells its listeners when the list changes.
+
+    This node is *in doubt* while it cannot tell what is down, for example because it is cut off.
+    """
 
     def __init__(
         self, node: "Node", watches: Watches, reactor: Any,
@@ -63,12 +67,11 @@ class Outages:
         self._reactor = reactor
         self._started_at = started_at
         self._return_timeout = return_timeout
-        self._listeners: Listeners[[]] = Listeners()
-        self._counters: Listeners[[]] = Listeners()
-        """The listeners that also follow the shortages."""
-        self._rememberers: Listeners[[]] = Listeners()
-        self._remembering = Timer(reactor, self._rememberers.call)
-        self._missing_version = self._missing.version
+        self._outage_listeners: Listeners[[]] = Listeners()
+        """They are called when the list of outages has changed."""
+        self._verdict_listeners: Listeners[[]] = Listeners()
+        """They also follow the shortages, and so are called after each review."""
+        self._missing_listeners = _MissingListeners(node.layer.missing, reactor)
         self.expected: Mapping[str, int] = {}
         """How many instances each service should have, by its name in lower case."""
         self._records: Mapping[str, Record] = {}
@@ -82,14 +85,29 @@ class Outages:
     @property
     def doubt(self) -> str:
         """Why this node cannot tell now what is down; empty if it can."""
-        return doubt_about_outages(self._situation())
+        return doubt_about_outages(self.situation())
 
     def situation(self) -> Situation:
-        """Return the facts for the rules of `may_act`.
+        """Return the facts for the rules of `may_act`."""
+        node, now = self._node, self._reactor.seconds()
+        # A process that has just woken up may get here before its core has noticed the pause.
+        due = node.memberlist.next_wakeup()
+        has_just_woken = due is not None and now - due >= TIME_LOST
+        has_waited = now >= self._started_at + MEETING_TIME
+        return Situation(
+            node.trust,
+            is_survivor=node.is_survivor,
+            is_restarted_survivor=has_waited and self._may_be_survivor,
+            is_catching_up=has_just_woken or node.layer.trust_rule.is_catching_up,
+        )
 
-        If they leave a doubt, the listeners are called when it ends, however short it was.
+    def hand_out_situation(self) -> Situation:
+        """Return `situation`, and if that leaves a doubt, call the listeners when the doubt ends.
+
+        A listener that has been told of a doubt waits for that call, however short the doubt was,
+        and even if no outage has changed.
         """
-        situation = self._situation()
+        situation = self.situation()
         if self._announced is not None and doubt_about_outages(situation):
             self._announced = None
             self.review()
@@ -102,7 +120,7 @@ class Outages:
 
     def verdict(self) -> Verdict | None:
         """Return what is down or short of instances; None while there is a `doubt`."""
-        if doubt_about_outages(self.situation()):
+        if doubt_about_outages(self.hand_out_situation()):
             return None
         now, expected = self._reactor.seconds(), self._expected()
         if self._followed is not None:
@@ -168,8 +186,7 @@ class Outages:
 
     def follow_remembered(self, listener: Callable[[], object]) -> Callable[[], None]:
         """Call `listener` soon, and when `remembered` may have changed; return what ends this."""
-        self._remembering.set_within(0.0)
-        return self._rememberers.add(listener)
+        return self._missing_listeners.add(listener)
 
     def follow(
         self, listener: Callable[[], object], *, with_shortages: bool = False
@@ -178,7 +195,7 @@ class Outages:
 
         `with_shortages`, it is called whenever `verdict` may have changed.
         """
-        listeners = self._counters if with_shortages else self._listeners
+        listeners = self._verdict_listeners if with_shortages else self._outage_listeners
         end = listeners.add(listener, self._stop_if_unheard)
         if self._followed is None:
             self._followed = _Followed(self._node, self._watches, self._reactor, self._announce)
@@ -188,15 +205,13 @@ class Outages:
     def review(self) -> None:
         """Something has changed that the list depends on: tell the listeners soon, if need be."""
         self._note_joining()
-        if self._rememberers and self._missing_version != self._missing.version:
-            self._missing_version = self._missing.version
-            self._remembering.set_within(GATHER_TIME)
+        self._missing_listeners.review()
         if self._followed is not None:
             self._timer.set_within(0.0)
 
     def stop(self) -> None:
         """Stop following the members."""
-        self._remembering.cancel()
+        self._missing_listeners.stop()
         self._unfollow()
 
     def _unfollow(self) -> None:
@@ -206,7 +221,7 @@ class Outages:
         self._followed = self._announced = None
 
     def _stop_if_unheard(self) -> None:
-        if not (self._listeners or self._counters):
+        if not (self._outage_listeners or self._verdict_listeners):
             self._unfollow()
 
     def _note_joining(self) -> None:
@@ -224,19 +239,6 @@ class Outages:
         if own is not None and own.unattended == "expected":
             due_at = max(due_at, self._started_at + self._return_timeout())
         return Expected(self.expected, due_at, self._records)
-
-    def _situation(self) -> Situation:
-        node, now = self._node, self._reactor.seconds()
-        # A process that has just woken up may get here before its core has noticed the pause.
-        due = node.memberlist.next_wakeup()
-        has_just_woken = due is not None and now - due >= TIME_LOST
-        has_waited = now >= self._started_at + MEETING_TIME
-        return Situation(
-            node.trust,
-            is_survivor=node.is_survivor,
-            is_restarted_survivor=has_waited and self._may_be_survivor,
-            is_catching_up=has_just_woken or node.layer.trust_rule.is_catching_up,
-        )
 
     @property
     def _may_be_survivor(self) -> bool:
@@ -258,8 +260,39 @@ class Outages:
         self._timer.set_at(due)
         if outages is not self._announced and outages != self._announced:
             self._announced = outages
-            self._listeners.call()
-        self._counters.call()
+            self._outage_listeners.call()
+        self._verdict_listeners.call()
+
+
+class _MissingListeners:
+    """Calls its listeners soon after the missing members have changed."""
+
+    def __init__(self, missing: "MissingMembers", reactor: Any) -> None:
+        self._missing = missing
+        self._version = missing.version
+        """The version of the missing members for which the last call was scheduled."""
+        self._listeners: Listeners[[]] = Listeners()
+        self._timer = Timer(reactor, self._listeners.call)
+
+    def add(self, listener: Callable[[], object]) -> Callable[[], None]:
+        self._timer.set_within(0.0)
+        return self._listeners.add(listener)
+
+    def review(self) -> None:
+        if self._listeners and self._version != self._missing.version:
+            self._version = self._missing.version
+            self._timer.set_within(GATHER_TIME)
+
+    def stop(self) -> None:
+        self._timer.cancel()
+
+
+class _Basis(NamedTuple):
+    """What a verdict depends on, apart from the living members and the time."""
+
+    missing_version: int
+    return_timeout: float
+    expected: Expected
 
 
 class _Followed:
@@ -273,8 +306,7 @@ class _Followed:
         self._service_rules = watches.rules
         self._rules = OutageRules(Catalog(watches.rules), grace=GRACE)
         self._verdict = Verdict((), -inf)
-        self._basis = 0, 0.0, Expected()
-        """The version of the missing members, `return_timeout` and expectations of the verdict."""
+        self._basis = _Basis(0, 0.0, Expected())
         self.watch = watch = Watch(watches, _ALIVE, trusted=False)
 
         def look_if_due() -> None:
@@ -284,11 +316,11 @@ class _Followed:
         watch.start(lambda: deferLater(reactor, 0, look_if_due))
 
     def verdict(self, now: float, return_timeout: float, expected: Expected) -> Verdict:
-        basis = self._missing.version, return_timeout, expected
+        basis = _Basis(self._missing.version, return_timeout, expected)
         is_outdated = basis != self._basis or now >= self._verdict.valid_until
         for old, new in self.watch.changes().values():
             is_outdated |= self._rules.replace(old, new, now)
-        expects_others = expected.counts.keys() != self._basis[2].counts.keys()
+        expects_others = expected.counts.keys() != self._basis.expected.counts.keys()
         if self._service_rules != self._watches.rules or expects_others:
             self._service_rules, is_outdated = self._watches.rules, True
             alive = self.watch.by_name.values()
