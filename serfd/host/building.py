@@ -12,13 +12,11 @@ from msgspec import Struct, structs
 from pluggy import PluginManager, PluginValidationError
 from twisted.internet.defer import Deferred
 
-from serfd.config.durations import Seconds
 from serfd.config.settings import TlsFiles
 from serfd.errors import ConfigError
 from serfd.host import specs
 from serfd.host.checking import (
     Definition,
-    HostKeys,
     check_hooks,
     constructor,
     hook_options,
@@ -30,6 +28,7 @@ from serfd.host.interpreter import origins
 from serfd.host.interpreter.origins import Origin
 from serfd.host.interpreter.plugin_log import adopt_logger
 from serfd.host.interpreter.plugin_modules import forget_module
+from serfd.host.options import PluginOptions
 from serfd.host.plugin_agent import PluginAgent
 from serfd.host.plugin_folders import outdated_modules
 from serfd.host.specs import HOOKS, PROJECT
@@ -66,8 +65,6 @@ class ModulePlugin:
 class OwnProcess(Protocol):
     """What the host needs of the process in which a plugin runs; `host/child/` provides it."""
 
-    host_keys: HostKeys
-
     @property
     def pid(self) -> int:
         """That of the process; 0 while there is none."""
@@ -93,10 +90,7 @@ class LoadedPlugin:
     settings: Struct | None
     """Its settings with types; None for a plugin without settings."""
     setting_names: frozenset[str]
-    durable: bool
-    """Whether the events that wait for it survive the daemon."""
-    hook_timeout: Seconds | None
-    """Its own limit for a hook; None: the limit that all plugins have."""
+    options: PluginOptions
     agent: PluginAgent
     """The plugin's access to the node."""
     definition: Definition
@@ -110,18 +104,19 @@ class LoadedPlugin:
     """Notes for its author about what works but is probably a mistake."""
     is_bundled: bool = False
     """Whether it comes with serfd."""
-    is_dropped: bool = False
+    is_drop_in: bool = False
     """Whether its file is in `drop_in_dir`."""
     child: OwnProcess | None = None
     """Its own process, which then has the real settings, definition, instance and hooks."""
-    event_retries: int = 0
-    """How often an event is delivered again after its hook has failed."""
-    resync_members: bool = False
-    """Whether serfd makes up for the joins, leaves and failures that the plugin has missed."""
     imported: Origin | None = None
     """Marks the threads and timers that the import of a user's file has started in this process."""
     built: Origin | None = None
     """The same for those of the instance of a user's plugin."""
+
+    @property
+    def durable(self) -> bool:
+        """Whether the events that wait for the plugin survive the daemon."""
+        return self.options.durable
 
     @property
     def module_name(self) -> str:
@@ -141,7 +136,7 @@ class Prepared(Struct, frozen=True):
 
     found: Found
     table: Mapping[str, Any]
-    host_keys: HostKeys
+    options: PluginOptions
     definition: Definition
     settings: Struct | None
     module: ModuleType | None
@@ -156,7 +151,7 @@ class Prepared(Struct, frozen=True):
         return frozenset(() if self.settings is None else self.settings.__struct_encode_fields__)
 
 
-def prepare(found: Found, table: Mapping[str, Any], host_keys: HostKeys) -> Prepared:
+def prepare(found: Found, table: Mapping[str, Any], options: PluginOptions) -> Prepared:
     """Import and check a plugin. Raises ConfigError."""
     imported = None
     if isinstance(found, PluginFile) and not found.is_bundled:
@@ -184,7 +179,7 @@ def prepare(found: Found, table: Mapping[str, Any], host_keys: HostKeys) -> Prep
         if isinstance(definition, type)
         else lambda agent: ModulePlugin(definition)
     )
-    return Prepared(found, table, host_keys, definition, settings, module, warnings, make, imported)
+    return Prepared(found, table, options, definition, settings, module, warnings, make, imported)
 
 
 def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
@@ -220,8 +215,7 @@ def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
         table=prepared.table,
         settings=prepared.settings,
         setting_names=prepared.setting_names,
-        durable=prepared.host_keys.durable,
-        hook_timeout=prepared.host_keys.hook_timeout,
+        options=prepared.options,
         agent=agent,
         definition=prepared.definition,
         plugin=plugin,
@@ -229,9 +223,7 @@ def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
         module=prepared.module,
         warnings=prepared.warnings,
         is_bundled=found.is_bundled,
-        event_retries=prepared.host_keys.event_retries,
-        resync_members=prepared.host_keys.resync_members,
-        is_dropped=found.is_dropped,
+        is_drop_in=found.is_drop_in,
         imported=prepared.imported,
         built=built,
     )

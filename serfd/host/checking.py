@@ -1,12 +1,11 @@
-"""Checks a plugin before it is built: its hooks, its table and its settings."""
+"""Checks a plugin before it is built: its hooks and its settings."""
 
 import inspect
-import re
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from types import ModuleType
-from typing import Any, NamedTuple, TypeAlias, get_args
+from typing import Any, TypeAlias, get_args
 
 import msgspec
 from msgspec import Struct
@@ -16,6 +15,7 @@ from serfd.config.durations import Seconds, parse_duration
 from serfd.config.redaction import redacted, without_secrets
 from serfd.config.settings import ABOVE_TABLES, Config
 from serfd.errors import ConfigError
+from serfd.host.options import RESERVED, PluginOptions, duration
 from serfd.host.secret_names import SECRET_NAME
 from serfd.host.specs import HOOKS, PROJECT
 from serfd.text import nearest
@@ -25,12 +25,6 @@ Definition: TypeAlias = type | ModuleType
 
 NEEDED_PERMISSIONS = "needed_permissions"
 """The hook that is called without an instance of the plugin."""
-
-HOST_KEYS = ("plugin", "durable", "hook_timeout")
-"""The keys of a plugin's table that are serfd's own."""
-PROCESS_KEYS = ("own_process", "memory_limit", "event_retries", "resync_members")
-"""Also serfd's, unless the plugin has a setting of that name."""
-_BYTES = {"MB": 10**6, "GB": 10**9, "MiB": 1 << 20, "GiB": 1 << 30}
 
 
 class UnknownKeys(ConfigError):
@@ -43,76 +37,6 @@ class UnknownKeys(ConfigError):
     def __str__(self) -> str:
         """Return only the message."""
         return str(ConfigError(self.args[0]))
-
-
-class HostKeys(NamedTuple):
-    """The values of the keys that are serfd's own."""
-
-    plugin: str
-    """The plugin's file or entry point."""
-    durable: bool
-    """Whether the events that wait for it survive the daemon."""
-    hook_timeout: Seconds | None
-    """The plugin's own limit for a hook, if it has one."""
-    own_process: bool = False
-    memory_limit: int = 0
-    """The most resident bytes of its own process; 0: no limit."""
-    event_retries: int = 0
-    """How often an event is delivered again after its hook has failed."""
-    resync_members: bool = False
-
-
-def split_table(name: str, table: Mapping[str, Any]) -> tuple[dict[str, Any], HostKeys]:
-    """Split a plugin's table into its own settings and serfd's keys. Raises ConfigError."""
-    own = dict(table)
-    file, durable = own.pop("plugin", name), own.pop("durable", False)
-    for key, value, kind in (("plugin", file, str), ("durable", durable, bool)):
-        if not isinstance(value, kind):
-            expected = "a plugin's name" if kind is str else "true or false"
-            raise ConfigError(
-                f"key {key!r} in [plugins.{name}]: found {value!r}, expected {expected}"
-            )
-    hook_timeout: Seconds | None = None
-    if "hook_timeout" in own:
-        try:
-            hook_timeout = _seconds(Seconds, own.pop("hook_timeout"))
-            if hook_timeout <= 0:
-                raise ValueError("must be longer than 0")
-        except ValueError as error:
-            raise ConfigError(f"key 'hook_timeout' in [plugins.{name}]: {error}") from None
-    return own, HostKeys(file, durable, hook_timeout)
-
-
-def with_process_keys(
-    name: str, table: Mapping[str, Any], keys: HostKeys, setting_names: Iterable[str]
-) -> HostKeys:
-    """Add the PROCESS_KEYS that are not the plugin's own settings. Raises ConfigError."""
-    given = {key: table[key] for key in PROCESS_KEYS if key in table and key not in setting_names}
-
-    def invalid(key: str, expected: str) -> ConfigError:
-        return ConfigError(
-            f"key {key!r} in [plugins.{name}]: found {given[key]!r}, expected {expected}"
-        )
-
-    own_process, limit = given.get("own_process", keys.own_process), 0
-    if not isinstance(own_process, bool):
-        raise invalid("own_process", "true or false")
-    if "memory_limit" in given:
-        size = re.fullmatch(r"(\d{1,9}(?:\.\d+)?) ?([MG]i?B)", str(given["memory_limit"]))
-        if size is None or not float(size[1]):
-            raise invalid("memory_limit", "a size in quotes like '200MB', '512MiB' or '1.5GB'")
-        if not own_process:
-            raise ConfigError(f"key 'memory_limit' in [plugins.{name}] needs own_process = true")
-        limit = int(float(size[1]) * _BYTES[size[2]])
-    retries = given.get("event_retries", 0)
-    if type(retries) is not int or retries < 0:
-        raise invalid("event_retries", "a whole number, 0 or more")
-    resync = given.get("resync_members", keys.resync_members)
-    if not isinstance(resync, bool):
-        raise invalid("resync_members", "true or false")
-    return keys._replace(
-        own_process=own_process, memory_limit=limit, event_retries=retries, resync_members=resync
-    )
 
 
 # Hooks
@@ -240,13 +164,14 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
     kind = getattr(definition, "Settings", None)
     where = "Plugin.Settings" if isinstance(definition, type) else "Settings"
     known = getattr(kind, "__struct_encode_fields__", ())
-    table = {key: value for key, value in table.items() if key in known or key not in PROCESS_KEYS}
+    options = PluginOptions._fields
+    table = {key: value for key, value in table.items() if key in known or key not in options}
     if kind is None:
         if table:
             key = next(iter(table))
             raise UnknownKeys(
                 f"plugin {name!r}: takes no settings, found {key!r} in {section}"
-                f"{_settings_hint(definition) or _key_hint(key, HOST_KEYS + PROCESS_KEYS)}",
+                f"{_settings_hint(definition) or _key_hint(key, options)}",
                 *filter(table.get, table),
             )
         return None
@@ -254,13 +179,13 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
         raise ConfigError(
             f"plugin {name!r}: {where} is {kind!r}, expected a subclass of serfd.hooks.Struct"
         )
-    for key in HOST_KEYS:
+    for key in RESERVED:
         if key in known:
             raise ConfigError(
                 f"plugin {name!r}: a setting cannot be named {key!r}, serfd uses that key itself"
             )
     if unknown := [key for key in table if key not in known]:
-        allowed = (*known, *HOST_KEYS, *PROCESS_KEYS)
+        allowed = (*known, *options)
         error = unknown_keys.all_of(
             unknown, lambda key: f"unknown key {key!r} in {section}{_key_hint(key, allowed)}"
         )
@@ -297,11 +222,7 @@ def _check_defaults(kind: type[Struct]) -> None:
 def _seconds(kind: type, value: object) -> Seconds:
     if kind is not Seconds:
         raise NotImplementedError(f"a setting cannot be of type {kind.__name__}")
-    if isinstance(value, str):
-        return parse_duration(value)
-    raise ValueError(
-        f"found {value!r}, expected a duration in quotes like '500ms', '10s', '5m' or '24h'"
-    )
+    return duration(value)
 
 
 def _explain(invalid: msgspec_errors.Invalid, section: str) -> str:

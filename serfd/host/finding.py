@@ -88,7 +88,7 @@ class PluginFile(Struct, frozen=True):
     """The real path of the plugin's folder, and of the target of each link in it."""
     is_bundled: bool = False
     """Whether the plugin comes with serfd."""
-    is_dropped: bool = False
+    is_drop_in: bool = False
     """Whether the plugin was found in `drop_in_dir`."""
 
     @property
@@ -157,7 +157,7 @@ class InstalledPlugin(Struct, frozen=True):
     digest = ""
     module_name = ""
     is_bundled = False
-    is_dropped = False
+    is_drop_in = False
 
     @property
     def source(self) -> str:
@@ -208,7 +208,7 @@ class Places:
             raise _unreadable(name, folder / file, error) from None
         if path is None:
             raise ConfigError(f"plugin {name!r}: {folder / file}.py is not a regular file")
-        return structs.replace(_read(name, path, "drop_in_dir"), is_dropped=True)
+        return structs.replace(_read(name, path, "drop_in_dir"), is_drop_in=True)
 
     def is_bundled(self, file: str) -> bool:
         """Whether a plugin of this name comes with serfd."""

@@ -1,9 +1,12 @@
 """`PluginHost`: the plugins of one daemon.
 
-Nothing that a plugin does or fails to do reaches another plugin or the node: hooks are called in
-a later iteration of the reactor and within time limits, and whatever they raise ends in
-`HookCaller`. Each plugin has its own mailbox for events. Queries do not wait in a mailbox, because
-the asking node does not wait for long.
+Hooks are called in a later iteration of the reactor and within time limits, and whatever they raise
+ends in `HookCaller`. That contains the usual mistakes, but it is not isolation. A plugin in the
+daemon shares its interpreter, so it can stall gossip, exhaust memory, change any module or crash
+the process. `own_process` protects the daemon from such accidents.
+
+Each plugin has its own mailbox for events. Queries do not wait in a mailbox, because the asking
+node does not wait for long.
 """
 
 import logging
@@ -423,7 +426,8 @@ class PluginHost:
             log.error(
                 "plugin %s: its waiting events are not stored on disk: %s", plugin.name, error
             )
-            return self._runner(replace(plugin, durable=False), old)
+            options = plugin.options._replace(durable=False)
+            return self._runner(replace(plugin, options=options), old)
 
     async def _set_first_tags(self, runners: Sequence[PluginRunner]) -> None:
         """Apply the `first_tags` hook of plugins that a reload has built or changed; log errors."""

@@ -19,17 +19,12 @@ from serfd.config.settings import ABOVE_TABLES, Config
 from serfd.errors import ConfigError, SerfdError, UnavailableError
 from serfd.host.building import LoadedPlugin as LoadedPlugin
 from serfd.host.building import Prepared, build, prepare
-from serfd.host.checking import (
-    HostKeys,
-    UnknownKeys,
-    split_table,
-    typed_settings,
-    with_process_keys,
-)
+from serfd.host.checking import UnknownKeys, typed_settings
 from serfd.host.drop_ins import DropIns, Refusal
 from serfd.host.finding import Found, Places, PluginFile, UnsafeFile
 from serfd.host.interpreter.plugin_modules import forget_module
 from serfd.host.interpreter.watchdog import Watchdog, load_time
+from serfd.host.options import PluginOptions, read_options, split_table
 from serfd.host.plugin_agent import PluginAgent
 from serfd.package_files import bundled_plugins
 
@@ -97,8 +92,8 @@ def prepare_all(config: Config) -> Iterator[Prepared]:
     """Import and check each enabled plugin in this process, and build none. Raises ConfigError."""
     enabled = _Enabled(config, Path(bundled_plugins()))
     for name, whole in enabled.tables.items():
-        table, keys = split_table(name, whole)
-        yield prepare(enabled.find(name, keys.plugin), table, keys)
+        table, options = split_table(name, whole)
+        yield prepare(enabled.find(name, options.plugin), table, options)
 
 
 def is_signal(error: Exception) -> bool:
@@ -155,7 +150,7 @@ class _Enabled:
                     raise ConfigError(why) from None
             raise
 
-    def is_dropped(self, name: str) -> bool:
+    def is_drop_in(self, name: str) -> bool:
         """Whether a plugin's file is in `drop_in_dir`, or may be, as that folder is unreadable."""
         file = str(self.tables[name].get("plugin", name))
         if self.drop_ins.is_unreadable:
@@ -234,7 +229,7 @@ class _Loader:
         try:
             return await step
         except Exception as error:
-            if self._refused is None or is_signal(error) or not self._enabled.is_dropped(name):
+            if self._refused is None or is_signal(error) or not self._enabled.is_drop_in(name):
                 raise
             self._undo[name].close()
             # A plugin that other users can change stops: it may still import its other modules.
@@ -250,74 +245,70 @@ class _Loader:
     async def _check(
         self, name: str, table: Mapping[str, Any], held: LoadedPlugin | None
     ) -> LoadedPlugin | Prepared | Child:
-        table, keys = split_table(name, table)
-        if keys.durable and self._state_root is None:
+        table, options = split_table(name, table)
+        if options.durable and self._state_root is None:
             raise ConfigError(
                 f"key 'durable' in [plugins.{name}] needs a place for its file: set state_dir"
             )
-        found = await self._read(partial(self._enabled.find, name, keys.plugin))
+        found = await self._read(partial(self._enabled.find, name, options.plugin))
         if not found.is_bundled:
-            keys = keys._replace(
+            options = options._replace(
                 own_process=self._config.own_process, resync_members=self._config.resync_members
             )
-        elif table.get("resync_members") is True and keys.plugin != SCRIPT_PLUGIN:
+        elif table.get("resync_members") is True and options.plugin != SCRIPT_PLUGIN:
             raise ConfigError(
                 f"key 'resync_members' in [plugins.{name}]: of the bundled plugins, only "
                 f"{SCRIPT_PLUGIN} takes it; the others keep track of the members themselves"
             )
         try:
-            return await self._check_found(found, table, keys, held)
+            return await self._check_found(found, table, options, held)
         except _LoadedBefore as error:
-            return await self._check_found(self._fall_back(found, error), table, keys, held)
+            return await self._check_found(self._fall_back(found, error), table, options, held)
 
     async def _read(self, read: Callable[[], T]) -> T:
         # A plugin's folder may have a virtual environment, with tens of thousands of files.
         return read() if self._blocking else await self._agent.in_thread(read)
 
     async def _check_found(
-        self, found: Found, table: Mapping[str, Any], keys: HostKeys, held: LoadedPlugin | None
+        self,
+        found: Found,
+        table: Mapping[str, Any],
+        options: PluginOptions,
+        held: LoadedPlugin | None,
     ) -> LoadedPlugin | Prepared | Child:
         name = found.name
         # Only the import shows whether `own_process` is a setting of the plugin itself.
-        guess = keys._replace(own_process=table.get("own_process", keys.own_process) is True)
+        guess = options._replace(own_process=table.get("own_process", options.own_process) is True)
         if guess.own_process and isinstance(found, PluginFile) and found.ignored:
             found = await self._read(found.with_libraries)
-        if held is not None and (kept := await self._kept(held, found, table, keys)) is not None:
+        if held is not None and (kept := await self._kept(held, found, table, options)) is not None:
             return kept
         prepared = await self._prepare(found, table, guess)
-        keys = with_process_keys(name, table, keys, prepared.setting_names)
+        options = read_options(name, table, options, settings=prepared.setting_names)
         if not isinstance(prepared, Prepared):
-            prepared.host_keys = keys
-            if not keys.own_process:
+            prepared.options = options
+            if not options.own_process:
                 prepared.discard()
-        if keys.own_process != guess.own_process:
-            return await self._prepare(found, table, keys)
+        if options.own_process != guess.own_process:
+            return await self._prepare(found, table, options)
         if isinstance(prepared, Prepared):
-            return structs.replace(prepared, host_keys=keys)
+            return structs.replace(prepared, options=options)
         return prepared
 
     async def _kept(
-        self, held: LoadedPlugin, found: Found, table: Mapping[str, Any], keys: HostKeys
+        self, held: LoadedPlugin, found: Found, table: Mapping[str, Any], options: PluginOptions
     ) -> LoadedPlugin | None:
         """Return the running plugin `held` with its new settings; None if it must be replaced."""
         if (held.source, held.digest) != (found.source, found.digest):
             return None
-        in_daemon = HostKeys(
-            keys.plugin,
-            held.durable,
-            held.hook_timeout,
-            event_retries=held.event_retries,
-            resync_members=held.resync_members,
-        )
-        keys = with_process_keys(held.name, table, keys, held.setting_names)
-        if keys != (in_daemon if held.child is None else held.child.host_keys):
+        if read_options(held.name, table, options, settings=held.setting_names) != held.options:
             return None
         if held.table == table:
             return held
         if "reload" not in held.hooks:
             return None
         if held.child is None:
-            with self._limited(held.name, "the check of its settings", keys):
+            with self._limited(held.name, "the check of its settings", options):
                 settings = typed_settings(held.name, held.definition, table)
             return replace(held, table=table, settings=settings)
         try:
@@ -327,27 +318,29 @@ class _Loader:
         return replace(held, table=table)
 
     async def _prepare(
-        self, found: Found, table: Mapping[str, Any], keys: HostKeys
+        self, found: Found, table: Mapping[str, Any], options: PluginOptions
     ) -> Prepared | Child:
-        if not keys.own_process:
+        if not options.own_process:
             if found.module_name and found.module_name not in sys.modules:
                 self._undo[found.name].callback(forget_module, found.module_name)
             try:
-                with self._limited(found.name, "its import", keys):
-                    return prepare(found, table, keys)
+                with self._limited(found.name, "its import", options):
+                    return prepare(found, table, options)
             except ConfigError as error:
-                if await self._loads_in_new_process(error, found, table, keys):
+                if await self._loads_in_new_process(error, found, table, options):
                     raise _LoadedBefore.of(error, found.name) from error.__cause__
                 raise
-        return await self._prepare_child(found, table, keys)
+        return await self._prepare_child(found, table, options)
 
-    async def _prepare_child(self, found: Found, table: Mapping[str, Any], keys: HostKeys) -> Child:
+    async def _prepare_child(
+        self, found: Found, table: Mapping[str, Any], options: PluginOptions
+    ) -> Child:
         from serfd.host.child.supervisor import Child
 
-        hook_timeout = max(self._config.hook_timeout, keys.hook_timeout or 0)
+        hook_timeout = max(self._config.hook_timeout, options.hook_timeout or 0)
         load_max = load_time(self._config.load_timeout, hook_timeout)
         child = Child(
-            found, table, keys, self._agent, self._state_root, self._spawn, load_max=load_max
+            found, table, options, self._agent, self._state_root, self._spawn, load_max=load_max
         )
         self._undo[found.name].callback(child.discard)
         await child.prepare(blocking=self._blocking)
@@ -358,12 +351,12 @@ class _Loader:
             return checked
         agent = PluginAgent(self._agent, checked.found.name, self._state_root)
         if isinstance(checked, Prepared):
-            found, keys = checked.found, checked.host_keys
+            found, options = checked.found, checked.options
             try:
-                with self._limited(found.name, "__init__", keys):
+                with self._limited(found.name, "__init__", options):
                     return build(checked, agent)
             except ConfigError as error:
-                if await self._loads_in_new_process(error, found, checked.table, keys):
+                if await self._loads_in_new_process(error, found, checked.table, options):
                     return await self._keep_running(checked, _LoadedBefore.of(error, found.name))
                 raise
         from serfd.host.child.stand_in import build_in
@@ -373,7 +366,7 @@ class _Loader:
     async def _keep_running(self, failed: Prepared, error: _LoadedBefore) -> LoadedPlugin:
         """Return the running plugin if it can stand in for `failed`; otherwise raise `error`."""
         found, held = self._fall_back(failed.found, error), self._held.get(failed.found.name)
-        kept = held and await self._kept(held, found, failed.table, failed.host_keys)
+        kept = held and await self._kept(held, found, failed.table, failed.options)
         if kept is None:
             raise error
         return kept
@@ -393,7 +386,7 @@ class _Loader:
         return before
 
     async def _loads_in_new_process(
-        self, error: ConfigError, found: Found, table: Mapping[str, Any], keys: HostKeys
+        self, error: ConfigError, found: Found, table: Mapping[str, Any], options: PluginOptions
     ) -> bool:
         """Whether a plugin that has failed in a reload with `error` loads in a new process.
 
@@ -404,18 +397,20 @@ class _Loader:
         if self._blocking or found.is_bundled or is_everywhere or not isinstance(cause, Exception):
             return False
         try:
-            child = await self._prepare_child(found, table, keys)
+            child = await self._prepare_child(found, table, options)
             await child.build(blocking=False)
         except SerfdError:
             return False
         return True
 
-    def _limited(self, name: str, what: str, keys: HostKeys) -> AbstractContextManager[None]:
+    def _limited(
+        self, name: str, what: str, options: PluginOptions
+    ) -> AbstractContextManager[None]:
         if self._watchdog is None:
             return nullcontext()
-        hook_timeout = keys.hook_timeout or self._config.hook_timeout
-        is_dropped = keys.plugin in self._enabled.drop_ins.files
-        return self._watchdog.loading(name, what, hook_timeout, must_end=is_dropped)
+        hook_timeout = options.hook_timeout or self._config.hook_timeout
+        is_drop_in = options.plugin in self._enabled.drop_ins.files
+        return self._watchdog.loading(name, what, hook_timeout, must_end=is_drop_in)
 
 
 def _tables(config: Config) -> dict[str, dict[str, Any]]:

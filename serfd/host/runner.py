@@ -176,7 +176,7 @@ class PluginRunner:
         self.plugin = plugin
         self.clock = runtime.clock
         self._metrics = metrics
-        self._hook_timeout = plugin.hook_timeout or hook_timeout
+        self._hook_timeout = plugin.options.hook_timeout or hook_timeout
         plugin.agent.hook_timeout = self._hook_timeout
         self._tally = Tally(plugin.name, metrics)
         self._tally.last_error = "; ".join(plugin.warnings)
@@ -717,7 +717,7 @@ class PluginRunner:
                 self._metrics.count(f"plugin.lost.{self.plugin.name}")
                 _ = Deferred.fromCoroutine(self._put_aside(delivery.pending))
         elif not self._has_given_up:
-            if self._failures_in_event < self.plugin.event_retries:
+            if self._failures_in_event < self.plugin.options.event_retries:
                 self._failures_in_event += 1
                 delivery.put_back()
                 self._postponed_until = self.clock.seconds() + REST.pause(self._failures_in_event)
@@ -741,7 +741,7 @@ class PluginRunner:
             put_aside = self._put_failed_aside
             self._dropped += 1
             self._metrics.count(f"plugin.lost.{self.plugin.name}")
-        if self.plugin.durable or self.plugin.event_retries:
+        if self.plugin.durable or self.plugin.options.event_retries:
             _ = Deferred.fromCoroutine(put_aside(pending))
 
     def _is_resynced(self, pending: Pending) -> bool:
@@ -760,7 +760,7 @@ class PluginRunner:
     async def _put_failed_aside(self, pending: Pending) -> None:
         log.warning(
             "plugin %s: %s is not repeated, with event_retries = %d; the event is set aside%s",
-            self.plugin.name, call_for(pending), self.plugin.event_retries,
+            self.plugin.name, call_for(pending), self.plugin.options.event_retries,
             await set_aside(pending, self.plugin.agent),
         )  # fmt: skip
 

@@ -19,12 +19,13 @@ from serfd.config.durations import Seconds
 from serfd.config.redaction import adopt_secrets
 from serfd.events import Trust
 from serfd.host.building import LoadedPlugin, Prepared, build, first_tags_of, prepare
-from serfd.host.checking import HostKeys, typed_settings
+from serfd.host.checking import typed_settings
 from serfd.host.child.bridge import Bridge
 from serfd.host.child.replica import Replica
 from serfd.host.finding import Places, PluginFile
 from serfd.host.hook_caller import HookCaller, Runtime
 from serfd.host.hook_calls import SLICE, HookCall, Outcome, Tally, call_for
+from serfd.host.options import PluginOptions
 from serfd.host.plugin_agent import PluginAgent, PluginMetrics
 from serfd.metrics import Metrics
 from serfd.net.threads import ThreadPools
@@ -139,13 +140,13 @@ class PluginServer:
         name: str,
         file: PluginFile | None,
         table: Mapping[str, Any],
-        keys: HostKeys,
+        options: PluginOptions,
         secrets: Mapping[str, list[str]] = {},
     ) -> frozenset[str]:
         """Import and check a file, or an installed plugin; return the names of its settings."""
         adopt_secrets(secrets)
-        found = file or Places((), Path(bundled_plugins())).find(name, keys.plugin)
-        self._prepared = prepare(found, table, keys)
+        found = file or Places((), Path(bundled_plugins())).find(name, options.plugin)
+        self._prepared = prepare(found, table, options)
         return self._prepared.setting_names
 
     def build(

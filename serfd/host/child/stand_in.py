@@ -20,8 +20,7 @@ async def build_in(child: Child, agent: PluginAgent, *, blocking: bool) -> Loade
         table=child.table,
         settings=None,
         setting_names=child.setting_names,
-        durable=child.host_keys.durable,
-        hook_timeout=child.host_keys.hook_timeout,
+        options=child.options,
         agent=agent,
         definition=_Marks,
         plugin=marks,
@@ -29,10 +28,8 @@ async def build_in(child: Child, agent: PluginAgent, *, blocking: bool) -> Loade
         module=None,
         warnings=warnings,
         is_bundled=child.found.is_bundled,
-        is_dropped=child.found.is_dropped,
+        is_drop_in=child.found.is_drop_in,
         child=child,
-        event_retries=child.host_keys.event_retries,
-        resync_members=child.host_keys.resync_members,
     )
 
 

@@ -12,12 +12,12 @@ from twisted.internet.defer import Deferred
 from serfd.agent.agent import Agent
 from serfd.config.redaction import known_secrets
 from serfd.errors import UnavailableError
-from serfd.host.checking import HostKeys
 from serfd.host.child.process import STACK_TIME, ChildProcess, Process, Spawn
 from serfd.host.child.replica import MemberFeed, Update
 from serfd.host.finding import Found, PluginFile
 from serfd.host.interpreter import own_writes
 from serfd.host.interpreter.watchdog import LOAD_ADVICE, STUCK
+from serfd.host.options import PluginOptions
 from serfd.host.plugin_agent import PluginMetrics
 from serfd.net.timer import Timer
 
@@ -35,7 +35,7 @@ class Child:
         self,
         found: Found,
         table: Mapping[str, Any],
-        host_keys: HostKeys,
+        options: PluginOptions,
         node: Agent,
         state_root: Path | None,
         spawn: Spawn | None,
@@ -48,7 +48,7 @@ class Child:
         """
         self.found = found
         self.table = table
-        self.host_keys = host_keys
+        self.options = options
         self._node = node
         self._state_root = state_root
         self._spawn = spawn or partial(ChildProcess, node.reactor)
@@ -83,7 +83,7 @@ class Child:
         self.is_alive, self.may_end, self._silence = True, False, None
         self._look()
         file = found if isinstance(found, PluginFile) else None
-        arguments = found.name, file, self.table, self.host_keys, known_secrets()
+        arguments = found.name, file, self.table, self.options, known_secrets()
         self.setting_names = await self._load(
             "its import", "prepare", *arguments, blocking=blocking
         )
@@ -171,7 +171,7 @@ class Child:
         """
         if not isinstance(self.process, ChildProcess):
             return
-        limit = self.host_keys.memory_limit
+        limit = self.options.memory_limit
         wait = min(self.block_max / 4, MEMORY_INTERVAL if limit else LOOK_INTERVAL)
         self._next_look.set(wait)
         if (memory := self.process.memory()) is None:

@@ -23,7 +23,7 @@ class Resyncs:
 
     def of(self, plugin: LoadedPlugin) -> "Resync | None":
         """Return a plugin's `Resync`; None without `resync_members`, or without a hook for it."""
-        if not plugin.resync_members or _HOOKS.isdisjoint(plugin.hooks):
+        if not plugin.options.resync_members or _HOOKS.isdisjoint(plugin.hooks):
             return None
         if (name := plugin.name) not in self._by_plugin:
             from serfd.host.resync.resync import Resync

@@ -1,0 +1,107 @@
+"""`PluginOptions`: the keys of a plugin's table that serfd reads itself, such as `own_process`.
+
+An option is declared once, as a field with the function that reads its value. That function raises
+ValueError for an invalid value. The table's other keys are the plugin's own settings.
+"""
+
+import re
+from collections.abc import Collection, Mapping
+from typing import Annotated, Any, NamedTuple, get_type_hints
+
+from serfd.config.durations import Seconds, parse_duration
+from serfd.errors import ConfigError
+
+_BYTES = {"MB": 10**6, "GB": 10**9, "MiB": 1 << 20, "GiB": 1 << 30}
+
+
+def _invalid(value: object, expected: str) -> ValueError:
+    return ValueError(f"found {value!r}, expected {expected}")
+
+
+def _name(value: object) -> str:
+    if not isinstance(value, str):
+        raise _invalid(value, "a plugin's name")
+    return value
+
+
+def _flag(value: object) -> bool:
+    if not isinstance(value, bool):
+        raise _invalid(value, "true or false")
+    return value
+
+
+def _count(value: object) -> int:
+    if type(value) is not int or value < 0:
+        raise _invalid(value, "a whole number, 0 or more")
+    return value
+
+
+def _size(value: object) -> int:
+    size = re.fullmatch(r"(\d{1,9}(?:\.\d+)?) ?([MG]i?B)", str(value))
+    if size is None or not float(size[1]):
+        raise _invalid(value, "a size in quotes like '200MB', '512MiB' or '1.5GB'")
+    return int(float(size[1]) * _BYTES[size[2]])
+
+
+def duration(value: object) -> Seconds:
+    """Read a duration from a plugin's table. Raises ValueError."""
+    if not isinstance(value, str):
+        raise _invalid(value, "a duration in quotes like '500ms', '10s', '5m' or '24h'")
+    return parse_duration(value)
+
+
+def _time_limit(value: object) -> Seconds:
+    if (seconds := duration(value)) <= 0:
+        raise ValueError("must be longer than 0")
+    return seconds
+
+
+class PluginOptions(NamedTuple):
+    """How serfd runs one plugin. A reload replaces a plugin whose options have changed."""
+
+    plugin: Annotated[str, _name]
+    """The plugin's file or entry point."""
+    durable: Annotated[bool, _flag] = False
+    """Whether the events that wait for the plugin survive the daemon."""
+    hook_timeout: Annotated[Seconds | None, _time_limit] = None
+    """The plugin's own limit for a hook; None: the limit that all plugins have."""
+    own_process: Annotated[bool, _flag] = False
+    """Whether the plugin runs in a child of the daemon."""
+    memory_limit: Annotated[int, _size] = 0
+    """The most resident bytes of the plugin's own process; 0: no limit."""
+    event_retries: Annotated[int, _count] = 0
+    """How often an event is delivered again after its hook has failed."""
+    resync_members: Annotated[bool, _flag] = False
+    """Whether serfd makes up for the changes of members that the plugin has missed."""
+
+
+RESERVED = ("plugin", "durable", "hook_timeout")
+"""The options whose names no setting of a plugin may have. Every other option yields to a setting
+of the same name, because plugins that are older than the option may use that name."""
+_FIELDS = get_type_hints(PluginOptions, include_extras=True)
+
+
+def split_table(name: str, table: Mapping[str, Any]) -> tuple[dict[str, Any], PluginOptions]:
+    """Read the `RESERVED` options; return the rest of the table, and them. Raises ConfigError."""
+    rest = {key: value for key, value in table.items() if key not in RESERVED}
+    return rest, read_options(name, table, PluginOptions(name), settings=rest)
+
+
+def read_options(
+    name: str, table: Mapping[str, Any], defaults: PluginOptions, *, settings: Collection[str]
+) -> PluginOptions:
+    """Return `defaults` with the options from the table of the plugin `name`. Raises ConfigError.
+
+    The keys in `settings` are not read as options.
+    """
+    given = {}
+    for key, field in _FIELDS.items():
+        if key in table and key not in settings:
+            try:
+                given[key] = field.__metadata__[0](table[key])
+            except ValueError as error:
+                raise ConfigError(f"key {key!r} in [plugins.{name}]: {error}") from None
+    options = defaults._replace(**given)
+    if "memory_limit" in given and not options.own_process:
+        raise ConfigError(f"key 'memory_limit' in [plugins.{name}] needs own_process = true")
+    return options
