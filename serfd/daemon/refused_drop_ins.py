@@ -39,7 +39,7 @@ class RefusedDropIns:
         names = {each.name for each in refusals if PLUGIN_NAME.fullmatch(each.name)}
         if FOLDER in names:  # it may still have the files that it had
             names |= self._dropped | self.unloaded
-        self._dropped = {each.name for each in plugins if each.is_drop_in}
+        self._dropped = {each.name for each in plugins if each.found.is_drop_in}
         self.unloaded = names - {each.name for each in plugins}
         for refusal in refusals:
             _log.error("%s", _cause(refusal))

@@ -83,8 +83,8 @@ class LoadedPlugin:
     name: str
     source: str
     """Its file, or its installed package and version."""
-    digest: str
-    """Identifies the file's content; empty for an installed package."""
+    found: Found
+    """Its code, as it was found."""
     table: Mapping[str, Any]
     """Its settings as the configuration has them."""
     settings: Struct | None
@@ -104,8 +104,6 @@ class LoadedPlugin:
     """Notes for its author about what works but is probably a mistake."""
     is_bundled: bool = False
     """Whether it comes with serfd."""
-    is_drop_in: bool = False
-    """Whether its file is in `drop_in_dir`."""
     child: OwnProcess | None = None
     """Its own process, which then has the real settings, definition, instance and hooks."""
     imported: Origin | None = None
@@ -131,7 +129,7 @@ class LoadedPlugin:
             forget_module(self.module.__name__)
 
 
-class Prepared(Struct, frozen=True):
+class Prepared(Struct):
     """A plugin that has passed all checks and can be built."""
 
     found: Found
@@ -211,7 +209,7 @@ def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
     return LoadedPlugin(
         name=found.name,
         source=found.source,
-        digest=found.digest,
+        found=found,
         table=prepared.table,
         settings=prepared.settings,
         setting_names=prepared.setting_names,
@@ -223,7 +221,6 @@ def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
         module=prepared.module,
         warnings=prepared.warnings,
         is_bundled=found.is_bundled,
-        is_drop_in=found.is_drop_in,
         imported=prepared.imported,
         built=built,
     )

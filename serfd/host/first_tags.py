@@ -43,11 +43,11 @@ class FirstTags:
                 self._check(plugin.name, more, delete=self._abandoned(results))
                 tags = more
             except SerfdError as error:
-                if not plugin.is_drop_in or is_signal(error):
+                if not plugin.found.is_drop_in or is_signal(error):
                     raise
                 why = str(error)
                 del results[plugin.name]
-            if plugin.is_drop_in:
+            if plugin.found.is_drop_in:
                 self.drop_in_answered(plugin, why)
         delete = self._abandoned(results)
         self._results |= results
@@ -70,8 +70,8 @@ class FirstTags:
     async def _ask(self, plugin: LoadedPlugin, *, blocking: bool) -> dict[str, str]:
         if plugin.child is not None:
             return dict(await plugin.child.first_tags(blocking=blocking))
-        limit = plugin.agent.hook_timeout
-        with self._watchdog.loading(plugin.name, FIRST_TAGS, limit, must_end=plugin.is_drop_in):
+        limit, must_end = plugin.agent.hook_timeout, plugin.found.is_drop_in
+        with self._watchdog.loading(plugin.name, FIRST_TAGS, limit, must_end=must_end):
             return dict(first_tags_of(plugin))
 
     def _changed(self, plugin: str, result: Mapping[str, str]) -> Mapping[str, str]:

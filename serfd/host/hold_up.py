@@ -2,7 +2,8 @@
 
 import logging
 
-from serfd.host.hook_caller import Runtime
+from twisted.internet.interfaces import IReactorTime
+
 from serfd.net.timer import Timer
 
 HOLD_UP_MAX = 60.0
@@ -14,9 +15,9 @@ log = logging.getLogger("serfd.hooks.runner")
 class HoldUp:
     """Measures the time from the first `RetryLater` of an event until that event is done."""
 
-    def __init__(self, plugin: str, runtime: Runtime) -> None:
+    def __init__(self, plugin: str, clock: IReactorTime) -> None:
         self._plugin = plugin
-        self._timer = Timer(runtime.clock, self._report)
+        self._timer = Timer(clock, self._report)
         self._postponing = ""
         self.hook = ""
         """The hook that has postponed its event for too long; empty if none has."""
@@ -31,8 +32,7 @@ class HoldUp:
         """Note that the plugin is done with an event."""
         if self.hook:
             log.info("plugin %s: its events are no longer held up", self._plugin)
-        if self._postponing:
-            self.cancel()
+        self.cancel()
 
     def cancel(self) -> None:
         """Forget the postponed event."""

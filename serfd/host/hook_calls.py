@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from serfd.agent.mailbox import Lost, Pending
 from serfd.config.redaction import redacted
-from serfd.events import MemberEvent, Query, ServiceEvent, UserEvent
+from serfd.events import MemberEvent, MemberEventKind, Query, ServiceEvent, UserEvent
 from serfd.metrics import Metrics
 
 SLICE = 0.005
@@ -37,12 +37,13 @@ class HookCall(NamedTuple):
 
 START, LEAVING, STOP = HookCall("start"), HookCall("leaving"), HookCall("stop")
 SERVICE_CHANGED = "service_changed"
+_MEMBER_HOOKS = {kind: kind.value.replace("-", "_") for kind in MemberEventKind}
 
 
 def hook_of(event: Pending) -> str:
     """Return the name of the hook for an event."""
     if isinstance(event, MemberEvent):
-        return event.name.replace("-", "_")
+        return _MEMBER_HOOKS[event.kind]
     if isinstance(event, Lost):
         return "events_lost"
     return "user_event" if isinstance(event, UserEvent) else SERVICE_CHANGED
@@ -122,6 +123,9 @@ class Tally:
         self._metrics = metrics
         self._calls_metric = f"plugin.calls.{plugin}"
         self._errors_metric = f"plugin.errors.{plugin}"
+        self._lost_metric = f"plugin.lost.{plugin}"
+        self.dropped = self.set_aside = 0
+        """The events that were lost outside the mailbox, and those of them that caused crashes."""
         self.calls = self.errors = self.timeouts = self.stalls = self.restarts = 0
         self.seconds = self.stalled_at = 0.0
         self.last_error = self.stalled_hook = ""
@@ -139,6 +143,15 @@ class Tally:
         self.errors += not timed_out
         self.last_error = _shortened(" ".join(redacted(why).split()))
         self._metrics.count(self._errors_metric)
+
+    def lost(self, count: int) -> None:
+        """Count events whose hooks have failed, or before which the plugin has stopped."""
+        self.dropped += count
+        self._metrics.count(self._lost_metric, count)
+
+    def overflowed(self) -> None:
+        """Count in the metrics an event that the full mailbox has dropped, and counts itself."""
+        self._metrics.count(self._lost_metric)
 
     def judge_function(self, number: int, *, is_failing: bool) -> None:
         """Note that a repeated function keeps failing, or no longer does."""

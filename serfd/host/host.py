@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
+from typing import Any
 
 from msgspec import structs
 from twisted.internet.defer import Deferred, DeferredLock, gatherResults, succeed
@@ -30,14 +31,15 @@ from serfd.events import Event, Query, ServiceEvent
 from serfd.host.building import LoadedPlugin, in_call_order
 from serfd.host.first_tags import FirstTags
 from serfd.host.hook_caller import Runtime
-from serfd.host.hook_calls import SERVICE_CHANGED, HookCall, HookResult, Outcome, call_for
+from serfd.host.hook_calls import LEAVING, SERVICE_CHANGED, HookCall, HookResult, Outcome, call_for
 from serfd.host.interpreter.guest_loop import GuestLoop
 from serfd.host.interpreter.leftovers import Leftovers
 from serfd.host.interpreter.watchdog import Watchdog
 from serfd.host.loader import without_waiting
+from serfd.host.plugin_state import RUNNING, PluginState
 from serfd.host.reload_report import changes_between
 from serfd.host.resync.resyncs import Resyncs
-from serfd.host.runner import PluginRunner, PluginState
+from serfd.host.runner import PluginRunner
 from serfd.http.messages import HttpAnswer, HttpRequest, problem
 from serfd.limits import LimitedLog, Shares
 from serfd.net.ports import Opener, PortOpener
@@ -215,7 +217,7 @@ class PluginHost:
             self._query_received(event)
             return
         for runner in self._runners.values():
-            runner.put(event)
+            runner.deliveries.put(event)
 
     def _follow_services(self, *, is_wanted: bool) -> None:
         """Subscribe to changes of service instances for the plugins, or unsubscribe.
@@ -321,7 +323,7 @@ class PluginHost:
             return succeed(None)
         about = f"({request.method} {request.path!r})"
         call = HookCall("http_request", {"request": request}, about)
-        return runner.request(call).addCallback(_http_answer)
+        return runner.request(call, runner.hook_timeout).addCallback(_http_answer)
 
     # Changes of the plugins.
 
@@ -343,7 +345,7 @@ class PluginHost:
         Raises ConfigError if the journal of a durable plugin cannot be opened.
         """
         if old is not None and old.plugin.durable == plugin.durable:
-            mailbox = old.hand_over()
+            mailbox = old.deliveries.hand_over()
         else:
             journal = self._journal if plugin.durable else None
             mailbox = Mailbox(
@@ -351,12 +353,12 @@ class PluginHost:
                 size_changed=partial(self._agent.metrics.gauge, f"plugin.waiting.{plugin.name}"),
             )
             if old is not None:
-                old.hand_over(mailbox)
+                old.deliveries.hand_over(mailbox)
         plugin.agent.ask_plugin = self._http_requested
         metrics, resync = self._agent.metrics, self._resyncs.of(plugin)
         new = PluginRunner(plugin, mailbox, metrics, self.runtime, self._hook_timeout, resync)
-        if old is not None:
-            new.take_over_from(old, self._agent)
+        if old is not None and old.state in RUNNING:
+            new.hide_absence(self._agent)
         return new
 
     async def _replace(self, loaded: Sequence[LoadedPlugin]) -> None:
@@ -444,7 +446,7 @@ class PluginHost:
     async def _prepare_leave(self) -> None:
         await deferLater(self._clock, 0)  # a hook may have called for the leave
         runners = _ordered(list(self._runners.values())[::-1], "leaving")
-        await _all(runner.prepare_leave(self._hook_timeout / 2) for runner in runners)
+        await _all(runner.request(LEAVING, self._hook_timeout / 2) for runner in runners)
 
     async def _stop(self) -> None:
         if self._stopped:
@@ -491,5 +493,5 @@ def _ordered(runners: Sequence[PluginRunner], hook: str) -> list[PluginRunner]:
     return [by_name.pop(plugin.name) for plugin in first] + list(by_name.values())
 
 
-async def _all(steps: Iterable[Deferred[None]]) -> None:
+async def _all(steps: Iterable[Deferred[Any]]) -> None:
     await gatherResults(list(steps))

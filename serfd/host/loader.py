@@ -10,9 +10,7 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
-
-from msgspec import structs
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from serfd.agent.agent import Agent
 from serfd.config.settings import ABOVE_TABLES, Config
@@ -117,13 +115,13 @@ def without_waiting(steps: Coroutine[Any, Any, T]) -> T:
 class _LoadedBefore(UnavailableError):
     """A plugin fails in the daemon's process, but loads in a new one."""
 
-    @classmethod
-    def of(cls, error: ConfigError, plugin: str) -> _LoadedBefore:
-        """Return the error of the daemon's process with advice."""
-        return cls(
-            f"{error}; it loads in a new process, so it probably fails because the daemon has "
-            f"loaded it before: set own_process = true in [plugins.{plugin}], or restart serfd"
-        )
+
+class _Wanted(NamedTuple):
+    """One plugin as the configuration asks for it."""
+
+    found: Found
+    table: Mapping[str, Any]
+    options: PluginOptions
 
 
 class _Enabled:
@@ -198,9 +196,7 @@ class _Loader:
             checked = {}
             for name, table in self._enabled.tables.items():
                 undo_all.enter_context(self._undo[name])
-                checked[name] = await self._attempt(
-                    name, self._check(name, table, self._held.get(name))
-                )
+                checked[name] = await self._attempt(name, self._check(name, table))
             built = [
                 await self._attempt(name, self._build(each))
                 for name, each in checked.items()
@@ -242,9 +238,7 @@ class _Loader:
             self._refused(Refusal(name, why, is_running=kept is not None, unknown_keys=unknown))
             return kept
 
-    async def _check(
-        self, name: str, table: Mapping[str, Any], held: LoadedPlugin | None
-    ) -> LoadedPlugin | Prepared | Child:
+    async def _check(self, name: str, table: Mapping[str, Any]) -> LoadedPlugin | Prepared | Child:
         table, options = split_table(name, table)
         if options.durable and self._state_root is None:
             raise ConfigError(
@@ -261,45 +255,36 @@ class _Loader:
                 f"{SCRIPT_PLUGIN} takes it; the others keep track of the members themselves"
             )
         try:
-            return await self._check_found(found, table, options, held)
+            return await self._check_found(_Wanted(found, table, options))
         except _LoadedBefore as error:
-            return await self._check_found(self._fall_back(found, error), table, options, held)
+            return await self._check_found(_Wanted(self._fall_back(found, error), table, options))
 
     async def _read(self, read: Callable[[], T]) -> T:
         # A plugin's folder may have a virtual environment, with tens of thousands of files.
         return read() if self._blocking else await self._agent.in_thread(read)
 
-    async def _check_found(
-        self,
-        found: Found,
-        table: Mapping[str, Any],
-        options: PluginOptions,
-        held: LoadedPlugin | None,
-    ) -> LoadedPlugin | Prepared | Child:
-        name = found.name
+    async def _check_found(self, wanted: _Wanted) -> LoadedPlugin | Prepared | Child:
+        found, table, defaults = wanted
         # Only the import shows whether `own_process` is a setting of the plugin itself.
-        guess = options._replace(own_process=table.get("own_process", options.own_process) is True)
-        if guess.own_process and isinstance(found, PluginFile) and found.ignored:
+        guess = table.get("own_process", defaults.own_process) is True
+        if guess and isinstance(found, PluginFile) and found.ignored:
             found = await self._read(found.with_libraries)
-        if held is not None and (kept := await self._kept(held, found, table, options)) is not None:
+        if (kept := await self._kept(_Wanted(found, table, defaults))) is not None:
             return kept
-        prepared = await self._prepare(found, table, guess)
-        options = read_options(name, table, options, settings=prepared.setting_names)
-        if not isinstance(prepared, Prepared):
+        prepared = await self._prepare(_Wanted(found, table, defaults._replace(own_process=guess)))
+        options = read_options(found.name, table, defaults, settings=prepared.setting_names)
+        if options.own_process == guess:
             prepared.options = options
-            if not options.own_process:
-                prepared.discard()
-        if options.own_process != guess.own_process:
-            return await self._prepare(found, table, options)
-        if isinstance(prepared, Prepared):
-            return structs.replace(prepared, options=options)
-        return prepared
+            return prepared
+        if not isinstance(prepared, Prepared):
+            prepared.discard()
+        return await self._prepare(_Wanted(found, table, options))
 
-    async def _kept(
-        self, held: LoadedPlugin, found: Found, table: Mapping[str, Any], options: PluginOptions
-    ) -> LoadedPlugin | None:
-        """Return the running plugin `held` with its new settings; None if it must be replaced."""
-        if (held.source, held.digest) != (found.source, found.digest):
+    async def _kept(self, wanted: _Wanted) -> LoadedPlugin | None:
+        """Return the running plugin with its new settings; None if a new one must be built."""
+        found, table, options = wanted
+        held = self._held.get(found.name)
+        if held is None or (held.source, held.found.digest) != (found.source, found.digest):
             return None
         if read_options(held.name, table, options, settings=held.setting_names) != held.options:
             return None
@@ -308,7 +293,7 @@ class _Loader:
         if "reload" not in held.hooks:
             return None
         if held.child is None:
-            with self._limited(held.name, "the check of its settings", options):
+            with self._limited(wanted, "the check of its settings"):
                 settings = typed_settings(held.name, held.definition, table)
             return replace(held, table=table, settings=settings)
         try:
@@ -317,32 +302,20 @@ class _Loader:
             return None  # its process has ended
         return replace(held, table=table)
 
-    async def _prepare(
-        self, found: Found, table: Mapping[str, Any], options: PluginOptions
-    ) -> Prepared | Child:
-        if not options.own_process:
-            if found.module_name and found.module_name not in sys.modules:
-                self._undo[found.name].callback(forget_module, found.module_name)
-            try:
-                with self._limited(found.name, "its import", options):
-                    return prepare(found, table, options)
-            except ConfigError as error:
-                if await self._loads_in_new_process(error, found, table, options):
-                    raise _LoadedBefore.of(error, found.name) from error.__cause__
-                raise
-        return await self._prepare_child(found, table, options)
+    async def _prepare(self, wanted: _Wanted) -> Prepared | Child:
+        if wanted.options.own_process:
+            return await self._prepare_child(wanted)
+        if (module := wanted.found.module_name) and module not in sys.modules:
+            self._undo[wanted.found.name].callback(forget_module, module)
+        return await self._in_daemon(wanted, "its import", partial(prepare, *wanted))
 
-    async def _prepare_child(
-        self, found: Found, table: Mapping[str, Any], options: PluginOptions
-    ) -> Child:
+    async def _prepare_child(self, wanted: _Wanted) -> Child:
         from serfd.host.child.supervisor import Child
 
-        hook_timeout = max(self._config.hook_timeout, options.hook_timeout or 0)
+        hook_timeout = max(self._config.hook_timeout, wanted.options.hook_timeout or 0)
         load_max = load_time(self._config.load_timeout, hook_timeout)
-        child = Child(
-            found, table, options, self._agent, self._state_root, self._spawn, load_max=load_max
-        )
-        self._undo[found.name].callback(child.discard)
+        child = Child(*wanted, self._agent, self._state_root, self._spawn, load_max=load_max)
+        self._undo[wanted.found.name].callback(child.discard)
         await child.prepare(blocking=self._blocking)
         return child
 
@@ -350,26 +323,32 @@ class _Loader:
         if isinstance(checked, LoadedPlugin):
             return checked
         agent = PluginAgent(self._agent, checked.found.name, self._state_root)
-        if isinstance(checked, Prepared):
-            found, options = checked.found, checked.options
-            try:
-                with self._limited(found.name, "__init__", options):
-                    return build(checked, agent)
-            except ConfigError as error:
-                if await self._loads_in_new_process(error, found, checked.table, options):
-                    return await self._keep_running(checked, _LoadedBefore.of(error, found.name))
+        if not isinstance(checked, Prepared):
+            from serfd.host.child.stand_in import build_in
+
+            return await build_in(checked, agent, blocking=self._blocking)
+        wanted = _Wanted(checked.found, checked.table, checked.options)
+        try:
+            return await self._in_daemon(wanted, "__init__", partial(build, checked, agent))
+        except _LoadedBefore as error:
+            kept = await self._kept(wanted._replace(found=self._fall_back(wanted.found, error)))
+            if kept is None:
                 raise
-        from serfd.host.child.stand_in import build_in
+            return kept
 
-        return await build_in(checked, agent, blocking=self._blocking)
-
-    async def _keep_running(self, failed: Prepared, error: _LoadedBefore) -> LoadedPlugin:
-        """Return the running plugin if it can stand in for `failed`; otherwise raise `error`."""
-        found, held = self._fall_back(failed.found, error), self._held.get(failed.found.name)
-        kept = held and await self._kept(held, found, failed.table, failed.options)
-        if kept is None:
-            raise error
-        return kept
+    async def _in_daemon(self, wanted: _Wanted, what: str, step: Callable[[], T]) -> T:
+        """Run a step of loading a plugin in this process. Raises ConfigError or `_LoadedBefore`."""
+        try:
+            with self._limited(wanted, what):
+                return step()
+        except ConfigError as error:
+            if not await self._loads_in_new_process(error, wanted):
+                raise
+            raise _LoadedBefore(
+                f"{error}; it loads in a new process, so it probably fails because the daemon has "
+                f"loaded it before: set own_process = true in [plugins.{wanted.found.name}], or "
+                "restart serfd"
+            ) from error.__cause__
 
     def _fall_back(self, found: Found, error: _LoadedBefore) -> PluginFile:
         """Return the version that is imported already, or raise `error` if the code has changed.
@@ -385,32 +364,27 @@ class _Loader:
         )
         return before
 
-    async def _loads_in_new_process(
-        self, error: ConfigError, found: Found, table: Mapping[str, Any], options: PluginOptions
-    ) -> bool:
+    async def _loads_in_new_process(self, error: ConfigError, wanted: _Wanted) -> bool:
         """Whether a plugin that has failed in a reload with `error` loads in a new process.
 
         A library may refuse to register a name twice, as Prometheus's client does for a metric.
         """
-        cause = error.__cause__
+        cause, found = error.__cause__, wanted.found
         is_everywhere = isinstance(cause, SyntaxError | NameError | ModuleNotFoundError | OSError)
         if self._blocking or found.is_bundled or is_everywhere or not isinstance(cause, Exception):
             return False
         try:
-            child = await self._prepare_child(found, table, options)
+            child = await self._prepare_child(wanted)
             await child.build(blocking=False)
         except SerfdError:
             return False
         return True
 
-    def _limited(
-        self, name: str, what: str, options: PluginOptions
-    ) -> AbstractContextManager[None]:
+    def _limited(self, wanted: _Wanted, what: str) -> AbstractContextManager[None]:
         if self._watchdog is None:
             return nullcontext()
-        hook_timeout = options.hook_timeout or self._config.hook_timeout
-        is_drop_in = options.plugin in self._enabled.drop_ins.files
-        return self._watchdog.loading(name, what, hook_timeout, must_end=is_drop_in)
+        found, limit = wanted.found, wanted.options.hook_timeout or self._config.hook_timeout
+        return self._watchdog.loading(found.name, what, limit, must_end=found.is_drop_in)
 
 
 def _tables(config: Config) -> dict[str, dict[str, Any]]:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from serfd.host.runner import REST, FailureStreak
+from serfd.host.failure_policy import REST, FailureStreak
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.agent.plugin_problems import problems_of
-from serfd.host.runner import REST
+from serfd.host.failure_policy import REST
 from tests.host.hosting import start, turns
 
 

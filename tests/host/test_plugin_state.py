@@ -2,7 +2,7 @@
 
 import pytest
 
-from serfd.host.runner import DELIVERING, NEXT, RUNNING, SHOWN, PluginState
+from serfd.host.plugin_state import DELIVERING, NEXT, RUNNING, SHOWN, PluginState
 
 
 @pytest.mark.parametrize("state", PluginState)

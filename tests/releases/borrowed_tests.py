@@ -33,6 +33,7 @@ RENAMED = {
     "plugins.webhook.notices.Notice": "Alert",
     "plugins.webhook.problems.findings.Findings": "AlertRules",
     "plugins.webhook.problems.told.Told": "NotificationLog",
+    "serfd.host.checking.HostKeys": "PluginOptions",
 }
 """Today's names of what is internal and was renamed, by the module and name in the release."""
 

@@ -16,7 +16,7 @@ async def build_in(child: Child, agent: PluginAgent, *, blocking: bool) -> Loade
     return LoadedPlugin(
         name=child.found.name,
         source=child.found.source,
-        digest=child.found.digest,
+        found=child.found,
         table=child.table,
         settings=None,
         setting_names=child.setting_names,
@@ -28,7 +28,6 @@ async def build_in(child: Child, agent: PluginAgent, *, blocking: bool) -> Loade
         module=None,
         warnings=warnings,
         is_bundled=child.found.is_bundled,
-        is_drop_in=child.found.is_drop_in,
         child=child,
     )
 

@@ -1,0 +1,177 @@
+"""`FailurePolicy`: says when a plugin is failing, how long it rests, and which event is repeated.
+
+It takes outcomes and the time, and has no clock, timer or plugin of its own.
+
+| what has failed | what follows |
+|---|---|
+| `start`, or the plugin's process | a new start after `REST` |
+| 3 events in a row | the plugin is failing, and each further event waits for `REST` |
+| 3 queries in a row | the plugin is failing, and gets no query during `REST` |
+| 3 calls of one hook in a row | that hook's error is listed, however well the others work |
+| an event | it is repeated after `REST`, at most `event_retries` times |
+| an event, with `RetryLater` | it is repeated when the hook asks; that is no failure |
+| the process, during an event | the event is repeated, until the third crash |
+
+`REST` begins with 1 s, and doubles with each further failure, up to a minute.
+"""
+
+import logging
+
+from serfd.host.hook_calls import DONE, FAILURES_MAX, HookResult, Outcome
+from serfd.limits import Backoff
+
+START_FAILURES_MAX = 1
+"""After this many failed calls of a plugin's `start` in a row, serfd pauses before the next."""
+CRASHES_MAX = 3
+"""When a plugin's process has died this many times while handling one event, that event is set
+aside instead of being delivered again."""
+
+REST = Backoff(first=1.0, longest=60.0)
+"""The growing pauses, in seconds, before serfd calls a plugin that keeps failing again."""
+
+log = logging.getLogger("serfd.hooks.runner")
+
+
+class FailureStreak:
+    """Counts a plugin's consecutive failed hook calls, and computes the pause before the next."""
+
+    def __init__(self, failures_max: int) -> None:
+        """Begin with no failures; pauses start after `failures_max` failures in a row."""
+        self._failures_max = failures_max
+        self.length = 0
+
+    @property
+    def rest(self) -> float:
+        """Seconds to pause before the plugin's next hook call; 0 until enough calls have failed."""
+        return REST.pause(self.length - self._failures_max + 1)
+
+
+class FailurePolicy:
+    """Judges the failures of one plugin. Times are the reactor's, and rests are in seconds."""
+
+    def __init__(self, plugin: str, *, event_retries: int, hook_timeout: float) -> None:
+        self._plugin = plugin
+        self._event_retries = event_retries
+        self._stable_after = REST.longest + hook_timeout
+        """Seconds after which a process has run for long enough to forget earlier crashes."""
+        self._starts = FailureStreak(START_FAILURES_MAX)
+        self._crashes = FailureStreak(START_FAILURES_MAX)
+        self._events = FailureStreak(FAILURES_MAX)
+        self._queries = FailureStreak(FAILURES_MAX)
+        self._hook_failures: dict[str, tuple[int, str]] = {}
+        """By hook, the number of its calls that have failed in a row, and the last error."""
+        self._crashes_in_event = self._failures_in_event = 0
+        self._started_at = 0.0
+        self._why_down = ""
+        self.postponed_until = 0.0
+        """The time at which an event that has failed, or was postponed, is delivered again."""
+        self.queried_again_at = 0.0
+        """The time until which the plugin gets no queries."""
+        self.has_failures = False
+        """While this is false, `rest` is 0 and `event_succeeded` changes nothing. So the events of
+        a healthy plugin need neither call."""
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether the plugin's events or its queries keep failing."""
+        return max(self._events.length, self._queries.length) >= FAILURES_MAX
+
+    @property
+    def hook_errors(self) -> dict[str, str]:
+        """The last error of each hook whose last `FAILURES_MAX` calls have failed."""
+        failures = self._hook_failures.items()
+        return {hook: error for hook, (count, error) in failures if count >= FAILURES_MAX}
+
+    def outage(self, now: float) -> str:
+        """Return why the plugin is down; an empty string unless its start or process has failed."""
+        # The moments between the crashes of a crash loop do not end the outage.
+        if self._crashes.length > 1 and now - self._started_at < REST.longest:
+            return "its process keeps ending"
+        return self._why_down
+
+    def rest(self, now: float, *, is_stopping: bool) -> float:
+        """Return how long the next event waits. A stopping plugin waits only for a repeat."""
+        return max(0.0 if is_stopping else self._events.rest, self.postponed_until - now)
+
+    # Starts.
+
+    def started(self, now: float) -> None:
+        """Note that the hook `start` has succeeded."""
+        self._started_at, self._why_down = now, ""
+        self._count(self._starts, DONE)
+
+    def start_failed(self) -> float:
+        """Note that the hook `start` has failed; return the rest before the next attempt."""
+        self._why_down = "it cannot be started"
+        self._starts.length += 1
+        return self._starts.rest
+
+    def crashed(self, now: float) -> float:
+        """Note that a running plugin's process has ended; return the rest before a new one."""
+        if now - self._started_at > self._stable_after:
+            self._crashes.length = 0
+        self._why_down = "its process has ended"
+        self._crashes.length += 1
+        return self._crashes.rest
+
+    # Queries and events. `error` is the plugin's last error.
+
+    def query_ended(self, hook: str, result: HookResult, error: str, now: float) -> None:
+        """Note the result of a query. A timeout is no failure: the deadline may have been near."""
+        if result.outcome is not Outcome.TIMED_OUT:
+            self._count_hook(hook, result, error)
+            self._count(self._queries, result)
+            self.queried_again_at = now + self._queries.rest
+
+    def event_succeeded(self, hook: str) -> None:
+        """Note that the plugin has handled an event from its mailbox, which ends its rests."""
+        self._crashes_in_event = self._failures_in_event = 0
+        self._count(self._events, DONE)
+        self._count_hook(hook, DONE, "")
+        self.has_failures = bool(self._hook_failures)
+
+    def event_failed(self, hook: str, result: HookResult, error: str, now: float) -> bool:
+        """Note that an event from the mailbox has failed; return whether it is delivered again."""
+        self.has_failures = True
+        self._count_hook(hook, result, error)
+        if result.retry_in is not None:
+            self.postponed_until = now + result.retry_in
+            return True
+        if result.outcome is Outcome.CRASHED:
+            self._crashes_in_event += 1
+            if self._crashes_in_event < CRASHES_MAX:
+                return True
+        self._count(self._events, result)
+        if result.outcome is not Outcome.CRASHED and self._failures_in_event < self._event_retries:
+            self._failures_in_event += 1
+            self.postponed_until = now + REST.pause(self._failures_in_event)
+            return True
+        self._crashes_in_event = self._failures_in_event = 0
+        return False
+
+    def made_up_event_ended(self, hook: str, result: HookResult, error: str) -> None:
+        """Note the result of an event from `Resync`, which has its own pauses between repeats."""
+        self.has_failures = True
+        self._count_hook(hook, result, error)
+        if result.outcome is Outcome.DONE:
+            self._count(self._events, result)
+
+    def _count_hook(self, hook: str, result: HookResult, error: str) -> None:
+        if result.retry_in is None:
+            count, _ = self._hook_failures.pop(hook, (0, ""))
+            if result.outcome is not Outcome.DONE:
+                self._hook_failures[hook] = count + 1, error
+
+    def _count(self, streak: FailureStreak, result: HookResult) -> None:
+        """Count a failure in `streak`, or reset it on success; log rests and the recovery."""
+        if result.outcome is not Outcome.DONE:
+            streak.length += 1
+            if streak.rest:
+                log.warning(
+                    "plugin %s: failing, %d consecutive calls failed; next one in %g s",
+                    self._plugin, streak.length, streak.rest,
+                )  # fmt: skip
+        elif streak.length:
+            if streak.rest:
+                log.info("plugin %s: works again", self._plugin)
+            streak.length = 0
