@@ -11,10 +11,10 @@ import math
 import os
 import re
 import stat
-from collections.abc import Callable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
-from typing import Annotated, NamedTuple
+from typing import Annotated, NamedTuple, TypeVar
 
 from twisted.internet.defer import Deferred, TimeoutError
 
@@ -67,6 +67,8 @@ _CANNOT_START = (126, 127)
 """The statuses with which a shell says that a program is not executable, or was not found."""
 _OPEN = "others may write to it"
 _ESCAPES = str.maketrans({"\t": "\\t", "\n": "\\n"})
+
+T = TypeVar("T")
 
 log = logging.getLogger("serfd.plugins.script")
 
@@ -149,29 +151,35 @@ class MemberOrder:
     """Keeps each member's changes in order across handlers, so that no join overtakes a leave.
 
     A handler that gets both of two changes, as one for `*` does, sees them in order by itself. So
-    it neither waits for another handler nor holds one up.
-
-    In each method, `queues` are those of all the event's runs.
+    it neither waits for another handler nor holds one up. The changes of a member's services keep
+    their place among its changes only within each handler.
     """
 
     def __init__(self) -> None:
         self._latest: dict[str, dict[tuple[str, str], tuple[Run, Set[str]]]] = {}
         """By member, queue and event: the latest run that is not over, and its event's queues."""
 
-    def split(self, members: Sequence[Member], queues: Set[str]) -> list[list[Member]]:
-        """Group an event's members by the runs that they wait for, so that none delays another."""
-        groups: dict[frozenset[Run], list[Member]] = {}
-        for member in members:
-            awaited = (run for it in queues for run in self._awaited(member.name, it, queues))
-            groups.setdefault(frozenset(awaited), []).append(member)
+    def split(self, named: Iterable[tuple[str, T]], runs: Sequence[Run]) -> list[list[T]]:
+        """Group an event's parts by the runs that they wait for, so that none delays another.
+
+        `named` has each part with the name of its member, and `runs` are all of the event's runs.
+        """
+        queues = {each.queue for each in runs}
+        groups: dict[frozenset[Run], list[T]] = {}
+        for name, part in named:
+            awaited = (other for run in runs for other in self._awaited(name, run, queues))
+            groups.setdefault(frozenset(awaited), []).append(part)
         return list(groups.values())
 
     def add(self, run: Run, names: Sequence[str], queues: Set[str]) -> None:
-        """Let a run about these members wait for earlier ones, as its `before` does."""
+        """Let a run about these members wait for earlier ones, as its `before` does.
+
+        `queues` are those of all the event's runs.
+        """
         key = run.queue, run.event
         earlier = dict.fromkeys(run.before.after if isinstance(run.before, Run) else ())
-        for name in names:
-            earlier |= dict.fromkeys(self._awaited(name, run.queue, queues))
+        for name in dict.fromkeys(names):
+            earlier |= dict.fromkeys(self._awaited(name, run, queues))
             self._latest.setdefault(name, {})[key] = run, queues
         run.after += earlier
 
@@ -184,13 +192,15 @@ class MemberOrder:
 
         run.when_over.append(remove)
 
-    def _awaited(self, name: str, queue: str, queues: Set[str]) -> Iterator[Run]:
-        """Yield the runs about a member that a new run in `queue` could overtake, and must not."""
+    def _awaited(self, name: str, run: Run, queues: Set[str]) -> Iterator[Run]:
+        """Yield the runs about a member that a new run could overtake, and must not."""
         for other, its_queues in self._latest.get(name, {}).values():
-            if other.queue == queue:
+            if other.queue == run.queue:
                 if other._may_be_passed:
                     yield other
-            elif other.queue not in queues and queue not in its_queues:
+            elif run.event in _ONLY_BY_NAME or other.event in _ONLY_BY_NAME:
+                continue
+            elif other.queue not in queues and run.queue not in its_queues:
                 yield other
 
 
@@ -385,7 +395,7 @@ class Plugin:
     def service_changed(self, changes: Sequence[ServiceChange]) -> None:
         """Run the scripts for `service-changed`."""
         self._put_updates(before=changes[-1].time)
-        self._put(self._events, SERVICE_CHANGED, "", ServiceEvent(tuple(changes)))
+        self._put_services(SERVICE_CHANGED, changes)
 
     @hookimpl
     def user_event(self, event: UserEvent) -> None:
@@ -463,14 +473,14 @@ class Plugin:
         """Queue the scripts for `service-updated`, for the updates that are older than `before`."""
         keys = [key for key, change in self._updates.items() if change.time < before]
         if changes := tuple(map(self._updates.pop, keys)):
-            self._put(self._events, SERVICE_UPDATED, "", ServiceEvent(changes))
+            self._put_services(SERVICE_UPDATED, changes)
 
     def _put(
         self,
         queues: RunQueues[Run],
         event: str,
         name: str,
-        what: ServiceEvent | UserEvent | Query,
+        what: UserEvent | Query,
         ended: Deferred[None] | None = None,
     ) -> bool:
         """Queue the scripts for an event, if it has any; `ended` fires after the last one."""
@@ -482,6 +492,19 @@ class Plugin:
         queues.put(runs)
         return bool(runs)
 
+    def _put_services(self, event: str, changes: Sequence[ServiceChange]) -> None:
+        """Queue the scripts for changes of services."""
+        if not (runs := self._runs(event, "", ())):
+            return
+        queues, needed = {each.queue for each in runs}, []
+        for group in self._order.split(((it.instance.member.name, it) for it in changes), runs):
+            what, before = ServiceEvent(tuple(group)), None
+            for whole in runs:
+                before = run = replace(whole, what=what, before=before, after=[], when_over=[])
+                needed.append(run)
+                self._order.add(run, [it.instance.member.name for it in group], queues)
+        self._events.put(needed)
+
     def _put_members(self, event: str, members: Sequence[Member]) -> None:
         """Queue the scripts for a change of members; for a repeated one, those that have failed."""
         if not (runs := self._runs(event, "", members)):
@@ -492,7 +515,7 @@ class Plugin:
             for script, skipped in done.items():
                 skipped.update(resync.done_by(script, gets_updates=script in self._update_scripts))
         needed = []
-        for group in self._order.split(members, queues):
+        for group in self._order.split(((it.name, it) for it in members), runs):
             before = None
             for whole in runs:
                 left = [each for each in group if each.name not in done[whole.script]]

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from serfd.events import MemberEventKind
+from serfd.events import Instance, MemberEventKind, Service, ServiceChange, ServiceEvent
 from tests.plugins.test_script import Running, member
 
 LEAVE, FAILED, UPDATE = MemberEventKind.LEAVE, MemberEventKind.FAILED, MemberEventKind.UPDATE
@@ -48,6 +48,42 @@ def test_a_handler_that_gets_both_changes_neither_waits_nor_holds_up():
     slow_add.end("log")
     slow_add.happen(LEAVE, member("a"))
     assert slow_add.running == ["add a", "log a"]
+
+
+def services_appear(plugin, *names):
+    """Report two new instances on each of these members, in one event."""
+    services = [Service(id=id_, name="web", port=80) for id_ in ("x", "y")]
+    instances = [Instance(member(name), service) for name in names for service in services]
+    changes = (ServiceChange(before=None, after=it, healthy=1, total=1, time=0) for it in instances)
+    plugin.agent.listener(ServiceEvent(tuple(changes)))
+    plugin.clock.pump([0, 0])
+
+
+def test_a_members_services_do_not_pass_its_failure_but_those_of_others_do():
+    plugin = Running("member-join=add", "member-failed,service-changed=balance")
+    plugin.join(member("a"))
+    plugin.happen(FAILED, member("a"))
+    services_appear(plugin, "a", "b")
+    plugin.end("balance")
+    assert plugin.running == ["add a"]
+    for script in ("add", "balance", "balance"):
+        plugin.end(script)
+    inputs = [each.stdin.split() for each in plugin.agent.started if each.script == "balance"]
+    assert [(it[0], it.count(b"a"), it.count(b"b")) for it in inputs] == [
+        (b"web", 0, 2),
+        (b"a", 1, 0),
+        (b"web", 2, 0),
+    ]
+
+
+def test_a_script_for_services_neither_waits_for_another_handler_nor_holds_it_up():
+    plugin = Running(*PAIR, "service-changed=balance")
+    plugin.join(member("a"))
+    services_appear(plugin, "a")
+    assert plugin.running == ["add a", "balance web"]
+    plugin.end("add")
+    plugin.happen(FAILED, member("a"))
+    assert plugin.running == ["balance web", "remove a"]
 
 
 def test_a_run_that_waits_for_another_handler_is_passed():
