@@ -22,6 +22,8 @@ EXIT_WAIT_MAX = 1.0
 """Seconds for which a process that ends waits for its last lines to be written."""
 
 _queues: list["OutputQueue"] = []
+_streams: list[TextIOWrapper] = []
+"""Keeps the streams open when a plugin replaces them with its own wrappers of their `buffer`."""
 
 
 class Losses(NamedTuple):
@@ -198,6 +200,7 @@ class _Raw(RawIOBase):
     def __init__(self, descriptor: int, queue: OutputQueue) -> None:
         self._descriptor = descriptor
         self._queue = queue
+        self.name = "<stdout>" if descriptor == 1 else "<stderr>"
 
     def fileno(self) -> int:
         return self._descriptor
@@ -219,7 +222,7 @@ def install() -> None:
     out = OutputQueue(1)
     err = out if os.path.sameopenfile(1, 2) else OutputQueue(2)
     _queues[:] = {out, err}
-    sys.stdout, sys.stderr = (
+    _streams[:] = (
         TextIOWrapper(
             raw,  # type: ignore[type-var]
             encoding="utf-8",
@@ -228,6 +231,9 @@ def install() -> None:
         )
         for raw in (_Raw(1, out), _Raw(2, err))
     )
+    for stream in _streams:
+        stream.mode = "w"  # type: ignore[misc]
+    sys.stdout, sys.stderr = _streams
     atexit.register(finish)
     for queue in _queues:
         os.register_at_fork(after_in_child=queue.do_without_thread)

@@ -84,3 +84,18 @@ def start(agent):
     agent = agents.start("serfd", "n1", config=config)
     agent.wait_for_log("has gone on")
     assert "with a reader" in agent.log()
+
+
+def test_a_plugins_own_process_has_streams_that_behave_like_pythons(agents, tmp_path):
+    (tmp_path / "talk.py").write_text("""
+import io, sys
+from serfd.hooks import hookimpl
+
+@hookimpl
+def start():
+    mode = sys.stdout.mode
+    sys.stdout = io.TextIOWrapper(sys.stdout.buffer, encoding="utf-8")
+    print("streams:", sys.stdout.name, sys.stderr.name, mode, flush=True)
+""")
+    config = {"plugin_dirs": [str(tmp_path)], "plugins": {"talk": {"own_process": True}}}
+    agents.start("serfd", "n1", config=config).wait_for_log("streams: <stdout> <stderr> w")
