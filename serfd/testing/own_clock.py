@@ -6,8 +6,8 @@ from contextlib import contextmanager
 from time import monotonic
 from types import FrameType
 
-from serfd.host.interpreter.attribution import callers, module_of
 from serfd.host.interpreter.off_cpu import seconds_lost
+from serfd.host.interpreter.plugin_code import callers, module_of
 
 
 class OwnClock:

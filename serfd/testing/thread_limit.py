@@ -8,7 +8,7 @@ from concurrent.futures import Future, wait
 from time import monotonic
 from typing import Any
 
-from serfd.host.interpreter.attribution import callers, module_of
+from serfd.host.interpreter.plugin_code import callers, module_of
 from serfd.testing.own_clock import is_in_debugger
 
 LATER_WAIT_MAX = 3.0

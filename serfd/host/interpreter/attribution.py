@@ -6,30 +6,42 @@ the modules on its stack.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextvars import Context, ContextVar
 from types import FrameType
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 from weakref import WeakKeyDictionary
 
 from serfd.host.hook_calls import HookCall
+from serfd.host.interpreter import plugin_code
+from serfd.host.interpreter.plugin_code import callers, module_of
+from serfd.net.threads import CURRENT_POOL
 
 
-class Owner(Protocol):
+class Tasks(Protocol):
+    """What the loop needs of a plugin's `PluginTasks`."""
+
+    pool: str
+    """The name of the plugin's threads."""
+    has_stopped: bool
+    """Whether the plugin has stopped, so that its timers are dropped."""
+    run: Callable[[HookCall, Callable[[], object]], object]
+    """Runs a callback, or a step of a task, that belongs to a call; never raises."""
+
+    def adopt(self, task: "asyncio.Task[Any]", call: HookCall) -> None:
+        """Take charge of a task that the plugin has created during a call."""
+
+
+class Owner(NamedTuple):
     """The call of a plugin on whose behalf the loop works."""
 
-    @property
-    def has_stopped(self) -> bool:
-        """Whether the plugin has stopped, so that its timers are dropped."""
-
-    def run(self, step: Callable[[], object]) -> None:
-        """Run a callback, or a step of a task; never raises."""
-
-    def adopt(self, task: "asyncio.Task[Any]") -> None:
-        """Take charge of a task that the plugin has created."""
+    tasks: Tasks
+    call: HookCall
 
     def take_over(self, context: Context) -> None:
         """Become the `OWNER` in a context. Raises RuntimeError if that context is entered."""
+        context.run(OWNER.set, self)
+        context.run(CURRENT_POOL.set, self.tasks.pool)
 
 
 OWNER: ContextVar[Owner | None] = ContextVar("owner", default=None)
@@ -53,55 +65,36 @@ class Author(Protocol):
 
 
 class Authors:
-    """The plugins of one process, by their modules.
+    """The plugins of one daemon. A simulated cluster has several daemons that run the same code.
 
     A plugin that has stopped stays here for as long as anything that it left behind has its agent.
     """
 
-    def __init__(self) -> None:
-        self._by_package: dict[str, WeakKeyDictionary[Author, list[str]]] = {}
-        """Each plugin with the name of its module, split at the dots; the newest comes last."""
-
     def add(self, author: Author, module: str) -> None:
         """Attribute the code of a module to a plugin, and that of the module's whole package."""
-        path = module.split(".")
-        if path[0] != "serfd":
-            # A new mapping, because other threads read it.
-            by_package = {name: known for name, known in self._by_package.items() if known}
-            by_package[path[0]] = WeakKeyDictionary({**by_package.get(path[0], {}), author: path})
-            self._by_package = by_package
+        code = plugin_code.enter(module)
+        code.authors = WeakKeyDictionary({**code.authors, author: (self, module)})
 
     def of(self, frame: FrameType) -> Author | None:
         """Return the plugin whose code a frame runs.
 
         Of the plugins in one package it is the nearest, and of those in one module the newest.
         """
-        path = module_of(frame).split(".")
-        known = list(self._by_package.get(path[0], {}).items())
-        if not known:
+        module = module_of(frame)
+        if not (authors := plugin_code.of_module(module).authors):
             return None
-        return max(reversed(known), key=lambda each: _shared(each[1], path))[0]
+        homes = {author: home for author, (daemon, home) in authors.items() if daemon is self}
+        return max(reversed(homes), key=lambda it: _shared(homes[it], module), default=None)
 
     def on_stack(self, frame: FrameType | None) -> list[tuple[FrameType, Author]]:
         """Return the calls of plugins' code that led to a frame, the innermost first."""
         return [(each, author) for each in callers(frame) if (author := self.of(each)) is not None]
 
 
-def _shared(one: list[str], other: list[str]) -> int:
-    """Return the number of equal names at the beginning of two paths."""
-    return max(length for length in range(len(one) + 1) if one[:length] == other[:length])
-
-
-def callers(frame: FrameType | None) -> Iterator[FrameType]:
-    """Yield a frame, its caller, and so on."""
-    while frame is not None:
-        yield frame
-        frame = frame.f_back
-
-
-def module_of(frame: FrameType) -> str:
-    """Return the name of the module whose code a frame runs."""
-    return str(frame.f_globals.get("__name__"))
+def _shared(one: str, other: str) -> int:
+    """Return the number of equal names at the beginning of two dotted paths."""
+    ours, theirs = one.split("."), other.split(".")
+    return max(length for length in range(len(ours) + 1) if ours[:length] == theirs[:length])
 
 
 def call_of(frame: FrameType) -> HookCall:

@@ -17,16 +17,9 @@ from typing import Any, NamedTuple, TypeVar
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
-from serfd.host.interpreter import nested_loops
+from serfd.host.interpreter import nested_loops, patches
 from serfd.host.interpreter.attribution import OWNER, Authors, Owner, call_of
-from serfd.host.interpreter.guest_tasks import (
-    Guest,
-    Steps,
-    StockTask,
-    Task,
-    moved_to,
-    replace_stock_task,
-)
+from serfd.host.interpreter.guest_tasks import Guest, Steps, StockTask, Task, moved_to, switch_to
 from serfd.host.interpreter.watchdog import Interrupted
 from serfd.net.threads import Executors
 
@@ -215,7 +208,7 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
     def _timer_due(self, callback: _Callback) -> None:
         del self._timers[id(callback.handle)]
         owner = callback.context.get(OWNER)
-        if owner is None or not owner.has_stopped:
+        if owner is None or not owner.tasks.has_stopped:
             self._schedule(callback)
 
     def _read_sockets(self) -> None:
@@ -226,11 +219,8 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
         """Run a callback, maybe inside another, with asyncio's functions for third-party loops."""
         if callback.handle.cancelled():
             return
-        loop, hooks = asyncio._get_running_loop(), sys.get_asyncgen_hooks()
-        if (task := asyncio.current_task(loop) if loop else None) is not None:
-            asyncio._leave_task(task.get_loop(), task)
+        running, hooks = switch_to(self), sys.get_asyncgen_hooks()
         outer, self._afterwards = self._afterwards, []
-        asyncio._set_running_loop(self)
         sys.set_asyncgen_hooks(None, self._close_generator)
         step = partial(callback.context.run, callback.function, *callback.args)
         outer_owner, self._owner = self._owner, callback.context.get(OWNER)
@@ -238,16 +228,14 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
             if self._owner is None:
                 step()
             else:
-                self._owner.run(step)
+                self._owner.tasks.run(self._owner.call, step)
         except (Exception, SystemExit, Interrupted, asyncio.CancelledError):
             log.exception("A callback failed")
         finally:
             self._owner = outer_owner
             afterwards, self._afterwards = self._afterwards, outer
             sys.set_asyncgen_hooks(*hooks)
-            asyncio._set_running_loop(loop)
-            if task is not None:
-                asyncio._enter_task(task.get_loop(), task)
+            switch_to(*running)
         for function in afterwards:
             function()
 
@@ -256,7 +244,8 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
 
 
 nested_loops.allow_inside_guest()
-replace_stock_task()
+patches.replace(asyncio, "Task", lambda stock: Task)
+patches.replace(asyncio.tasks, "Task", lambda stock: Task)
 
 
 class _Sockets(selectors.EpollSelector):

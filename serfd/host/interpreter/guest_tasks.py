@@ -70,13 +70,19 @@ class Task(StockTask[Any], metaclass=_LikeStockTask):
         options["context"] = context = loop.owned(options.get("context"))
         super().__init__(Steps(coro, loop), loop=loop, **options)
         if (owner := context.get(OWNER)) is not None:
-            owner.adopt(self)
+            owner.tasks.adopt(self, owner.call)
 
 
-def replace_stock_task() -> None:
-    """Let `asyncio.Task` be `Task` from now on."""
-    for module in (asyncio, asyncio.tasks):
-        vars(module)["Task"] = Task
+def switch_to(loop: Any, task: Any = None) -> tuple[Any, Any]:
+    """Make a loop the running one, and a task the current one; return the previous two."""
+    outer = asyncio._get_running_loop()
+    outer_task = None
+    if outer is not None and (outer_task := asyncio.current_task(outer)) is not None:
+        asyncio._leave_task(outer, outer_task)
+    asyncio._set_running_loop(loop)
+    if task is not None:
+        asyncio._enter_task(loop, task)
+    return outer, outer_task
 
 
 def move_future(future: "asyncio.Future[Any]", own: asyncio.AbstractEventLoop) -> None:
@@ -112,8 +118,8 @@ def move_task(task: "asyncio.Task[Any]", guest: Guest, own: asyncio.AbstractEven
         elif (error := runner.exception()) is not None:
             asyncio.Future.set_exception(task, error)
 
-    context = guest.withdraw(task)
-    runner = StockTask(_StepsAs(task, run()), loop=own, name=task.get_name(), context=context)
+    as_task, context = _StepsAs(task, run(), guest), guest.withdraw(task)
+    runner = StockTask(as_task, loop=own, name=task.get_name(), context=context)
     asyncio._unregister_task(runner)
     runner.add_done_callback(ended)
     if task.cancelling():
@@ -122,37 +128,6 @@ def move_task(task: "asyncio.Task[Any]", guest: Guest, own: asyncio.AbstractEven
     task.serfd_runner = runner  # type: ignore[attr-defined]
     for method in ("cancel", "cancelling", "uncancel"):
         setattr(task, method, getattr(runner, method))
-
-
-class _StepsAs(Coroutine[Any, Any, None]):
-    """A coroutine during whose steps `task` is the current task, whichever task runs it."""
-
-    def __init__(self, task: "asyncio.Task[Any]", inner: Coroutine[Any, Any, None]) -> None:
-        self._task = task
-        self._inner = inner
-
-    def send(self, value: Any) -> Any:
-        return self._step(self._inner.send, value)
-
-    def throw(self, *error: Any) -> Any:
-        return self._step(self._inner.throw, *error)
-
-    def close(self) -> None:
-        self._inner.close()
-
-    def __await__(self) -> Any:
-        return self._inner.__await__()
-
-    def _step(self, resume: Callable[..., object], *args: object) -> object:
-        loop, runner = asyncio.get_running_loop(), asyncio.current_task()
-        assert runner is not None
-        asyncio._leave_task(loop, runner)
-        asyncio._enter_task(loop, self._task)
-        try:
-            return resume(*args)
-        finally:
-            asyncio._leave_task(loop, self._task)
-            asyncio._enter_task(loop, runner)
 
 
 class Cancelled(asyncio.CancelledError, defer.CancelledError):
@@ -198,6 +173,30 @@ class Steps(Coroutine[Any, Any, Any]):
             return awaited
         self.wait = _Wait(awaited, self._loop)
         return next(self.wait.__await__(), None)
+
+
+class _StepsAs(Steps):
+    """The steps of a moved task, during which it is the current task, whichever task runs them.
+
+    They run on a hook's own loop, which cannot wait for a Deferred.
+    """
+
+    def __init__(self, task: "asyncio.Task[Any]", inner: Awaitable[None], guest: Guest) -> None:
+        super().__init__(inner, guest)
+        self._task = task
+
+    def send(self, value: Any) -> Any:
+        return self._step(self.inner.send, value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._step(self.inner.throw, *error)
+
+    def _step(self, resume: Callable[..., object], *args: object) -> object:
+        outer = switch_to(asyncio.get_running_loop(), self._task)
+        try:
+            return resume(*args)
+        finally:
+            switch_to(*outer)
 
 
 class _Wait(asyncio.Future[Any]):

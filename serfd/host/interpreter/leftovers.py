@@ -11,15 +11,14 @@ import threading
 from collections.abc import Callable, Sequence
 from functools import partial
 from types import FrameType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from twisted.internet.task import LoopingCall, deferLater
 
-from serfd.host.building import LoadedPlugin
 from serfd.host.interpreter import origins
-from serfd.host.interpreter.attribution import callers, module_of
 from serfd.host.interpreter.left_timers import CANCELLED, LeftTimers
-from serfd.host.interpreter.origins import Origin, origin_of
+from serfd.host.interpreter.origins import origin_of
+from serfd.host.interpreter.plugin_code import Origin, callers, forget_imports_but, module_of
 from serfd.host.interpreter.plugin_tasks import CLEANUP_TIME
 from serfd.net.threads import pool_of
 from serfd.net.timer import Timer
@@ -37,6 +36,19 @@ _IDLE = re.compile(
 """The modules in which a thread waits for work, or passes it on."""
 
 log = logging.getLogger("serfd.hooks.host")
+
+
+class Loaded(Protocol):
+    """What `Leftovers` needs of a `LoadedPlugin`, which describes these attributes."""
+
+    @property
+    def name(self) -> str: ...
+    @property
+    def plugin(self) -> object: ...
+    @property
+    def imported(self) -> Origin | None: ...
+    @property
+    def built(self) -> Origin | None: ...
 
 
 class _Leftover(NamedTuple):
@@ -59,7 +71,7 @@ class Leftovers:
         self._found: dict[FrameType | LoopingCall, _Leftover] = {}
         self._next_look = Timer(reactor, self._look)
 
-    def take_stock(self, stopped: Sequence[LoadedPlugin], running: Sequence[LoadedPlugin]) -> None:
+    def take_stock(self, stopped: Sequence[Loaded], running: Sequence[Loaded]) -> None:
         """Note what is left of all plugins but the `running` ones, before any new one starts.
 
         The modules that are no longer in use must have been dropped from `sys.modules`.
@@ -68,8 +80,8 @@ class Leftovers:
         self._live = {None, *(it for each in running for it in (each.imported, each.built))}
         instances = {it.name: it.plugin for it in stopped if it.built is not None}
         self._stopped = set(instances)
-        self._timers = LeftTimers(self._reactor, instances, origins.forget_all_but(self._live))
-        origins.run_instances({pool_of(it.name): it.built for it in running if it.built})
+        self._timers = LeftTimers(self._reactor, instances, forget_imports_but(self._live))
+        origins.of_pools = {pool_of(it.name): it.built for it in running if it.built}
         for thread in threading.enumerate():
             if (plugin := self._stopped_owner(thread)) and (work := _work_of(thread)):
                 code = work.f_code

@@ -11,10 +11,11 @@ so they are moved there before they have taken a step.
 import asyncio
 import inspect
 from collections.abc import Callable, Iterable, Iterator
-from functools import wraps
+from functools import partial, wraps
 from typing import Any
 
-from serfd.host.interpreter.guest_tasks import Guest, StockTask, move_future, move_task
+from serfd.host.interpreter import patches
+from serfd.host.interpreter.guest_tasks import Guest, StockTask, move_future, move_task, switch_to
 
 _DEPTH_MAX = 4
 """Levels of arguments and lists that are searched, as in `wait_for(wait([task]), 5)`."""
@@ -22,16 +23,14 @@ _DEPTH_MAX = 4
 
 def allow_inside_guest() -> None:
     """From now on, a `Guest` pauses while its tasks run another loop."""
-    for holder, name, take_over in (
-        (asyncio, "run", None),
-        (asyncio.Runner, "run", None),
-        (asyncio.BaseEventLoop, "run_until_complete", _take_awaited),
-        (asyncio.BaseEventLoop, "run_forever", _take_all),
-    ):
-        setattr(holder, name, _pausing(getattr(holder, name), take_over))
+    patches.replace(asyncio, "run", _pausing)
+    patches.replace(asyncio.Runner, "run", _pausing)
+    stock = asyncio.BaseEventLoop
+    patches.replace(stock, "run_until_complete", partial(_pausing, take_over=_take_awaited))
+    patches.replace(stock, "run_forever", partial(_pausing, take_over=_take_all))
 
 
-def _pausing(run: Callable[..., Any], take_over: Callable[..., None] | None) -> Callable[..., Any]:
+def _pausing(run: Callable[..., Any], take_over: Any = None) -> Callable[..., Any]:
     @wraps(run)
     def nested(*args: Any, **options: Any) -> Any:
         loop = asyncio._get_running_loop()
@@ -39,15 +38,11 @@ def _pausing(run: Callable[..., Any], take_over: Callable[..., None] | None) -> 
             return run(*args, **options)
         if take_over is not None and args[0] is not loop and not args[0].is_closed():
             take_over(loop, *args, **options)
-        if (task := asyncio.current_task(loop)) is not None:
-            asyncio._leave_task(loop, task)
-        asyncio._set_running_loop(None)
+        outer = switch_to(None)
         try:
             return run(*args, **options)
         finally:
-            asyncio._set_running_loop(loop)
-            if task is not None:
-                asyncio._enter_task(loop, task)
+            switch_to(*outer)
 
     return nested
 

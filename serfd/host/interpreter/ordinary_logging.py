@@ -11,10 +11,11 @@ there are hardly any yet, but here they include those of serfd and of the plugin
 import logging
 import sys
 from collections.abc import Callable
-from functools import cache, wraps
+from functools import wraps
 from typing import Any
 
-from serfd.host.interpreter.attribution import callers, module_of
+from serfd.host.interpreter import patches
+from serfd.host.interpreter.plugin_code import callers, module_of, users_module_of
 from serfd.logs.others import Others
 from serfd.logs.setup import collect_all_fields
 
@@ -24,11 +25,8 @@ _log = logging.getLogger("serfd.plugins")
 class OwnMessages(logging.Handler):
     """Passes what a plugin's code logs below WARNING to serfd's log; `Others` passes the rest."""
 
-    def __init__(self, is_plugin: Callable[[str], bool]) -> None:
-        super().__init__()
-        self._is_plugin = is_plugin
-        self.wanted = logging.WARNING
-        """The lowest level that `basicConfig` has been given in this process."""
+    wanted = logging.WARNING
+    """The lowest level that `basicConfig` has been given in this process."""
 
     def emit(self, record: logging.LogRecord) -> None:
         """Pass the record on if a plugin has logged it."""
@@ -45,7 +43,11 @@ class OwnMessages(logging.Handler):
 
     def _is_called_by_plugin(self) -> bool:
         modules = map(module_of, callers(sys._getframe()))
-        return self._is_plugin(next((it for it in modules if it not in ("logging", __name__)), ""))
+        caller = next((it for it in modules if it not in ("logging", __name__)), "")
+        return bool(users_module_of(caller))
+
+
+_OWN = OwnMessages()
 
 
 class _LastLogger(logging.Logger):
@@ -54,52 +56,39 @@ class _LastLogger(logging.Logger):
     `logging.config` disables loggers in the order of their names, and this logger's name is last.
     """
 
-    NAME = "~serfd"
-
-    def __init__(self, is_plugin: Callable[[str], bool]) -> None:
-        super().__init__(self.NAME)
-        self._is_plugin = is_plugin
-
     def __setattr__(self, attribute: str, value: object) -> None:
         super().__setattr__(attribute, value)
         if attribute == "disabled" and value:
             for name, logger in list(self.manager.loggerDict.items()):
-                is_ours = name.partition(".")[0] == "serfd" or self._is_plugin(name)
+                is_ours = name.partition(".")[0] == "serfd" or users_module_of(name)
                 if is_ours and isinstance(logger, logging.Logger):
                     logger.disabled = False
 
 
-def prepare_for_plugins(is_plugin: Callable[[str], bool]) -> None:
-    """Prepare `logging` for users' plugins. `basicConfig` changes only if serfd writes the log.
-
-    `is_plugin` tells by a module's name whether it belongs to a plugin.
-    """
-    logging.root.manager.loggerDict.setdefault(_LastLogger.NAME, _LastLogger(is_plugin))
+def prepare_for_plugins() -> None:
+    """Prepare `logging` for users' plugins. `basicConfig` changes only if serfd writes the log."""
+    logging.root.manager.loggerDict.setdefault("~serfd", _LastLogger("~serfd"))
     if any(isinstance(handler, Others) for handler in logging.root.handlers):
         collect_all_fields()
-        logging.root.addHandler(_following_basic_config(is_plugin))
+        logging.root.addHandler(_OWN)
+        patches.replace(logging, "basicConfig", _taking_level)
 
 
-@cache
-def _following_basic_config(is_plugin: Callable[[str], bool]) -> OwnMessages:
-    """Return the handler for the process, and wrap `basicConfig` so that it sets its level."""
-    own = OwnMessages(is_plugin)
-    configure, is_enabled = logging.basicConfig, logging.Logger.isEnabledFor
-
-    def is_enabled_for(logger: logging.Logger, level: int) -> bool:
-        return is_enabled(logger, level) or own.enables(logger, level)
-
+def _taking_level(configure: Callable[..., None]) -> Callable[..., None]:
     @wraps(configure)
     def basic_config(**options: Any) -> None:
         configure(**options)
         # With `force=True`, the call has removed serfd's handlers and has had its usual effect.
-        if own in logging.root.handlers and (level := options.get("level")) is not None:
+        if _OWN in logging.root.handlers and (level := options.get("level")) is not None:
             try:
-                own.wanted = min(own.wanted, logging.NullHandler(level).level)  # it may be a name
+                _OWN.wanted = min(_OWN.wanted, logging.NullHandler(level).level)  # it may be a name
             except (TypeError, ValueError):
                 _log.warning("basicConfig ignores level=%r: expected a level such as 'INFO'", level)
                 return
-            logging.Logger.isEnabledFor = is_enabled_for  # type: ignore[method-assign, assignment]
+            patches.replace(logging.Logger, "isEnabledFor", _also_for_plugins)
 
-    logging.basicConfig = basic_config
-    return own
+    return basic_config
+
+
+def _also_for_plugins(is_enabled: Callable[..., bool]) -> Callable[..., bool]:
+    return lambda logger, level: is_enabled(logger, level) or _OWN.enables(logger, level)

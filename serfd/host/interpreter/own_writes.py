@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 
-from serfd.host.interpreter.attribution import callers, module_of
+from serfd.host.interpreter.plugin_code import callers, module_of
 
 WRITTEN_MAX = 10_000
 """The most paths that are recorded. Beyond it, the removed files and the oldest are forgotten."""

@@ -17,7 +17,9 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from serfd.config.redaction import redacted
+from serfd.host.interpreter import patches
 from serfd.host.interpreter.ordinary_logging import OwnMessages, prepare_for_plugins
+from serfd.host.interpreter.plugin_code import users_module_of
 from serfd.logs.others import Others
 
 C = TypeVar("C", bound=type)
@@ -33,7 +35,7 @@ def adopt_logger(module: str, plugin: str) -> None:
 
     Of several tables that share the module, the records bear the name of the last one loaded.
     """
-    prepare_for_plugins(_is_adopted)
+    prepare_for_plugins()
     if module.partition(".")[0] in ("", "serfd"):
         return
     logger = logging.getLogger(module)
@@ -41,8 +43,8 @@ def adopt_logger(module: str, plugin: str) -> None:
     others = [each for each in logger.handlers if not isinstance(each, _Renaming)]
     logger.handlers = [*others, _Renaming(logger.parent.name)]
     logger.setLevel(logger.level)  # which drops the cached levels
-    if not isinstance(warnings.showwarning, _Warnings):
-        warnings.showwarning = _Warnings(warnings.showwarning)
+    if not isinstance(warnings.showwarning, _Warnings):  # `catch_warnings` puts the old one back
+        patches.replace(warnings, "showwarning", _Warnings, again=True)
 
 
 class _Renaming(logging.Handler):
@@ -86,25 +88,9 @@ def _logger_of(file: str) -> logging.Logger | None:
     """Return the adopted logger of the module that was read from a file, if there is one."""
     for name, module in reversed(list(sys.modules.items())):
         is_its_file = getattr(module, "__dict__", {}).get("__file__") == file
-        if is_its_file and (logger := _adopted_logger(name)) is not None:
-            return logger
+        if is_its_file and (adopted := users_module_of(name)):
+            return logging.getLogger(adopted)
     return None
-
-
-def _adopted_logger(module: str) -> logging.Logger | None:
-    """Return the adopted logger of a module or of a package that contains it, if there is one."""
-    while module:
-        logger = logging.root.manager.loggerDict.get(module)
-        if isinstance(logger, logging.Logger) and any(
-            isinstance(each, _Renaming) for each in logger.handlers
-        ):
-            return logger
-        module = module.rpartition(".")[0]
-    return None
-
-
-def _is_adopted(module: str) -> bool:
-    return _adopted_logger(module) is not None
 
 
 def logs_unawaited_failures(kind: C) -> C:

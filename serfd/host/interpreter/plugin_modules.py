@@ -13,6 +13,8 @@ from importlib.util import spec_from_file_location
 from types import CodeType, ModuleType
 from typing import NamedTuple
 
+from serfd.host.interpreter import plugin_code
+
 
 class Source(NamedTuple):
     """A plugin's file as it was read. It is also the loader of that module."""
@@ -59,6 +61,7 @@ def offer_to_workers(name: str, source: Source) -> None:
 def forget_module(name: str) -> None:
     """Drop an imported plugin, with the other modules of its folder, and their loggers."""
     _sources.pop(name, None)
+    plugin_code.enter(name).users_modules = frozenset()
     for known in (sys.modules, logging.root.manager.loggerDict):
         for each in [each for each in known if each == name or each.startswith(f"{name}.")]:
             del known[each]

@@ -2,18 +2,17 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextvars import Context, copy_context
+from contextvars import copy_context
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.python.failure import Failure
 
 from serfd.host.hook_calls import HookCall
-from serfd.host.interpreter.attribution import OWNER, Owner
+from serfd.host.interpreter.attribution import Owner
 from serfd.host.interpreter.guest_loop import GuestLoop
 from serfd.host.interpreter.guest_tasks import Steps, StockTask
-from serfd.net.threads import CURRENT_POOL
 
 T = TypeVar("T")
 
@@ -88,7 +87,7 @@ class PluginTasks:
 
     def owner(self, call: HookCall) -> Owner:
         """Return the owner of the tasks and callbacks that are created during a call."""
-        return _Owner(self, call)
+        return Owner(self, call)
 
     def adopt(self, task: "asyncio.Task[Any]", call: HookCall) -> None:
         """Keep a task that the plugin has created during a call."""
@@ -122,22 +121,3 @@ class PluginTasks:
 
 
 _RESUMED = object()
-
-
-class _Owner(NamedTuple):
-    tasks: PluginTasks
-    call: HookCall
-
-    @property
-    def has_stopped(self) -> bool:
-        return self.tasks.has_stopped
-
-    def run(self, step: Callable[[], object]) -> None:
-        self.tasks.run(self.call, step)
-
-    def adopt(self, task: "asyncio.Task[Any]") -> None:
-        self.tasks.adopt(task, self.call)
-
-    def take_over(self, context: Context) -> None:
-        context.run(OWNER.set, self)
-        context.run(CURRENT_POOL.set, self.tasks.pool)

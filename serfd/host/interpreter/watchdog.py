@@ -17,6 +17,7 @@ import _signal  # type: ignore[import-not-found]
 import logging
 import math
 import os
+import re
 import signal
 import sys
 import threading
@@ -33,8 +34,9 @@ from typing import ClassVar
 from serfd.config.durations import Seconds
 from serfd.errors import UnavailableError
 from serfd.host.hook_calls import HookCall
-from serfd.host.interpreter.attribution import Author, Authors, call_of, callers, module_of
+from serfd.host.interpreter.attribution import Author, Authors, call_of
 from serfd.host.interpreter.off_cpu import OffCpu, Reading
+from serfd.host.interpreter.plugin_code import callers, module_of
 
 BLOCKING_MAX = Seconds(0.1)
 """Seconds for which a plugin may hold the reactor before that counts as a stall."""
@@ -62,13 +64,10 @@ code was running and had to be spared, the second after it has raised an excepti
 may be handling."""
 _NOT_INTERRUPTED = ("serfd", "twisted", "logging", "bdb")
 """The packages whose code is never interrupted: the debugger, and those whose state serfd needs."""
-_CALLERS = frozenset(
-    f"serfd.host.{name}"
-    for name in (
-        "hook_caller", "interpreter.guest_loop", "interpreter.guest_tasks", "plugin_ports",
-        "finding", "interpreter.plugin_modules", "checking", "building",
-    )
-)  # fmt: skip
+_CALLERS = re.compile(
+    r"serfd\.host\.(\w+\.)?"
+    r"(hook_caller|guest_loop|guest_tasks|plugin_ports|finding|plugin_modules|checking|building)"
+)
 """The modules of serfd that call plugins' code, and are prepared for it to raise `Interrupted`."""
 
 log = logging.getLogger("serfd.hooks.hook_caller")
@@ -406,7 +405,7 @@ class Watchdog:
             package = module.partition(".")[0]
             if module == "serfd.host.interpreter.nested_loops" and callee.startswith("asyncio."):
                 package = "asyncio"
-            if module in _CALLERS:
+            if _CALLERS.fullmatch(module):
                 return Interrupted if is_foreign else None
             if package in _NOT_INTERRUPTED:
                 if not is_plugin:
@@ -441,10 +440,10 @@ def _rung(number: int, frame: FrameType | None) -> None:
 def _place(frame: FrameType | None) -> str:
     """Return the innermost frames of a stack as text, without serfd's own that call the plugin."""
     calls = []
-    for each, line in islice(traceback.walk_stack(frame or sys._getframe(1)), FRAMES_MAX):
+    for each in islice(callers(frame or sys._getframe(1)), FRAMES_MAX):
         if (file := each.f_code.co_filename).startswith(_HOST):
             break
-        calls.append((file, line, each.f_code.co_name, _source_line(file, line)))
+        calls.append((file, each.f_lineno, each.f_code.co_name, _source_line(file, each.f_lineno)))
     return "".join(traceback.format_list(calls[::-1]))
 
 
