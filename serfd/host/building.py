@@ -25,7 +25,7 @@ from serfd.host.checking import (
 from serfd.host.dead_hooks import dead_hooks
 from serfd.host.finding import Found, PluginFile, run_plugin_code
 from serfd.host.interpreter import origins
-from serfd.host.interpreter.origins import Origin
+from serfd.host.interpreter.plugin_code import Origin
 from serfd.host.interpreter.plugin_log import adopt_logger
 from serfd.host.interpreter.plugin_modules import forget_module
 from serfd.host.options import PluginOptions

@@ -397,7 +397,10 @@ class PluginHost:
             if id(old.plugin.module) not in in_use:
                 old.plugin.forget()
         if self._leftovers is not None:
-            self._leftovers.take_stock([old.plugin for old in leaving], loaded)
+            self._leftovers.take_stock(
+                {old.plugin.name: old.plugin.plugin for old in leaving if old.plugin.built},
+                {each.name: (each.imported, each.built) for each in loaded},
+            )
         self._agent.registry.keep_providers(
             {
                 name

@@ -41,7 +41,8 @@ Each name is replaced through `patches.replace`, which keeps the original. Nothi
 The four switches of `logging` only get their usual values back, which `serfd.logs.setup` clears.
 With or without plugins, `serfd.net.lazy_imports` saves memory at the start: it gives asyncio and
 Twisted stand-ins for `ssl`, `pickle`, `html`, `http.cookiejar` and Twisted's TLS modules, and
-defers `asyncio.sslproto.SSLAgainErrors`.
+defers `asyncio.sslproto.SSLAgainErrors`. The daemon and a plugin's own process also replace
+`sys.stdout` and `sys.stderr` (`serfd.storage.queued_output`), so that `print` never raises.
 
 ## When
 
@@ -65,6 +66,7 @@ defers `asyncio.sslproto.SSLAgainErrors`.
 | plugin_tasks | a task's `_log_traceback` |
 | origins | a thread's `_invoke_excepthook` |
 | plugin_log | a Deferred's `_debugInfo` and `_callbacks` |
+| ordinary_logging | none, but `logging.config` must disable loggers in the order of their names |
 | watchdog | `_signal.getsignal` |
 | several | `sys._getframe` and `sys._current_frames` |
 """

@@ -8,10 +8,10 @@ import logging
 import re
 import sys
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from types import FrameType
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 from twisted.internet.task import LoopingCall, deferLater
 
@@ -38,19 +38,6 @@ _IDLE = re.compile(
 log = logging.getLogger("serfd.hooks.host")
 
 
-class Loaded(Protocol):
-    """What `Leftovers` needs of a `LoadedPlugin`, which describes these attributes."""
-
-    @property
-    def name(self) -> str: ...
-    @property
-    def plugin(self) -> object: ...
-    @property
-    def imported(self) -> Origin | None: ...
-    @property
-    def built(self) -> Origin | None: ...
-
-
 class _Leftover(NamedTuple):
     plugin: str
     what: str
@@ -71,17 +58,24 @@ class Leftovers:
         self._found: dict[FrameType | LoopingCall, _Leftover] = {}
         self._next_look = Timer(reactor, self._look)
 
-    def take_stock(self, stopped: Sequence[Loaded], running: Sequence[Loaded]) -> None:
+    def take_stock(
+        self,
+        instances: Mapping[str, object],
+        running: Mapping[str, tuple[Origin | None, Origin | None]],
+    ) -> None:
         """Note what is left of all plugins but the `running` ones, before any new one starts.
 
         The modules that are no longer in use must have been dropped from `sys.modules`.
+
+        Args:
+            instances: the users' plugins that have stopped in this process, by their names.
+            running: for each plugin that remains, the origins of its import and of its instance.
         """
         self._next_look.cancel()
-        self._live = {None, *(it for each in running for it in (each.imported, each.built))}
-        instances = {it.name: it.plugin for it in stopped if it.built is not None}
+        self._live = {None, *(origin for both in running.values() for origin in both)}
         self._stopped = set(instances)
         self._timers = LeftTimers(self._reactor, instances, forget_imports_but(self._live))
-        origins.of_pools = {pool_of(it.name): it.built for it in running if it.built}
+        origins.of_pools = {pool_of(name): built for name, (_, built) in running.items() if built}
         for thread in threading.enumerate():
             if (plugin := self._stopped_owner(thread)) and (work := _work_of(thread)):
                 code = work.f_code

@@ -67,7 +67,9 @@ class _LastLogger(logging.Logger):
 
 def prepare_for_plugins() -> None:
     """Prepare `logging` for users' plugins. `basicConfig` changes only if serfd writes the log."""
-    logging.root.manager.loggerDict.setdefault("~serfd", _LastLogger("~serfd"))
+    last = _LastLogger("~serfd")
+    last.parent = logging.root
+    logging.root.manager.loggerDict.setdefault(last.name, last)
     if any(isinstance(handler, Others) for handler in logging.root.handlers):
         collect_all_fields()
         logging.root.addHandler(_OWN)

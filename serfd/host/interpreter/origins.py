@@ -18,8 +18,7 @@ from weakref import WeakSet
 from twisted.internet.task import LoopingCall
 
 from serfd.host.interpreter import patches, plugin_code
-from serfd.host.interpreter.plugin_code import Origin as Origin
-from serfd.host.interpreter.plugin_code import PluginCode, callers, module_of
+from serfd.host.interpreter.plugin_code import Origin, PluginCode, callers, module_of
 from serfd.net.threads import CURRENT_POOL
 
 _ATTRIBUTE = "_serfd_origin"

@@ -45,6 +45,12 @@ def test_the_logger_of_a_file_goes_with_the_file(run):
     assert name not in logging.root.manager.loggerDict
 
 
+def test_every_logger_has_a_parent_for_code_that_lists_them(run):
+    run("pass")
+    known = logging.root.manager.loggerDict.values()
+    assert all(each.parent for each in known if isinstance(each, logging.Logger))
+
+
 def test_a_coroutine_that_is_never_awaited_is_logged_with_its_line(run):
     with warnings.catch_warnings(record=True):
         warnings.simplefilter("always")
