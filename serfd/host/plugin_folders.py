@@ -103,13 +103,17 @@ def hash_of(files: Mapping[str, Stamp]) -> int:
 
 
 def libraries_hash(folders: Iterable[str]) -> int:
-    """Return a number that changes with the modules below these folders; 0 if there is none."""
+    """Return a number that changes with the modules below these folders; 0 if there is none.
+
+    Modules that a plugin has written, such as compiled templates, are left out.
+    """
     total = 0
     for folder, _, names in islice(chain.from_iterable(map(os.walk, folders)), ENTRIES_MAX):
         for path in (os.path.join(folder, name) for name in names if name.endswith((".py", ".so"))):
             with suppress(OSError):
-                status = os.stat(path)
-                total += hash((path, status.st_size, status.st_mtime_ns))
+                if not own_writes.is_written(path):
+                    status = os.stat(path)
+                    total += hash((path, status.st_size, status.st_mtime_ns))
     return total
 
 

@@ -206,6 +206,13 @@ def test_an_upgraded_library_replaces_a_plugin_that_has_its_own_process(plugins,
     assert load(held) != held
 
 
+def test_a_module_that_the_plugin_has_generated_is_no_upgraded_library(plugins, folder):
+    held = plugins.load(a={"own_process": True})
+    write(folder / ".templates/page.py", "compiled")
+    own_writes.record(str((folder / ".templates/page.py").resolve()))
+    assert plugins.load(held=held, a={"own_process": True}) == held
+
+
 ONCE = """
 import registry
 def register(place):
