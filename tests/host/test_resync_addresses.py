@@ -378,6 +378,7 @@ def test_a_late_join_is_followed_by_one_with_the_latest_tags(cluster, pool, end_
     with cluster.errors_allowed():
         cluster.join("n5")
         cluster.update_tags("n5", role="web")
+        cluster.run(10)
     end_threads()
     pool.calls.clear()
     cluster.run(60)
