@@ -43,7 +43,7 @@ from serfd.hooks import (
     problem,
 )
 
-from .deploys.ledger import Ledger
+from .deploys.deploy_store import DeployStore
 from .deploys.rolling import Deploys
 from .deploys.showing import shown
 from .dispatcher import Dispatcher
@@ -101,7 +101,7 @@ class Plugin:
         self._files: list[StateFile] = []
         self._deploys: Deploys | None = None
         """Carries out rolling deploys; None unless some job has the setting `drain`."""
-        self._ledger: Ledger | None = None
+        self._store: DeployStore | None = None
         self._gate: Gate
         self._outcomes: Outcomes
         self._programs: Programs
@@ -133,10 +133,10 @@ class Plugin:
             agent, jobs, outcomes, has_program=self._has_program, start=self._run
         )
         if any(job.drain for job in jobs.values()):
-            self._ledger = Ledger(agent, jobs, directory, self._now)
-            self._keep(self._ledger.file)
+            self._store = DeployStore(agent, jobs, directory, self._now)
+            self._keep(self._store.file)
             self._deploys = Deploys(
-                agent, jobs, slots=self._slots, gate=gate, outcomes=outcomes, ledger=self._ledger,
+                agent, jobs, slots=self._slots, gate=gate, outcomes=outcomes, store=self._store,
                 programs=programs,
             )  # fmt: skip
         dispatcher = Dispatcher(
@@ -239,7 +239,7 @@ class Plugin:
             stored = await self._programs.kept.read(run)
         except OSError as error:
             return problem(503, f"cannot read the run's record: {error.strerror or error}")
-        deploy = self._ledger.get(run) if self._ledger else None
+        deploy = self._store.get(run) if self._store else None
         unended = {self._outcomes[name].running for name in self._settings.jobs}
         unended |= {each.id for each in self._runs.begun.values()}
         own: dict[str, Any] = {"id": run}

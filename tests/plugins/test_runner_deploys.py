@@ -74,7 +74,7 @@ class Site:
         self.most_at_once = max(self.most_at_once, self.running)
         effect = self.effects.get(agent.name)
         if effect == "crashes":
-            self.cluster.plugin("runner", on=agent.name)._deploys._roll_call.close()
+            self.cluster.plugin("runner", on=agent.name)._deploys._status_poll.close()
             return Deferred()
         for each in agent.me.services:
             agent.registry.report(each.id, "critical")

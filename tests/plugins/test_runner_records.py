@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from plugins.runner import Plugin
 from plugins.runner.deploys import exchange
 from plugins.runner.deploys.catch_up import CatchUp
+from plugins.runner.deploys.deploy_store import LATEST_KEPT
 from plugins.runner.deploys.exchange import EXCHANGE_INTERVAL, Exchange
-from plugins.runner.deploys.ledger import LATEST_KEPT
 from plugins.runner.deploys.records import EXPECTED, Entry, Record
 from plugins.runner.deploys.steps import Step
 from plugins.runner.deploys.withdrawals import Withdrawals
@@ -325,9 +325,9 @@ def test_a_stored_request_that_was_altered_runs_nothing(site):
     site = site(converge=True)
     site.miss("n4")
     for name in "n2", "n3":
-        ledger = site.cluster.plugin("runner", on=name)._ledger
-        wanted = ledger.wanted("web")
-        ledger.put(replace(wanted, request=wanted.request.replace('"2"', '"6"')))
+        store = site.cluster.plugin("runner", on=name)._store
+        wanted = store.wanted("web")
+        store.put(replace(wanted, request=wanted.request.replace('"2"', '"6"')))
     site.cluster.restart("n4")
     site.cluster.run(15)
     assert (site.runs, "signature is wrong" in site.problems("n4")[0].remedy) == ([], True)

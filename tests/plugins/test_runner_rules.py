@@ -6,7 +6,6 @@ import pytest
 from twisted.internet.task import Clock
 
 from plugins.runner.deploys.catch_up_rules import Course, Facts, course, keeps_hold
-from plugins.runner.deploys.part_rules import Consequence, Failure, consequence_of
 from plugins.runner.deploys.peers import (
     Position,
     Standing,
@@ -14,7 +13,8 @@ from plugins.runner.deploys.peers import (
     awaited_to_stop_serving,
     in_the_way,
 )
-from plugins.runner.deploys.roll_call import Verdict, judge
+from plugins.runner.deploys.rollout_rules import Consequence, Failure, consequence_of
+from plugins.runner.deploys.status_poll import Verdict, judge
 from plugins.runner.deploys.steps import DeployState, Step, event_state, step_of_event
 from plugins.runner.messages import Done, Gate, Refused
 from serfd.ctl.job_secret import opened, sealed
@@ -104,7 +104,7 @@ def test_for_whom_a_member_waits_that_serves_or_is_critical(
         (None, None, Verdict.DOUBTED, Verdict.LOST),
     ],
 )
-def test_what_follows_from_the_roll_call(state, report, at_first, in_the_end):
+def test_what_follows_from_the_status_poll(state, report, at_first, in_the_end):
     found = [judge(state, report=report, doubted_for=it, patience=10) for it in (9.9, 10)]
     assert found == [at_first, in_the_end]
 

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from plugins.runner.deploys import roll_call
+from plugins.runner.deploys import status_poll
 from plugins.webhook import questions as webhook
 from serfd.agent import surveys
 from serfd.agent.drain.topic import DRAINS
@@ -18,9 +18,9 @@ RESOURCES = resources.ResourceQuestions(Mock(), Mock())._topic._topic
     ("topic", "name", "question", "asked", "answer", "answered"),
     [
         (
-            roll_call._TOPIC, "",
+            status_poll._TOPIC, "",
             (1, "run", "job"), b"\x93\x01\xa3run\xa3job",
-            roll_call.DeployState.WAITING, b"waiting",
+            status_poll.DeployState.WAITING, b"waiting",
         ),
         (
             webhook._TOPIC, "",

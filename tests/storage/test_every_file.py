@@ -227,7 +227,7 @@ WRITERS = {
     "plugins/containers/__init__.py": ["containers/crashes.json"],
     "plugins/runner/scheduled/schedule.py": ["runner/job-*.boot"],
     "plugins/runner/history.py": ["runner/runs/*.json"],
-    "plugins/runner/deploys/ledger.py": ["runner/deploys"],
+    "plugins/runner/deploys/deploy_store.py": ["runner/deploys"],
     "plugins/runner/messages.py": ["runner/requests.json"],
     "plugins/runner/scheduled/once.py": ["runner/job-*.json"],
     "plugins/runner/outcomes.py": ["runner/outcomes"],

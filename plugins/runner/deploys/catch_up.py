@@ -16,8 +16,8 @@ from ..jobs import Job
 from ..messages import Gate, Refused, Start
 from ..timing import ASK_INTERVAL, HOLD_TIME
 from .catch_up_rules import Course, Facts, course, keeps_hold
+from .deploy_store import DeployStore
 from .exchange import Exchange
-from .ledger import Ledger
 from .older_releases import adopt_older_parts
 from .patience import Patience
 from .peers import Peers, Position, Standing
@@ -60,11 +60,11 @@ class CatchUp:
 
     def __init__(
         self, agent: Agent, service: str, jobs: Mapping[str, Job], deployer: Deployer,
-        *, ledger: Ledger, exchange: Exchange, gate: Gate, withdrawals: Withdrawals,
+        *, store: DeployStore, exchange: Exchange, gate: Gate, withdrawals: Withdrawals,
     ) -> None:  # fmt: skip
         self._agent, self._service, self._deployer = agent, service, deployer
         self._jobs = {name: job for name, job in jobs.items() if job.drain.lower() == service}
-        self._ledger, self._exchange = ledger, exchange
+        self._store, self._exchange = store, exchange
         self._gate, self._withdrawals = gate, withdrawals
         self._problem = ProblemSlot(agent.report_problem)
         self._timer = Timer.in_plugin(agent, self._review)
@@ -106,7 +106,7 @@ class CatchUp:
 
     def standing(self, deploy: str) -> Standing:
         """Return where this member stands with the deploy that has this id."""
-        installed = self._ledger.installed(self._service)
+        installed = self._store.installed(self._service)
         if self._peers and self._peers.is_claiming and self._standing is Standing.WAITING:
             return Standing.CLAIMING
         if self._is_attempting or self._standing is Standing.WAITING:
@@ -127,7 +127,7 @@ class CatchUp:
         target = self._target()
         if not (target.record and target.job and self._peers):
             return False
-        is_running = any(each.unfinished for each in self._ledger.of(self._service))
+        is_running = any(each.unfinished for each in self._store.of(self._service))
         if is_running or self.standing(target.record.id) is not Standing.CURRENT:
             return False
         return await self._peers.are_current(partial(self._deployer.roster, target.job))
@@ -142,11 +142,11 @@ class CatchUp:
         Call it when serfd starts. It is needless after a stop that was shorter than a deploy, and
         on the only member that has the service.
         """
-        agent, ledger, service = self._agent, self._ledger, self._service
-        members = {name for each in ledger.of(service) for name in (*each.parts, *each.left_out)}
+        agent, store, service = self._agent, self._store, self._service
+        members = {name for each in store.of(service) for name in (*each.parts, *each.left_out)}
         for name, job in self._jobs.items():
-            has_service = ledger.installed(service).id or self._deployer.is_target(job)
-            may_have_missed = ledger.seconds_stopped >= job.drain_delay + job.healthy_for
+            has_service = store.installed(service).id or self._deployer.is_target(job)
+            may_have_missed = store.seconds_stopped >= job.drain_delay + job.healthy_for
             is_concerned = job.converge and has_service and Selection(tags=job.tags)(agent.me)
             if is_concerned and may_have_missed and members != {agent.name}:
                 self._withdrawals.hold(name)
@@ -166,8 +166,8 @@ class CatchUp:
         return differs and not is_stuck and peers is not None and peers.deploy == deploy
 
     def _review(self) -> None:
-        agent, ledger, service = self._agent, self._ledger, self._service
-        adopt_older_parts(ledger, service, agent.name)
+        agent, store, service = self._agent, self._store, self._service
+        adopt_older_parts(store, service, agent.name)
         target = self._target()
         facts = self._facts(target)
         if self._withdrawals.is_held(service) and not keeps_hold(facts):
@@ -222,17 +222,17 @@ class CatchUp:
             _ = self._agent.as_task(self._ask_again(asked))
 
     def _target(self) -> _Target:
-        if (wanted := self._ledger.wanted(self._service)) is None:
+        if (wanted := self._store.wanted(self._service)) is None:
             return _Target()
         if self._peers is None or self._peers.deploy != wanted.id:
-            self._peers = Peers(self._agent, self._ledger, self._exchange, wanted)
+            self._peers = Peers(self._agent, self._store, self._exchange, wanted)
         job = self._jobs.get(wanted.job)
         argv, remedy = self._command(wanted, job)
         difference = self._difference(wanted, converges=argv is not None)
         return _Target(wanted, job, argv, difference, remedy)
 
     def _facts(self, target: _Target) -> Facts:
-        agent, job, installed = self._agent, target.job, self._ledger.installed(self._service)
+        agent, job, installed = self._agent, target.job, self._store.installed(self._service)
         is_same = target.record is not None and target.record.id == installed.id
         has_tried = is_same and installed.is_catch_up
         has_failed = has_tried and not installed.is_complete
@@ -257,10 +257,10 @@ class CatchUp:
 
     def _is_target(self, target: _Target) -> bool:
         """Whether this member should have the wanted version."""
-        job, ledger = target.job, self._ledger
-        if job and job.stable_for and target.record and not ledger.has_missed(target.record):
+        job, store = target.job, self._store
+        if job and job.stable_for and target.record and not store.has_missed(target.record):
             # The failed deploy that has changed this member may have left it without an instance.
-            is_changed = ledger.installed(self._service).id not in ("", target.record.id)
+            is_changed = store.installed(self._service).id not in ("", target.record.id)
             if is_changed and Selection(tags=job.tags)(self._agent.me):
                 return True
         return any(map(self._deployer.is_target, [job] if job else self._jobs.values()))
@@ -302,16 +302,16 @@ class CatchUp:
 
     def _difference(self, wanted: Record, *, converges: bool) -> str:
         """Return a sentence on how the installed deploy differs from the wanted one, or ""."""
-        ledger, service = self._ledger, self._service
-        installed = ledger.installed(service)
-        if ledger.has_missed(wanted):
+        store, service = self._store, self._service
+        installed = store.installed(service)
+        if store.has_missed(wanted):
             has = f", and has version {installed.version}" if installed.version else ""
             return f"{service} has missed {wanted.title} (job {wanted.job}){has}"
         if installed.id == wanted.id:
             if installed.is_complete:
                 return ""
             return f"{service} has not caught up with {wanted.title} (job {wanted.job})"
-        own = ledger.get(installed.id)
+        own = store.get(installed.id)
         if not (converges and installed.id) or (own is not None and own.unfinished):
             return ""
         return f"{service} was changed by a deploy that has failed, and differs from {wanted.title}"
@@ -332,7 +332,7 @@ class CatchUp:
 
     def _members_for(self, job: Job) -> set[str]:
         """Return the members that may catch up, even if a deploy has cost them their instances."""
-        deployed = {name for each in self._ledger.of(self._service) for name in each.parts}
+        deployed = {name for each in self._store.of(self._service) for name in each.parts}
         selected = {each.name for each in self._agent.members(tags=job.tags)}
         return {*self._deployer.roster(job), *(deployed & selected)}
 
@@ -345,7 +345,7 @@ class CatchUp:
         agent, service = self._agent, self._service
         if instances := agent.catalog.instances([agent.me], service):
             return not self._serves() and any(each.health == "critical" for each in instances)
-        return bool(self._ledger.installed(service).id) and not self._withdrawals.of(service)
+        return bool(self._store.installed(service).id) and not self._withdrawals.of(service)
 
     def _do_others_serve(self, job: Job) -> bool:
         """Whether other members have `healthy_min` healthy instances, and at least one."""
@@ -355,17 +355,15 @@ class CatchUp:
         return sum(each.is_healthy for each in instances) >= max(1, job.healthy_min)
 
     def _is_free(self) -> bool:
-        is_expected = any(
-            self._agent.name in it.unfinished for it in self._ledger.of(self._service)
-        )
+        is_expected = any(self._agent.name in it.unfinished for it in self._store.of(self._service))
         is_busy = is_expected or self._deployer.is_busy(self._service)
         is_pausing = self._patience.pause_left or self._exchange.rounds <= self._failed_in_round
         return not (is_busy or is_pausing)
 
     def _has_something_to_lose(self, wanted: Record) -> bool:
         """Whether this member serves, or would if it did not hold back a newer version."""
-        ledger, service = self._ledger, self._service
-        is_newer = ledger.installed(service).is_complete and not ledger.has_missed(wanted)
+        store, service = self._store, self._service
+        is_newer = store.installed(service).is_complete and not store.has_missed(wanted)
         return self._serves() or (is_newer and self._withdrawals.is_held(service))
 
     def _brakes(self, target: _Target) -> list[str]:
@@ -383,19 +381,19 @@ class CatchUp:
 
     @property
     def _installed_id(self) -> str:
-        return self._ledger.installed(self._service).id
+        return self._store.installed(self._service).id
 
     async def _attempt(self, wanted: Record, job: Job, argv: list[str]) -> None:
-        ledger, service = self._ledger, self._service
+        store, service = self._store, self._service
         try:
-            before = ledger.installed(service)
+            before = store.installed(service)
             if not await self._has_turn(wanted, job):
                 await self._agent.sleep(ASK_INTERVAL)  # no event announces the end of their turn
                 return
             # The questions take time, and may have brought newer records.
             target = self._target()
             now_wanted = target.record or wanted
-            is_overtaken = ledger.installed(service) != before or now_wanted.id != wanted.id
+            is_overtaken = store.installed(service) != before or now_wanted.id != wanted.id
             if not (is_overtaken or self._brakes(target) or self._deployer.is_busy(service)):
                 await self._run(wanted, argv)
         finally:
@@ -403,7 +401,7 @@ class CatchUp:
             self.review_soon()
 
     async def _run(self, wanted: Record, argv: list[str]) -> None:
-        before = self._ledger.installed(self._service)
+        before = self._store.installed(self._service)
         if self._standing is Standing.WAITING:
             self._standing = Standing.WORKING
         else:
@@ -413,7 +411,7 @@ class CatchUp:
         self._obstacle = await self._deployer.run_alone(wanted, argv)
         self._standing = Standing.DIFFERS
         self._patience.attempt_ended()
-        if self._ledger.installed(self._service) == before:
+        if self._store.installed(self._service) == before:
             self._failed_in_round = self._exchange.rounds
 
     async def _has_turn(self, wanted: Record, job: Job) -> bool:

@@ -24,7 +24,7 @@ from serfd.hooks._bundled import request
 
 from ..messages import Gate, Refused
 from ..timing import EXCHANGE_INTERVAL
-from .ledger import RECORDS_MAX, Ledger
+from .deploy_store import RECORDS_MAX, DeployStore
 from .records import Record
 
 SOURCES: Final = 3
@@ -53,7 +53,7 @@ class Exchange:
     """Fetches the records of deploys from other members, and serves this member's to them."""
 
     def __init__(
-        self, agent: Agent, ledger: Ledger, gate: Gate, round_ended: Callable[[], None],
+        self, agent: Agent, store: DeployStore, gate: Gate, round_ended: Callable[[], None],
         *, keeps_asking: bool,
     ) -> None:  # fmt: skip
         """`round_ended` is called after each round of questions.
@@ -62,9 +62,9 @@ class Exchange:
         and while one of them has another job secret, so that an idle cluster sends nothing.
         """
         self._keeps_asking = keeps_asking
-        self._agent, self._ledger, self._gate = agent, ledger, gate
+        self._agent, self._store, self._gate = agent, store, gate
         self._round_ended = round_ended
-        self._offered: BoundedMap[bytes, bytes] = BoundedMap(2 * RECORDS_MAX * len(ledger.services))
+        self._offered: BoundedMap[bytes, bytes] = BoundedMap(2 * RECORDS_MAX * len(store.services))
         """The signed records that other members may fetch, by digest. Earlier versions are kept
         too, so that a member can finish fetching a record that has changed meanwhile."""
         self._merged: BoundedMap[bytes, None] = BoundedMap(_COPIES_MAX)
@@ -96,7 +96,7 @@ class Exchange:
         self._timer.set(0)
 
     async def fetch(self, member: str, service: str) -> NoAnswer | None:
-        """Merge a member's records of a service into the ledger; return why not, or None."""
+        """Merge a member's records of a service into the store; return why not, or None."""
         index = await request(self._agent, member, _INDEX, service)
         if isinstance(index, NoAnswer):
             return index
@@ -113,7 +113,7 @@ class Exchange:
                 return NoAnswer.ABSENT
             self._merged[digest] = None
             if record.service == service:
-                self._ledger.merge(record)
+                self._store.merge(record)
         if member == self._stranger:
             self._refuse("", None)
         return None
@@ -128,7 +128,7 @@ class Exchange:
         self._is_asking, self._is_urgent = True, False
         try:
             joined, self._joined = self._joined, BoundedMap(ASKED_MAX)
-            for service in self._ledger.services if sources else ():
+            for service in self._store.services if sources else ():
                 await self._ask_some(self._candidates(service, joined), service, sources)
         finally:
             self._is_asking = False
@@ -150,7 +150,7 @@ class Exchange:
         if self._stranger not in names:
             self._refuse("", None)
         # The members of recorded deploys count too, since their instances may not be known yet.
-        likely = {name for record in self._ledger.of(service) for name in record.parts}
+        likely = {name for record in self._store.of(service) for name in record.parts}
         likely.update(it.name for it in others if agent.catalog.services_of(it, service))
         groups = [it for it in names if it in likely], [it for it in names if it not in likely]
         in_turn = [each[(at + number) % len(each)] for each in groups for at in range(len(each))]
@@ -178,14 +178,14 @@ class Exchange:
 
     def _digests(self, service: str) -> list[bytes]:
         digests = []
-        for record in self._ledger.of(service):
+        for record in self._store.of(service):
             content = self._gate.seal(_Copy(record))
             digests.append(sha256(content).digest()[:16])
             self._offered.renew(digests[-1], content)
         return digests
 
     def _index(self, member: str, service: str) -> list[bytes] | NoAnswer:
-        return self._digests(service) if service in self._ledger.services else NoAnswer.ABSENT
+        return self._digests(service) if service in self._store.services else NoAnswer.ABSENT
 
     def _page(self, member: str, question: tuple[bytes, int]) -> bytes | NoAnswer:
         digest, offset = question

@@ -10,7 +10,7 @@ from serfd.hooks import Withdrawal
 
 from ..history import KeptRuns
 from ..jobs import Job
-from .ledger import Ledger
+from .deploy_store import DeployStore
 from .records import EXPECTED, Record
 from .steps import Step
 from .withdrawals import Explanation
@@ -29,13 +29,13 @@ def failure_text(
 
 
 def explain_withdrawal(
-    withdrawal: Withdrawal, me: str, ledger: Ledger, jobs: Mapping[str, Job], kept: KeptRuns
+    withdrawal: Withdrawal, me: str, store: DeployStore, jobs: Mapping[str, Job], kept: KeptRuns
 ) -> Explanation:
     """Return what people are told of a withdrawal that a deploy has left on the member `me`."""
-    why = _why_withdrawn(withdrawal, me, ledger, jobs)
+    why = _why_withdrawn(withdrawal, me, store, jobs)
     if (job := jobs.get(withdrawal.job)) is None:
         return Explanation(why)
-    wanted = ledger.wanted(job.drain.lower())
+    wanted = store.wanted(job.drain.lower())
     is_kept_out = withdrawal.is_lasting and not withdrawal.returned
     goal = wanted.as_goal if wanted and wanted.request else ""
     if job.unit:
@@ -49,9 +49,11 @@ def explain_withdrawal(
     )
 
 
-def _why_withdrawn(withdrawal: Withdrawal, me: str, ledger: Ledger, jobs: Mapping[str, Job]) -> str:
+def _why_withdrawn(
+    withdrawal: Withdrawal, me: str, store: DeployStore, jobs: Mapping[str, Job]
+) -> str:
     """Return why the member `me` still has a withdrawal that a deploy has left behind."""
-    if (record := ledger.get(withdrawal.run)) is None:
+    if (record := store.get(withdrawal.run)) is None:
         return withdrawal.reason
     is_catch_up = me in record.catch_ups
     entry = (record.catch_ups if is_catch_up else record.parts).get(me, EXPECTED)
@@ -62,4 +64,4 @@ def _why_withdrawn(withdrawal: Withdrawal, me: str, ledger: Ledger, jobs: Mappin
         why = why.rpartition("; ")[0]
     if is_catch_up and (job := jobs.get(record.job)) and job.converge_retry:
         why += "; it is repeated until it succeeds"
-    return failure_text(record, why, is_catch_up=is_catch_up, rollback=ledger.rollback_of(record))
+    return failure_text(record, why, is_catch_up=is_catch_up, rollback=store.rollback_of(record))

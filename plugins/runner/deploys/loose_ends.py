@@ -11,10 +11,10 @@ from serfd.hooks._bundled import may_act, situation_of
 
 from ..slots import REPORTS_MAX, Slots
 from ..timing import INQUIRY_INTERVAL, LOOSE_END_TIME
+from .deploy_store import DeployStore
 from .exchange import Exchange
-from .ledger import Ledger
 from .records import Entry, Record
-from .roll_call import RollCall, Verdict, judge
+from .status_poll import StatusPoll, Verdict, judge
 from .steps import Step
 
 
@@ -22,10 +22,15 @@ class LooseEnds:
     """Asks one unfinished member of each deploy how far it has come."""
 
     def __init__(
-        self, agent: Agent, ledger: Ledger, exchange: Exchange, roll_call: RollCall, slots: Slots
+        self,
+        agent: Agent,
+        store: DeployStore,
+        exchange: Exchange,
+        status_poll: StatusPoll,
+        slots: Slots,
     ) -> None:
-        self._agent, self._ledger = agent, ledger
-        self._exchange, self._roll_call, self._slots = exchange, roll_call, slots
+        self._agent, self._store = agent, store
+        self._exchange, self._status_poll, self._slots = exchange, status_poll, slots
         self._doubted_since: BoundedMap[str, float] = BoundedMap(REPORTS_MAX)
         """By a deploy's id, since when no member has been found at work; on the reactor's clock."""
         self._timer = Timer.in_plugin(agent, self._inquire)
@@ -36,8 +41,8 @@ class LooseEnds:
             self._timer.set_within(INQUIRY_INTERVAL)
 
     def _unfinished(self) -> list[Record]:
-        ledger = self._ledger
-        return [it for service in ledger.services for it in ledger.of(service) if it.unfinished]
+        store = self._store
+        return [it for service in store.services for it in store.of(service) if it.unfinished]
 
     def _inquire(self) -> None:
         self.plan()
@@ -54,7 +59,7 @@ class LooseEnds:
         member = next((name for name in (*begun, *record.unfinished) if name in alive), None)
         if member is None:
             return
-        state = (await self._roll_call.ask(run, record.job, [member])).get(member)
+        state = (await self._status_poll.ask(run, record.job, [member])).get(member)
         if state is None:  # the failure detector decides about a silent member
             self._doubted_since.pop(run, None)
             return
@@ -76,4 +81,4 @@ class LooseEnds:
 
     def _end(self, run: str, members: Iterable[str], step: Step, text: str) -> None:
         for member in members:
-            self._ledger.note(run, member, Entry(step=step, text=text, is_older=step is Step.DONE))
+            self._store.note(run, member, Entry(step=step, text=text, is_older=step is Step.DONE))

@@ -11,9 +11,9 @@ from serfd.hooks._bundled import answer_time, request
 
 from ..messages import RUN, Gate, Start
 from ..timing import OLD_ANSWER_TIME
-from .ledger import Ledger
+from .deploy_store import DeployStore
 from .records import EXPECTED
-from .roll_call import RollCall
+from .status_poll import StatusPoll
 from .steps import DeployState, Step
 
 PENDING: Final = Topic("catch-up", str, bool)
@@ -25,7 +25,7 @@ question is the job's name."""
 
 
 class OldMembers:
-    """Finds out which members that are too old for the roll call take part in one deploy.
+    """Finds out which members that are too old for the status poll take part in one deploy.
 
     Those with serfd 0.3.0 and the job run it without a drain, and only their events tell when they
     have finished.
@@ -36,7 +36,7 @@ class OldMembers:
         self._with_the_job: set[str] = set()
 
     async def without_the_job(self, answers: Mapping[str, DeployState]) -> dict[str, DeployState]:
-        """Return `ABSENT` for each `OLD` member of a roll call that lacks the job.
+        """Return `ABSENT` for each `OLD` member of a status poll that lacks the job.
 
         Raises CommandError if they cannot be asked.
         """
@@ -65,7 +65,7 @@ class OldMembers:
 
 
 async def too_old_for_exceptions(
-    agent: Agent, roll_call: RollCall, run: str, job: str, members: Collection[str]
+    agent: Agent, status_poll: StatusPoll, run: str, job: str, members: Collection[str]
 ) -> list[str]:
     """Return the sorted names of those `members` that would refuse a request with exceptions.
 
@@ -74,18 +74,18 @@ async def too_old_for_exceptions(
     asked = {name: request(agent, name, KNOWS_EXCEPTIONS, job) for name in members}
     answers = {name: await answer for name, answer in asked.items()}
     unable = [name for name, it in answers.items() if it in (NoAnswer.ABSENT, NoAnswer.TOO_OLD)]
-    states = await roll_call.ask(run, job, unable)
+    states = await status_poll.ask(run, job, unable)
     return sorted(name for name, it in states.items() if it is not DeployState.ABSENT)
 
 
-def adopt_older_parts(ledger: Ledger, service: str, me: str) -> None:
+def adopt_older_parts(store: DeployStore, service: str, me: str) -> None:
     """Count as installed the deploys that the member `me` finished under a serfd before 0.6.0.
 
     Those releases store no records, so only the other members' records name these deploys.
     """
-    for record in ledger.of(service)[::-1]:
+    for record in store.of(service)[::-1]:
         entry = record.parts.get(me, EXPECTED)
         if entry.is_older and entry.step is Step.DONE:
-            ledger.note(record.id, me, replace(entry, count=entry.count + 1, is_older=False))
-            if ledger.has_missed(record):
-                ledger.install(record.id, is_complete=True)
+            store.note(record.id, me, replace(entry, count=entry.count + 1, is_older=False))
+            if store.has_missed(record):
+                store.install(record.id, is_complete=True)

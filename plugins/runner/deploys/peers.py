@@ -21,8 +21,8 @@ from typing import Final
 from serfd.hooks import Agent, NoAnswer, Status, Struct, Topic
 from serfd.hooks._bundled import request
 
+from .deploy_store import DeployStore
 from .exchange import Exchange
-from .ledger import Ledger
 from .older_releases import PENDING
 from .records import Record
 from .stability import any_works
@@ -111,9 +111,11 @@ def awaited_to_repair(me: str, ticket: float, positions: Positions) -> list[str]
 class Peers:
     """What this member has learned from the others about one wanted deploy."""
 
-    def __init__(self, agent: Agent, ledger: Ledger, exchange: Exchange, wanted: Record) -> None:
+    def __init__(
+        self, agent: Agent, store: DeployStore, exchange: Exchange, wanted: Record
+    ) -> None:
         self._agent, self._exchange, self._service = agent, exchange, wanted.service
-        self._ledger = ledger
+        self._store = store
         self.deploy = wanted.id
         self._known: dict[str, Position] = {}
         """The last answer of each member."""
@@ -206,7 +208,7 @@ class Peers:
 
         So an excepted member still takes its turn, also beside another excepted one.
         """
-        excepted = self._ledger.excepted(self._service)
+        excepted = self._store.excepted(self._service)
         return set() if self._agent.name in excepted else excepted
 
     async def _claim(self, members: Collection[str]) -> Positions:

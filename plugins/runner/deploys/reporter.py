@@ -7,7 +7,7 @@ from serfd.hooks import Agent, Timer
 
 from ..timing import SLOW_STEP_TIME
 from .announcer import Announcer
-from .ledger import Ledger
+from .deploy_store import DeployStore
 from .records import EXPECTED, Entry, Record, is_large
 from .steps import Step
 
@@ -16,10 +16,10 @@ class Reporter:
     """All that others learn of one part goes through here: the record, events and the status."""
 
     def __init__(
-        self, agent: Agent, ledger: Ledger, record: Record, announcer: Announcer | None
+        self, agent: Agent, store: DeployStore, record: Record, announcer: Announcer | None
     ) -> None:
         """Without an `announcer`, this member catches up with a deploy for which nobody waits."""
-        self._agent, self._ledger, self._announcer = agent, ledger, announcer
+        self._agent, self._store, self._announcer = agent, store, announcer
         self.record = record
         """The record as it was when the part began."""
         self.is_catch_up = announcer is None
@@ -38,9 +38,9 @@ class Reporter:
         self._count += 1
         entry = Entry(step=step, count=self._count, text=text)
         if self.is_catch_up:
-            self._ledger.note_catch_up(record.id, entry)
+            self._store.note_catch_up(record.id, entry)
         else:
-            self._ledger.note(record.id, agent.name, entry)
+            self._store.note(record.id, agent.name, entry)
         self._unlist()
         if not step.is_final:
             self._unlist = agent.report_deploy(record.id, record.job, str(step))
@@ -66,33 +66,31 @@ class Reporter:
 
     def install(self, *, is_complete: bool) -> None:
         """Store that the job is about to change this member, or has done so with success."""
-        self._ledger.install(self.record.id, is_complete=is_complete, is_catch_up=self.is_catch_up)
+        self._store.install(self.record.id, is_complete=is_complete, is_catch_up=self.is_catch_up)
 
     def forget_attempt(self) -> None:
         """Store that this catch-up is unfinished, but has not failed and so may be begun again."""
-        self._ledger.install(self.record.id, is_complete=False)
+        self._store.install(self.record.id, is_complete=False)
 
     async def stored(self) -> None:
         """Wait until the disk has what was written. A failure of the disk is a problem already."""
-        await self._ledger.file.save_in_time()
+        await self._store.file.save_in_time()
 
     def step_of(self, member: str) -> Step:
         """Return the last that this member has heard of another one's step."""
-        return (self._ledger.get(self.record.id) or self.record).parts.get(member, EXPECTED).step
+        return (self._store.get(self.record.id) or self.record).parts.get(member, EXPECTED).step
 
     @property
     def rollback(self) -> Record | None:
         """The deploy to which the members go back by themselves if this one fails; or None."""
-        return self._ledger.rollback_of(self.record)
+        return self._store.rollback_of(self.record)
 
     @property
     def newer(self) -> Record | None:
         """The deploy that has succeeded since this one, and is the one to have; or None."""
-        ledger = self._ledger
+        store = self._store
         record, wanted = (
-            ledger.get(self.record.id) or self.record,
-            ledger.wanted(self.record.service),
+            store.get(self.record.id) or self.record,
+            store.wanted(self.record.service),
         )
-        return (
-            wanted if wanted and ledger.installs(record) and wanted.order > record.order else None
-        )
+        return wanted if wanted and store.installs(record) and wanted.order > record.order else None

@@ -1,4 +1,4 @@
-"""`Deploys`: chooses the members of a rolling deploy, and starts this member's share, its part."""
+"""`Deploys`: chooses the members of a rolling deploy, and starts this member's own rollout."""
 
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
@@ -17,19 +17,19 @@ from ..slots import REPORTS_MAX, Slots
 from .aftermath import Aftermath
 from .announcer import Announcer, entry_of
 from .catch_up import CatchUp
+from .deploy_store import DeployStore
 from .exchange import Exchange
 from .failure_text import explain_withdrawal, failure_text
-from .ledger import Ledger
+from .host_rollout import HostRollout
 from .loose_ends import LooseEnds
 from .older_releases import KNOWS_EXCEPTIONS, PENDING, too_old_for_exceptions
-from .part import Part
 from .peers import POSITION, STANDING, Position, Standing
 from .records import EXPECTED, TEXT_MAX, Entry, Record
 from .reporter import Reporter
-from .roll_call import RollCall
+from .rollout_slot import RolloutSlot, SoloSlot
 from .showing import Showing
-from .steps import HELD, DeployState, Step, roll_call_state
-from .turn import OwnTurn, Turn
+from .status_poll import StatusPoll
+from .steps import HELD, DeployState, Step, polled_state
 from .withdrawals import NODE, Withdrawals, is_left_without_instance, named
 
 AUTHOR_MAX: Final = 64
@@ -41,22 +41,22 @@ class Deploys:
 
     def __init__(
         self, agent: Agent, jobs: Mapping[str, Job],
-        *, slots: Slots, gate: Gate, outcomes: Outcomes, ledger: Ledger, programs: Programs,
+        *, slots: Slots, gate: Gate, outcomes: Outcomes, store: DeployStore, programs: Programs,
     ) -> None:  # fmt: skip
         """Set up the deploys, and fail those that a crash has interrupted on this member."""
         self._agent, self._slots, self._gate, self._outcomes = agent, slots, gate, outcomes
-        self._jobs, self._ledger, self._programs = jobs, ledger, programs
+        self._jobs, self._store, self._programs = jobs, store, programs
         explain = partial(
-            explain_withdrawal, me=agent.name, ledger=ledger, jobs=jobs, kept=programs.kept
+            explain_withdrawal, me=agent.name, store=store, jobs=jobs, kept=programs.kept
         )
         self._withdrawals = Withdrawals(agent, jobs, explain)
         self._announcer = Announcer(agent, gate)
-        self._roll_call = RollCall(agent, self._state)
+        self._status_poll = StatusPoll(agent, self._state)
         has_versions = any(job.version or job.converge for job in jobs.values())
-        self._exchange = Exchange(agent, ledger, gate, self.review, keeps_asking=has_versions)
-        self._loose_ends = LooseEnds(agent, ledger, self._exchange, self._roll_call, slots)
-        self._parts: list[Part] = []
-        """This member's parts in the deploys that are under way. A service has at most one, and
+        self._exchange = Exchange(agent, store, gate, self.review, keeps_asking=has_versions)
+        self._loose_ends = LooseEnds(agent, store, self._exchange, self._status_poll, slots)
+        self._rollouts: list[HostRollout] = []
+        """This member's rollouts in the deploys that are under way. A service has at most one, and
         before it a catch-up for whose program it waits."""
         self._authors: BoundedMap[str, str] = BoundedMap(REPORTS_MAX)
         """Who has asked for each recent deploy, by run id. That news may arrive before the
@@ -65,14 +65,14 @@ class Deploys:
         """By run id, the deploys that a crash has interrupted here and that the other members have
         yet to be told of: this member's entry in the record, and whether the service stays
         withdrawn."""
-        self._showing = Timer.in_plugin(agent, Showing(agent, ledger, self._has_service).update)
+        self._showing = Timer.in_plugin(agent, Showing(agent, store, self._has_service).update)
         self._is_stopped = False
         self._end_interrupted()
         catch_up = partial(
-            CatchUp, agent, jobs=jobs, deployer=self, ledger=ledger, exchange=self._exchange,
+            CatchUp, agent, jobs=jobs, deployer=self, store=store, exchange=self._exchange,
             gate=gate, withdrawals=self._withdrawals,
         )  # fmt: skip
-        self._catch_ups = {service: catch_up(service) for service in ledger.services}
+        self._catch_ups = {service: catch_up(service) for service in store.services}
         if not agent.take_over():  # or this is a reload, and the member was never away
             for each in self._catch_ups.values():
                 each.hold_back()
@@ -85,17 +85,17 @@ class Deploys:
         agent.answer(KNOWS_EXCEPTIONS, lambda _member, _job: True)
         agent.on_trust_change(self._report_interrupted)
         agent.watch(lambda it: it.name == agent.name, lambda _: self.review(), trusted=False)
-        ledger.changed = self.review
+        store.changed = self.review
         programs.earlier_ended = self.review  # it may have kept this member from catching up
 
     def open(self, run: Run) -> None:
         """Begin the record of a deploy, unless it has one."""
-        job, request, ledger = run.job, run.request, self._ledger
-        if ledger.get(run.id) is None and (roster := self.roster(job, excepted=request.excepted)):
+        job, request, store = run.job, run.request, self._store
+        if store.get(run.id) is None and (roster := self.roster(job, excepted=request.excepted)):
             service = job.drain.lower()
             excepted = {*self.roster(job)} - {*roster}
             record = Record(
-                id=run.id, job=run.name, service=service, time=ledger.next_time(service),
+                id=run.id, job=run.name, service=service, time=store.next_time(service),
                 version=job.version_of(request.arguments)[:TEXT_MAX],
                 request=request.payload.decode() if job.converge else "",
                 parts=dict.fromkeys(roster, EXPECTED),
@@ -103,16 +103,16 @@ class Deploys:
                 excepted=tuple(sorted(set(request.excepted))),
             )  # fmt: skip
             named_author = self._authors.get(run.id, "")
-            ledger.put(record.with_author(request.author).with_author(named_author))
+            store.put(record.with_author(request.author).with_author(named_author))
 
     def heard(self, report: Progress) -> None:
         """Note what an event says about a deploy: a member's step, or who has asked for it."""
         if report.author:
             self._authors[report.id] = report.author
-            if (record := self._ledger.get(report.id)) is not None:
-                self._ledger.put(record.with_author(report.author))
+            if (record := self._store.get(report.id)) is not None:
+                self._store.put(record.with_author(report.author))
         elif self._agent.member(report.node) and (report.step or report.state == "failed"):
-            self._ledger.note(report.id, report.node, entry_of(report))  # not if it is left out
+            self._store.note(report.id, report.node, entry_of(report))  # not if it is left out
         if report.state == "working":
             self._slots.began(report.id, report.node)
 
@@ -150,7 +150,7 @@ class Deploys:
         """Return why a deploy cannot leave members out, or "" if it can."""
         agent, roster = self._agent, self.roster(run.job, excepted=run.request.excepted)
         others = [name for name in roster if name != agent.name]
-        older = await too_old_for_exceptions(agent, self._roll_call, run.id, run.name, others)
+        older = await too_old_for_exceptions(agent, self._status_poll, run.id, run.name, others)
         if not older:
             return ""
         if roster[0] in older and agent.name == min({*roster} - {*older}, default=agent.name):
@@ -168,7 +168,7 @@ class Deploys:
         rival = next((each for each in rivals if not each.is_catch_up), None)
         if not (other := running or (rival.run.id if rival else "")):
             return False
-        record = self._ledger.get(other)
+        record = self._store.get(other)
         why = f"{'it' if running else 'another deploy'} is still running, as {other}"
         if record is not None:
             why += (f": version {record.version}" if record.version else "") + record.by_author
@@ -188,13 +188,13 @@ class Deploys:
         Whoever may start the job may stop it. Raises Refused.
         """
         request, is_signed = self._gate.open(payload, Stop)
-        parts = (it for it in self._parts if it.run.id == request.stop)
-        if (part := next((it for it in parts if not it.is_catch_up), None)) is None:
-            return {"state": "ended"} if self._ledger.get(request.stop) else None
-        if not (is_signed or part.run.job.unsigned):
+        rollouts = (it for it in self._rollouts if it.run.id == request.stop)
+        if (rollout := next((it for it in rollouts if not it.is_catch_up), None)) is None:
+            return {"state": "ended"} if self._store.get(request.stop) else None
+        if not (is_signed or rollout.run.job.unsigned):
             raise Refused("it is not signed")
-        state = "finishing" if part.has_run else "stopped"
-        part.stop(f"stopped by {request.author or 'request'}")
+        state = "finishing" if rollout.has_run else "stopped"
+        rollout.stop(f"stopped by {request.author or 'request'}")
         return {"state": state}
 
     def stop(self) -> None:
@@ -203,16 +203,16 @@ class Deploys:
         A job's program keeps running, and its service stays withdrawn.
         """
         self._is_stopped = True
-        for part in list(self._parts):
-            part.leave("serfd or the plugin has stopped")
-        self._roll_call.close()
+        for rollout in list(self._rollouts):
+            rollout.leave("serfd or the plugin has stopped")
+        self._status_poll.close()
         self._withdrawals.close()
-        self._ledger.close()
+        self._store.close()
         self._agent.hand_over(value=True)
 
     async def take_part(self, run: Run) -> None:
         """Carry out a deploy on this member, or answer why this member skips or refuses it."""
-        job, record = run.job, self._ledger.get(run.id)
+        job, record = run.job, self._store.get(run.id)
         if not self._is_target(self._agent.me, job):
             self._outcomes.resolve(run.name, "is no longer for this node")
             run.answer(skipped=f"it has no instance of {job.drain}")
@@ -224,7 +224,7 @@ class Deploys:
             for catch_up in self._rivals(job.drain.lower()):
                 catch_up.give_way()
             try:
-                await self._go_through(self._new_part(run))
+                await self._go_through(self._new_rollout(run))
             finally:
                 self._slots.forget(run.id)
 
@@ -259,31 +259,31 @@ class Deploys:
         agent, job = self._agent, self._jobs[record.job]
         outcome: dict[str, Any] = {}
         agent.logger.info("Catching up with deploy %s (job %r)", record.id, record.job)
-        reporter = Reporter(agent, self._ledger, self._ledger.get(record.id) or record, None)
+        reporter = Reporter(agent, self._store, self._store.get(record.id) or record, None)
         run = Run(record.id, record.job, job, argv, outcome.update, state=RunState.WAITING)
-        part = Part(
-            agent, run, turn=OwnTurn(), withdrawals=self._withdrawals, reporter=reporter,
+        rollout = HostRollout(
+            agent, run, slot=SoloSlot(), withdrawals=self._withdrawals, reporter=reporter,
             outcomes=self._outcomes,
         )  # fmt: skip
-        await self._go_through(part)
-        if part.state is DeployState.DONE:
+        await self._go_through(rollout)
+        if rollout.state is DeployState.DONE:
             agent.record("deploy", f"{record.service} has caught up with {record.title}")
         return str(outcome.get("error", ""))
 
     # Steps.
 
-    async def _go_through(self, part: Part) -> None:
-        self._parts.append(part)
+    async def _go_through(self, rollout: HostRollout) -> None:
+        self._rollouts.append(rollout)
         try:
-            await part.carry_out(self._programs, is_blocked=partial(self._is_blocked, part))
+            await rollout.carry_out(self._programs, is_blocked=partial(self._is_blocked, rollout))
         finally:
-            self._parts.remove(part)
+            self._rollouts.remove(rollout)
             self.review()
 
-    def _is_blocked(self, part: Part) -> bool:
-        """Whether a part must wait for a catch-up's program, even one from before a restart."""
-        service = part.run.job.drain.lower()
-        earlier = (it for it in self._rivals(service) if it is not part)
+    def _is_blocked(self, rollout: HostRollout) -> bool:
+        """Whether a rollout must wait for a catch-up's program, even one from before a restart."""
+        service = rollout.run.job.drain.lower()
+        earlier = (it for it in self._rivals(service) if it is not rollout)
         names = (k for k, it in self._jobs.items() if it.converge and it.drain.lower() == service)
         return any(it.is_catch_up for it in earlier) or any(map(self._programs.has_program, names))
 
@@ -297,8 +297,8 @@ class Deploys:
     def _reporter(self, run: Run) -> Reporter:
         self.open(run)  # for a timer; a request has its record already
         empty = Record(id=run.id, job=run.name, service=run.job.drain.lower(), time=0)
-        record = self._ledger.get(run.id) or empty
-        return Reporter(self._agent, self._ledger, record, self._announcer)
+        record = self._store.get(run.id) or empty
+        return Reporter(self._agent, self._store, record, self._announcer)
 
     def _is_target(self, member: Member, job: Job) -> bool:
         has_instance = bool(self._agent.catalog.services_of(member, job.drain))
@@ -311,39 +311,39 @@ class Deploys:
         is_withdrawn = any(each.step != HELD for each in self._withdrawals.of(service))
         return is_withdrawn and not self._withdrawals.instances(service)
 
-    def _new_part(self, run: Run) -> Part:
+    def _new_rollout(self, run: Run) -> HostRollout:
         agent, job = self._agent, run.job
         roster = self.roster(job, excepted=run.request.excepted)
         in_turn = replace(job, at_once=job.at_once or 1, stop_on_failure=True)
-        turn = Turn(
+        slot = RolloutSlot(
             agent, run, roster, slot=self._slots.take(run.id, in_turn, roster),
-            roll_call=self._roll_call, announcer=self._announcer, gate=self._gate,
+            status_poll=self._status_poll, announcer=self._announcer, gate=self._gate,
         )  # fmt: skip
-        return Part(
-            agent, run, turn=turn, withdrawals=self._withdrawals, reporter=self._reporter(run),
+        return HostRollout(
+            agent, run, slot=slot, withdrawals=self._withdrawals, reporter=self._reporter(run),
             outcomes=self._outcomes,
         )  # fmt: skip
 
-    def _rivals(self, service: str) -> list[Part]:
-        """Return the running parts that conflict with a deploy of `service`.
+    def _rivals(self, service: str) -> list[HostRollout]:
+        """Return the running rollouts that conflict with a deploy of `service`.
 
-        Two parts conflict if they have the same service, or if either drains the whole member.
+        Two rollouts conflict if they have the same service, or if either drains the whole member.
         """
         instances = self._withdrawals.instances
         return [
-            part
-            for part in self._parts
-            if (other := part.run.job.drain.lower()) == service
+            rollout
+            for rollout in self._rollouts
+            if (other := rollout.run.job.drain.lower()) == service
             or NODE in instances(service) + instances(other)
         ]
 
     def _state(self, run: str, name: str) -> DeployState:
-        for part in self._parts:
-            if part.run.id == run and not part.is_catch_up:
-                return part.state
-        record = self._ledger.get(run)
+        for rollout in self._rollouts:
+            if rollout.run.id == run and not rollout.is_catch_up:
+                return rollout.state
+        record = self._store.get(run)
         if record is not None and (own := record.parts.get(self._agent.name, EXPECTED)).count:
-            return roll_call_state(own.step if own.step.is_final else Step.FAILED)
+            return polled_state(own.step if own.step.is_final else Step.FAILED)
         if run in self._interrupted:
             return DeployState.FAILED
         job = self._jobs.get(name)
@@ -356,7 +356,7 @@ class Deploys:
 
     def _end_interrupted(self) -> None:
         """At the plugin's start, mark as failed the deploys that a crash has interrupted here."""
-        agent, ledger = self._agent, self._ledger
+        agent, store = self._agent, self._store
         texts = {
             run: f"serfd has restarted; {named(instances)} stays in maintenance"
             for run, instances in self._withdrawals.mark_interrupted().items()
@@ -365,18 +365,18 @@ class Deploys:
             agent.logger.error("Deploy %s was interrupted: %s", run, text)
             self._interrupted[run] = Entry(step=Step.FAILED, text=text), True
         why = "serfd or the plugin has crashed"
-        for record in [each for service in ledger.services for each in ledger.of(service)]:
+        for record in [each for service in store.services for each in store.of(service)]:
             run, text = record.id, texts.get(record.id, why)
             if (own := record.catch_ups.get(agent.name, EXPECTED)).is_under_way:
-                ledger.note_catch_up(run, Entry(step=Step.FAILED, count=own.count + 1, text=text))
+                store.note_catch_up(run, Entry(step=Step.FAILED, count=own.count + 1, text=text))
                 self._interrupted.pop(run, None)
             if (own := record.parts.get(agent.name, EXPECTED)).is_under_way:
                 entry = Entry(step=Step.FAILED, count=own.count + 1, text=text)
-                ledger.note(run, agent.name, entry)
+                store.note(run, agent.name, entry)
                 self._interrupted[run] = entry, run in texts
                 if record.job in self._jobs:
                     is_withdrawn = bool(self._withdrawals.of(record.service))
-                    cause = failure_text(record, why, rollback=ledger.rollback_of(record))
+                    cause = failure_text(record, why, rollback=store.rollback_of(record))
                     self._outcomes.deploy_failed(record.job, cause, is_problem=not is_withdrawn)
 
     def _report_interrupted(self, trust: Trust) -> None:

@@ -1,4 +1,4 @@
-"""What people see of the ledger: in `serfctl deploys`, in the dashboard and over HTTP.
+"""What people see of the stored deploys: in `serfctl deploys`, in the dashboard and over HTTP.
 
 A record's request has the arguments, which can be secret, so it never gets past this module.
 """
@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from serfd.hooks import Agent, DeployRecord, MemberStep, MemberVersion, ServiceDeploys
 from serfd.hooks._bundled import expect_service
 
-from .ledger import Ledger
+from .deploy_store import DeployStore
 from .records import Entry, Record
 from .steps import version_state
 
@@ -28,30 +28,30 @@ def _steps(entries: Mapping[str, Entry]) -> dict[str, MemberStep]:
 class Showing:
     """Keeps serfd supplied with the records, and with this member's version of each service."""
 
-    def __init__(self, agent: Agent, ledger: Ledger, is_target: Callable[[str], bool]) -> None:
+    def __init__(self, agent: Agent, store: DeployStore, is_target: Callable[[str], bool]) -> None:
         """`is_target(service)` returns whether deploys of a service include this member."""
-        self._agent, self._ledger, self._is_target = agent, ledger, is_target
+        self._agent, self._store, self._is_target = agent, store, is_target
         self._reported: dict[str, tuple[ServiceDeploys, Callable[[], None]]] = {}
         self._expected: dict[str, Callable[[], None]] = {}
 
     def update(self) -> None:
         """Report each service anew whose records or version have changed, and what should run."""
-        for service in self._ledger.services:
+        for service in self._store.services:
             own = {self._agent.name: self._version(service)} if self._is_target(service) else {}
-            deploys = ServiceDeploys(service, own, list(map(shown, self._ledger.of(service))))
+            deploys = ServiceDeploys(service, own, list(map(shown, self._store.of(service))))
             before, retract = self._reported.get(service, (None, lambda: None))
             if deploys != before:
                 self._reported[service] = deploys, self._agent.report_deploys(deploys)
                 retract()
-            if not self._ledger.should_run(service):
+            if not self._store.should_run(service):
                 self._expected.pop(service, lambda: None)()
             elif service not in self._expected:
                 self._expected[service] = expect_service(self._agent, service)
 
     def _version(self, service: str) -> MemberVersion:
-        installed, wanted = self._ledger.installed(service), self._ledger.wanted(service)
+        installed, wanted = self._store.installed(service), self._store.wanted(service)
         state = version_state(
             installed.id, wanted.id if wanted else "", is_complete=installed.is_complete,
-            has_missed=wanted is not None and self._ledger.has_missed(wanted),
+            has_missed=wanted is not None and self._store.has_missed(wanted),
         )  # fmt: skip
         return MemberVersion(installed.id, installed.version, state)

@@ -1,6 +1,6 @@
 """The steps of one member's part in a rolling deploy: their order, their times, and their names.
 
-`Step` is the truth. Events, the roll call, withdrawals, records and `serfctl deploys` each have
+`Step` is the truth. Events, the status poll, withdrawals, records and `serfctl deploys` each have
 released words of their own for it, and all conversions are here.
 """
 
@@ -75,7 +75,7 @@ def step_of_event(state: EventState, at: str) -> Step:
     return next((each for each in Step if each == at), coarse)
 
 
-# In the roll call.
+# In the status poll.
 
 
 class DeployState(Enum):
@@ -95,8 +95,8 @@ class DeployState(Enum):
     """The member cannot answer questions: it runs Serf, or serfd up to 0.3.0."""
 
 
-def roll_call_state(step: Step, *, is_repair: bool = False) -> DeployState:
-    """Return what a member that is at this step answers to the roll call."""
+def polled_state(step: Step, *, is_repair: bool = False) -> DeployState:
+    """Return what a member that is at this step answers to the status poll."""
     if step.is_final:
         return DeployState.DONE if step is Step.DONE else DeployState.FAILED
     if is_repair:

@@ -1,7 +1,7 @@
-"""`Turn`: waits until this member may do its part of a rolling deploy.
+"""`RolloutSlot`: waits until this member may do its part of a rolling deploy.
 
 No member coordinates a deploy. `Slots` orders the members by their reports, as for any job with
-`at_once`, and a `RollCall` makes up for the reports that will never come.
+`at_once`, and a `StatusPoll` makes up for the reports that will never come.
 """
 
 from collections.abc import Collection, Sequence
@@ -16,7 +16,7 @@ from ..timing import ASK_INTERVAL, REQUEST_TIME_MAX, WATCH_INTERVAL
 from .announcer import Announcer
 from .older_releases import OldMembers
 from .records import is_large
-from .roll_call import RollCall, Verdict, judge
+from .status_poll import StatusPoll, Verdict, judge
 from .steps import DeployState
 from .withdrawals import is_left_without_instance
 
@@ -25,8 +25,8 @@ class Stopped(Exception):
     """The deploy ends before this member has run the job; the message says why."""
 
 
-class OwnTurn:
-    """Replaces `Turn` for a member that catches up with a missed deploy, and waits for nobody."""
+class SoloSlot:
+    """Replaces `RolloutSlot` for a member that catches up by itself, and so waits for nobody."""
 
     roster: Sequence[str] = ()
     unfinished: Collection[str] = ()
@@ -48,19 +48,19 @@ class OwnTurn:
         return False
 
 
-class Turn:
+class RolloutSlot:
     """Waits for this member's turn in one deploy, and notices members that will never report."""
 
     def __init__(
         self, agent: Agent, run: Run, roster: Sequence[str],
-        *, slot: Slot, roll_call: RollCall, announcer: Announcer, gate: Gate,
+        *, slot: Slot, status_poll: StatusPoll, announcer: Announcer, gate: Gate,
     ) -> None:  # fmt: skip
         self._agent = agent
         self._run = run
         self.roster = roster
         self._is_large = is_large(roster)
         self._slot = slot
-        self._roll_call = roll_call
+        self._status_poll = status_poll
         self._announcer = announcer
         self._doubted_since: dict[str, float] = {}
         """Since when each member has been silent or unaware of the run, on the reactor's clock."""
@@ -135,7 +135,7 @@ class Turn:
     async def _ask(self, members: Collection[str]) -> dict[str, DeployState]:
         """Return the states of these members, and note in the slot which of them have finished."""
         members = sorted(members)
-        answers = await self._roll_call.ask(self._run.id, self._run.name, members)
+        answers = await self._status_poll.ask(self._run.id, self._run.name, members)
         try:
             answers |= await self._old.without_the_job(answers)
         except CommandError as error:

@@ -1,7 +1,7 @@
-"""`Part`: the state machine of one member in one rolling deploy. `steps.py` has its table.
+"""`HostRollout`: the state machine of one member in one rolling deploy. `steps.py` has its table.
 
 The service is withdrawn from the start of DRAINING to the start of RETURNING, even if its instances
-are replaced meanwhile. If the part fails after the job's program has started, the service stays
+are replaced meanwhile. If the rollout fails after the job's program has started, the service stays
 withdrawn, unless it has already returned, and still passes its checks or will be rolled back.
 """
 
@@ -19,11 +19,11 @@ from ..programs import Programs
 from ..run import Run
 from ..timing import ASK_INTERVAL, QUIET_TIME, RETURN_TIME
 from .failure_text import failure_text
-from .part_rules import BEFORE_THE_JOB, Consequence, Failure, consequence_of
 from .reporter import Reporter
+from .rollout_rules import BEFORE_THE_JOB, Consequence, Failure, consequence_of
+from .rollout_slot import RolloutSlot, SoloSlot, Stopped
 from .stability import Stability, any_works
-from .steps import TRANSITIONS, DeployState, Step, roll_call_state, time_limits
-from .turn import OwnTurn, Stopped, Turn
+from .steps import TRANSITIONS, DeployState, Step, polled_state, time_limits
 from .withdrawals import Withdrawals, at_step, named
 
 ERROR_MAX: Final = 400
@@ -34,25 +34,31 @@ UNHEALTHY_MAX: Final = 3
 """The most members that an answer names because their instances have not stayed healthy."""
 
 
-class Part:
+class HostRollout:
     """One member's share of a rolling deploy.
 
     It waits for the member's turn, drains the service, runs the job, and puts the service back.
     """
 
     def __init__(
-        self, agent: Agent, run: Run,
-        *, turn: Turn | OwnTurn, withdrawals: Withdrawals, reporter: Reporter, outcomes: Outcomes,
-    ) -> None:  # fmt: skip
+        self,
+        agent: Agent,
+        run: Run,
+        *,
+        slot: RolloutSlot | SoloSlot,
+        withdrawals: Withdrawals,
+        reporter: Reporter,
+        outcomes: Outcomes,
+    ) -> None:
         self.run = run
         self._agent = agent
         self._job = job = run.job
         self._service = job.drain.lower()
-        self._turn = turn
+        self._slot = slot
         self._withdrawals = withdrawals
         self._reporter = reporter
         self._outcomes = outcomes
-        self._limits = time_limits(job, len(turn.roster))
+        self._limits = time_limits(job, len(slot.roster))
         self._began_at = agent.reactor.seconds()
         self._step = Step.WAITING
         self._withdrawal = withdrawals.new(run.id, run.name)
@@ -73,7 +79,7 @@ class Part:
         """What the current step of the deploy waits for, in words for progress reports and
         errors."""
         self._objection = ""
-        """Why this part will fail; it goes on for now, because its program has started."""
+        """Why this rollout will fail; it goes on for now, because its program has started."""
         self._is_giving_way = False
         """Whether this catch-up ends with its program, because a deploy waits for that."""
         self._has_returned = False
@@ -97,12 +103,12 @@ class Part:
     @property
     def state(self) -> DeployState:
         """How far this member is in the deploy, as it answers when another member asks."""
-        return roll_call_state(self._step, is_repair=self._is_repair)
+        return polled_state(self._step, is_repair=self._is_repair)
 
     async def carry_out(self, programs: Programs, *, is_blocked: Callable[[], bool]) -> None:
         """Take this member through the deploy's steps, and report the result even on an error.
 
-        `is_blocked()` returns whether an earlier program still runs, for which this part waits.
+        `is_blocked()` returns whether an earlier program still runs, for which this rollout waits.
         """
         self._set_deadline()
         self._reporter.write(self._step)
@@ -146,7 +152,7 @@ class Part:
             self._leave_to_a_deploy()
 
     def leave(self, why: str) -> None:
-        """End this part because the plugin stops, which is the reason `why` if that fails it.
+        """End this rollout because the plugin stops, which is the reason `why` if that fails it.
 
         A member that only watches, and has been drained for its stop, has done its share.
         """
@@ -159,7 +165,7 @@ class Part:
         """End the deploy for the reason `why`, without leaving this member half done.
 
         If the job's program has started, the member still returns its instances when they are
-        healthy. Its part then fails, which stops the members after it, whatever their release.
+        healthy. Its rollout then fails, which stops the members after it, whatever their release.
         """
         if self.has_run:
             self._objection = self._objection or why
@@ -200,14 +206,14 @@ class Part:
 
     async def _wait_and_drain(self, is_blocked: Callable[[], bool]) -> None:
         """Wait for this member's turn, and drain the service once enough others are healthy."""
-        agent, job, turn = self._agent, self._job, self._turn
-        await turn.wait(is_repair=self._is_repair)
+        agent, job, slot = self._agent, self._job, self._slot
+        await slot.wait(is_repair=self._is_repair)
         if is_blocked():
             self._awaited = "waiting for the end of an earlier run of the job"
             self._say(self._awaited)
         while is_blocked():
             await agent.sleep(ASK_INTERVAL)
-            turn.check()
+            slot.check()
         if self._is_watching:
             self._stability.watch(self.stop)
             while self._stability.faults():  # either their news is late, or `stop` is called soon
@@ -215,14 +221,14 @@ class Part:
         self._say(f"draining {self._what()}")
         patient_until = agent.reactor.seconds() + RETURN_TIME
         while not await self._drain():
-            if await turn.is_another_working():
+            if await slot.is_another_working():
                 patient_until = agent.reactor.seconds() + RETURN_TIME
-            turn.check()
+            slot.check()
             if agent.reactor.seconds() >= patient_until:
                 fewer = f"fewer than {job.healthy_min} healthy instances"
                 raise CommandError(f"not run: {job.drain} would have {fewer}")
             await agent.sleep(ASK_INTERVAL)
-        turn.check()
+        slot.check()
         if job.converge and (newer := self._reporter.newer):
             raise Stopped(f"{newer.title} is newer")
 
@@ -267,7 +273,7 @@ class Part:
         )  # fmt: skip
         if self._step is Step.CHECKING and (self._objection or self._is_watching):
             self._enter(Step.RETURNING)  # so that a failure leaves its instances in service
-        if self._is_watching and self._turn.is_among_the_last and not self._objection:
+        if self._is_watching and self._slot.is_among_the_last and not self._objection:
             await self._see_that_all_stay_healthy()
 
     async def _see_that_all_stay_healthy(self) -> None:
@@ -278,16 +284,16 @@ class Part:
             f"watching that {job.drain} stays healthy for {job.stable_for:g} s", is_drained=False
         )
         until = agent.reactor.seconds() + job.stable_for
-        while not (self._objection or self._turn.has_failed):
+        while not (self._objection or self._slot.has_failed):
             if agent.reactor.seconds() >= until and not self._stability.faults():
                 return
             await agent.sleep(ASK_INTERVAL)
 
     def _finished(self) -> list[str]:
         """Return the members that have run the job and returned their instances."""
-        turn, me = self._turn, self._agent.name
+        slot, me = self._slot, self._agent.name
         ended = (
-            it for it in turn.roster if it not in (me, turn.failed_on) and it not in turn.unfinished
+            it for it in slot.roster if it not in (me, slot.failed_on) and it not in slot.unfinished
         )
         others = [
             it for it in ended if self._reporter.step_of(it) not in (Step.FAILED, Step.SKIPPED)
@@ -298,9 +304,9 @@ class Part:
 
     def _why_stopped(self, error: Stopped) -> str:
         """Return the reason to give; the member that has stopped the deploy may not be at fault."""
-        if not (stopper := self._turn.failed_on):
+        if not (stopper := self._slot.failed_on):
             return str(error)
-        failed = (it for it in self._turn.roster if self._reporter.step_of(it) is Step.FAILED)
+        failed = (it for it in self._slot.roster if self._reporter.step_of(it) is Step.FAILED)
         if self._reporter.step_of(stopper) is Step.SKIPPED:
             stopper = next(failed, stopper)
         if self._is_watching and (fault := self._stability.first_fault()):
@@ -330,7 +336,7 @@ class Part:
             return
         agent, last = self._agent, self._step
         self._enter(step)
-        self._turn.close()
+        self._slot.close()
         self._stability.close()
         if step is not Step.DONE:
             self._leave_after_failure(last)
@@ -360,7 +366,7 @@ class Part:
         self._withdrawals.make_known()  # the record now has the reason
 
     def _record_failure(self, last: Step, text: str) -> dict[str, str]:
-        """Note that the part has failed at the step `last`; return what its answer gains."""
+        """Note that the rollout has failed at the step `last`; return what its answer gains."""
         failure = Failure(
             last=last,
             is_catch_up=self.is_catch_up,

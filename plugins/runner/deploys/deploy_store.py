@@ -1,4 +1,4 @@
-"""`Ledger`: the stored records of the last deploys, and which of them this member has installed."""
+"""`DeployStore`: the records of the last deploys, and which of them this member has installed."""
 
 from collections.abc import Callable, Mapping
 from math import inf, nextafter
@@ -44,7 +44,7 @@ class _Stored(Struct, kw_only=True):
     """When the plugin has stopped; 0 while it runs, and so after a crash."""
 
 
-class Ledger:
+class DeployStore:
     """Keeps the records of the services that this member has a job for."""
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Decides what the failure of one member's part in a deploy means. `part.py` acts."""
+"""Decides what the failure of one member's part in a deploy means. `host_rollout.py` acts."""
 
 from dataclasses import dataclass
 from enum import Enum, auto

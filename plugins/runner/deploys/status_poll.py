@@ -1,4 +1,4 @@
-"""`RollCall`: asks other members directly where they stand in a rolling deploy.
+"""`StatusPoll`: asks other members directly where they stand in a rolling deploy.
 
 Reports are enough while all goes well. A member that lacks the job, has missed the request or has
 restarted sends none, and only a question tells these apart.
@@ -15,7 +15,7 @@ from .steps import DeployState
 
 
 class Verdict(Enum):
-    """What follows from a member's answer to the roll call, or from its silence."""
+    """What follows from a member's answer to the status poll, or from its silence."""
 
     AT_WORK = auto()
     DONE = auto()
@@ -55,7 +55,7 @@ _TOPIC: Final = Topic(
 _UNANSWERED: Final = {NoAnswer.ABSENT: DeployState.ABSENT, NoAnswer.TOO_OLD: DeployState.OLD}
 
 
-class RollCall:
+class StatusPoll:
     """Asks other members for their state in a deploy, and tells them this member's state."""
 
     def __init__(self, agent: Agent, own_state: Callable[[str, str], DeployState]) -> None:
