@@ -21,7 +21,6 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import Annotated, Any
 
 import msgspec
@@ -48,7 +47,7 @@ from .deploys.rolling import Deploys
 from .deploys.showing import shown
 from .dispatcher import Dispatcher
 from .failures import Refusals
-from .jobs import Job, job_file
+from .jobs import Job
 from .messages import DONE, PROGRESS, RUN, STOP, Done, Gate, Progress, Refused, Report, unknown_keys
 from .outcomes import Outcomes
 from .programs import Programs, StartProgram
@@ -129,9 +128,7 @@ class Plugin:
         self._keep(gate.file)
         self._outcomes = outcomes = Outcomes(agent, jobs, directory)
         self._keep(outcomes.file)
-        self._programs = programs = Programs(
-            agent, jobs, outcomes, has_program=self._has_program, start=self._run
-        )
+        self._programs = programs = Programs(agent, jobs, outcomes, start=self._run)
         if any(job.drain for job in jobs.values()):
             self._store = DeployStore(agent, jobs, directory, self._now)
             self._keep(self._store.file)
@@ -145,7 +142,7 @@ class Plugin:
         )  # fmt: skip
         self._schedule = Schedule(
             agent, jobs, self._now, runs=self._runs, outcomes=outcomes, dispatcher=dispatcher,
-            is_due=self._begin_occurrence, keep=self._keep,
+            keep=self._keep,
         )  # fmt: skip
         self._requests = Requests(
             agent, jobs, gate=gate, refusals=self._refusals, runs=self._runs, outcomes=outcomes,
@@ -254,21 +251,10 @@ class Plugin:
             return problem(404, "this node has no such run, or no longer")
         return _json(200, own | ({"deploy": shown(deploy)} if deploy else {}))
 
-    def _begin_occurrence(self, name: str, at: float) -> None:
-        self._schedule.begin(name, at)
-
     def _keep(self, file: StateFile) -> None:
         """List a state file's write errors as problems, and flush it when the plugin stops."""
         file.problem.connect(self._agent.report_problem)
         self._files.append(file)
-
-    def _has_program(self, name: str) -> bool:
-        # Rollbacks and deploys wait for a program with `drain`, so no later run would end it.
-        adopt = bool(self._settings.jobs[name].drain)
-        return self._agent.running_for(str(self._file(name, "pid")), adopt=adopt) is not None
-
-    def _file(self, name: str, suffix: str) -> Path:
-        return job_file(self._agent, name, suffix)
 
 
 def _json(status: int, content: object) -> HttpAnswer:

@@ -23,27 +23,39 @@ class Programs:
     """Runs the jobs' programs, and follows those that an earlier start of the plugin has left."""
 
     def __init__(
-        self, agent: Agent, jobs: Mapping[str, Job], outcomes: Outcomes,
-        *, has_program: Callable[[str], bool], start: StartProgram | None,
-    ) -> None:  # fmt: skip
-        """`has_program(job)` returns whether a job's program runs, even one from before a restart.
-
-        `start`, if given, replaces `agent.run`.
-        """
+        self,
+        agent: Agent,
+        jobs: Mapping[str, Job],
+        outcomes: Outcomes,
+        *,
+        start: StartProgram | None,
+    ) -> None:
+        """`start`, if given, replaces `agent.run`."""
         self._agent, self._jobs, self._outcomes = agent, jobs, outcomes
-        self.has_program, self._start = has_program, start
+        self._start = start
         self.kept = KeptRuns(agent, agent.state_dir / "runs")
         self.earlier_ended: Callable[[], None] = lambda: None
         """Set it to a function that is to be called when a program from before this start of the
         plugin has ended."""
         for name in jobs:
             # serfd reads a pid file only once, and without a thread: now, not when the job is due.
-            has_program(name)
+            self.has_program(name)
             if outcomes[name].running:
                 LostRun(
-                    agent, name, outcomes, self.kept,
-                    is_running=partial(has_program, name), ended=partial(self._note_late_end, name),
-                )  # fmt: skip
+                    agent,
+                    name,
+                    outcomes,
+                    self.kept,
+                    is_running=partial(self.has_program, name),
+                    ended=partial(self._note_late_end, name),
+                )
+
+    def has_program(self, name: str) -> bool:
+        """Whether the program of the job with this name runs, even one from before a restart."""
+        # Rollbacks and deploys wait for a program with `drain`, so no later run would end it.
+        adopt = bool(self._jobs[name].drain)
+        pid_file = str(job_file(self._agent, name, "pid"))
+        return self._agent.running_for(pid_file, adopt=adopt) is not None
 
     async def carry_out(self, run: Run) -> dict[str, Any]:
         """Run a job's program now; return its outcome, in which `exit` is 0 after a success."""

@@ -27,16 +27,15 @@ class Schedule:
     def __init__(
         self, agent: Agent, jobs: Mapping[str, Job], now: Callable[[], float],
         *, runs: Runs, outcomes: Outcomes, dispatcher: Dispatcher,
-        is_due: Callable[[str, float], None], keep: Callable[[StateFile], None],
+        keep: Callable[[StateFile], None],
     ) -> None:  # fmt: skip
         """Join the elections of the jobs with `once`.
 
-        The timers call `is_due(job, time)` for each occurrence. `now` returns the seconds since
-        1970. `keep` gets each file that the schedule stores.
+        `now` returns the seconds since 1970. `keep` gets each file that the schedule stores.
         """
         self._agent, self._jobs, self._now = agent, jobs, now
         self._runs, self._outcomes, self._dispatcher = runs, outcomes, dispatcher
-        self._is_due, self._keep = is_due, keep
+        self._keep = keep
         self.once: dict[str, OnceJob] = {}
         """The jobs with `once`, by name."""
         dispatcher.job_changed = self._job_changed
@@ -44,7 +43,7 @@ class Schedule:
             if job.once:
                 self.once[name] = OnceJob(
                     agent, name, job, file=job_file(agent, name, "json"), now=now,
-                    begin=partial(is_due, name), missed=partial(self._missed, name),
+                    begin=partial(self.begin, name), missed=partial(self._missed, name),
                     pid_file=str(job_file(agent, name, "pid")),
                 )  # fmt: skip
                 keep(self.once[name].file)
@@ -91,7 +90,7 @@ class Schedule:
         """
         now = self._now()
         if at <= now:
-            self._is_due(name, at)
+            self.begin(name, at)
             last = at
         at = job.next_time(now)
         if at == last:
@@ -107,7 +106,7 @@ class Schedule:
             self._keep(file)
             # If the disk is full or hangs, the job runs all the same, and the file follows later.
             await file.save_in_time()
-            self._is_due(name, self._now())
+            self.begin(name, self._now())
 
     def _selects_me(self, job: Job) -> bool:
         return Selection(tags=job.tags)(self._agent.me)
