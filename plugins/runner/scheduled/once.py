@@ -1,11 +1,19 @@
 """`OnceJob`: each occurrence of a job runs on one member, or is logged as missed.
 
 The member that holds the job's lease runs the occurrences, and leaves the time up to which all are
-dealt with as the lease's watermark. The next holder goes on from there.
+dealt with as the lease's watermark. The next holder goes on from there. If a holder cannot know
+whether an earlier one has run an occurrence, it reports that occurrence as missed, so that none
+runs twice. docs/spec/leases.md has the protocol, under "The watermark".
+
+Two clocks are in use. Occurrences and watermarks are *dates*: seconds since 1970 on the wall clock,
+which an operator may set. Every argument of this module that is a time is a date, unless its
+docstring says otherwise. Waits are measured on the reactor's clock, which only moves forward.
+The lease and the job's file have 0 for a watermark that is unknown.
 """
 
 import math
 from collections.abc import Callable
+from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 from typing import Annotated, Final, Literal, Protocol
@@ -33,6 +41,34 @@ class _Saved(Struct):
     mark: Annotated[int, Meta(ge=0, lt=2**36)]
     members: list[str] = msgspec.field(name="witnesses")
     since: Annotated[int, Meta(ge=0, lt=2**36)] = 0
+
+
+@dataclass
+class _ReactorTimes:
+    """The times that a job remembers on the reactor's clock, in seconds."""
+
+    running_since: float | None = None
+    """When the current run began; None between runs."""
+    held_since: float | None = None
+    """When this member took the lease; None while it does not hold it."""
+    asked_at: float | None = None
+    """When this member asked the voters to confirm the next run; None until it has asked."""
+    unheard_since: float | None = None
+    """Since when this member has waited for that confirmation; None while it does not wait."""
+
+
+@dataclass
+class _Dates:
+    """The times that a job remembers on the wall clock, in seconds since 1970."""
+
+    last_served: float
+    """When some member was last able to run the job."""
+    unsure_until: float | None = None
+    """Until when a member that did not answer may have run the job; None if there was none."""
+    reviewed_mark: int | None = None
+    """The watermark as `_report_gap` last saw it; None if it was unknown."""
+    first_unsaved: float | None = None
+    """The first occurrence after the watermark in the job's file; None without a usable file."""
 
 
 class _Missed(Protocol):
@@ -63,31 +99,16 @@ class OnceJob:
         self._now, self._begin, self._missed = now, begin, missed
         self._pid_file = pid_file
         self._schedule = f"{job.every:.0f} {job.cron} {job.timezone}"
-        self._running_since: float | None = None
-        """When the current run began, on the reactor's clock."""
-        self._asked_at = -math.inf
-        """When this member last asked the lease's voters whether a scheduled run may begin."""
-        self._unheard_since = math.inf
-        """The reactor time since which this member has waited for the voters to confirm a run."""
-        self._held_since: float | None = None
-        """The reactor time at which this member took the lease; None while it does not hold it."""
+        self._times = _ReactorTimes()
+        self._dates = _Dates(last_served=now())
         self._is_unfit = agent.tags.get(f"unfit-{name}") == "1"
         """Whether this member leaves the job to others because it gets no votes. This is announced
         in a tag, so with a tags file it outlasts a crash."""
-        self._seen_mark = 0
-        self._saved_next = 0.0
-        """When the first run that the job's file does not yet cover is due, in seconds since
-        1970."""
         self._saved_members: set[str] | None = None
         """The members named in the job's file, which may have run the job since that file was
-        saved."""
+        saved. None if the file is missing or names nobody."""
         self._unseen: set[str] = set()
         """The members named in the job's file that this node has not seen since it started."""
-        self._served_at = now()
-        """The last time at which some member was able to run the job, in seconds since 1970."""
-        self._unsure_until = -math.inf
-        """Until when, in seconds since 1970, another member may have run the job unheard by this
-        one."""
         self._timer = Timer.in_plugin(agent, self._check)
         self._members = agent.watch(Selection(tags=job.tags), trusted=False)
         """The members that match the job's tags, including those that have failed or left."""
@@ -112,25 +133,29 @@ class OnceJob:
 
     def set_running(self, *, is_running: bool) -> None:
         """Note that a run has begun or ended. The job does not move during a run."""
-        self._running_since = self._agent.reactor.seconds() if is_running else None
+        self._times.running_since = self._agent.reactor.seconds() if is_running else None
         self._lease.use(self, is_running=is_running)
         self._wake_in(0)
 
     def _wake_in(self, delay: float) -> None:
+        """Call `_check` in `delay` seconds, or sooner to notice a step of the wall clock."""
         if self._job.runs_by_itself:
             self._timer.set(min(delay, CLOCK_CHECK))
 
     def _check(self) -> None:
+        """Do whatever is due, and set the timer. Called after each change of lease or run."""
         now = self._now()
-        self._raise_mark(0)  # discards a watermark from before the clock was set back
+        self._discard_mark_from_the_future()
+        self._report_gap()
         if not self._lease.is_held:
-            self._held_since = None
-        elif self._held_since is None:
-            self._held_since = self._agent.reactor.seconds()
+            self._times.held_since = None
+        elif self._times.held_since is None:
+            self._times.held_since = self._agent.reactor.seconds()
         self._old_holder.review(now)
         if self._lease.is_held and not self._lease.mark:
             # Nobody has left a watermark: begin where this member saw the job without a holder.
-            began = min(now, max(self._served_at, self._date_of(self._lease.voting_since, now)))
+            voting_since = self._date_of(self._lease.voting_since, now)
+            began = min(now, max(self._dates.last_served, voting_since))
             self._raise_mark(began, int(began))
         self._review_fitness()
         self._report_unserved(now)
@@ -159,9 +184,9 @@ class OnceJob:
             return 1.0
         if not (self._may_act() and self._is_confirmed()):
             return 1.0
-        if due < (oldest := self._oldest(now)):
+        if due < (oldest := self._oldest_allowed(now)):
             self._skip(due, oldest, "catch_up has passed")
-        elif due < (known := self._known_since(now)):
+        elif (known := self._known_since(now)) is not None and due < known:
             self._skip(due, known, "a member that is away may have run it")
         elif has_lost_mark(lease) and due < (taken := self._taken_at(now)):
             # n1 runs the job of 3:00. n2 takes over with a clock that is ahead, and its watermark
@@ -171,10 +196,10 @@ class OnceJob:
             self._skip(due, due, "another holder was about to run it, and may have")
         elif lease.announced != int(due):
             # n1 gets its votes, is cut off, and begins. Its watermark never reaches n2.
-            self._asked_at = self._agent.reactor.seconds()
+            self._times.asked_at = self._agent.reactor.seconds()
             lease.announce(int(due))
         else:
-            self._asked_at = -math.inf
+            self._times.asked_at = None
             self._raise_mark(due, int(due))
             self._begin(due)
         return 0.0
@@ -184,15 +209,15 @@ class OnceJob:
 
         A program that was started before a restart or reload counts too.
         """
-        if self._running_since is not None:
-            return float(self._agent.reactor.seconds()) - self._running_since
+        if self._times.running_since is not None:
+            return float(self._agent.reactor.seconds()) - self._times.running_since
         seconds = self._agent.running_for(self._pid_file) if self._pid_file else None
         # Such a program has no timer any more: only an attempt to run the job ends it when overdue.
         return seconds if seconds is not None and seconds <= self._job.timeout else None
 
     def _report_unserved(self, now: float) -> None:
         """Report as missed the scheduled runs that expire while no member can run them."""
-        lease = self._lease
+        lease, dates = self._lease, self._dates
         is_voter = lease.voting_since < math.inf
         has_owner = lease.holder if is_voter else self.owners.owner(self._name) is not None
         is_unheard = lease.is_held and self._is_unfit
@@ -201,12 +226,14 @@ class OnceJob:
         else:
             why = "no member holds its lease"
         is_served = has_owner and self._may_act() and not is_unheard
-        if is_served or now < self._served_at:  # or the clock was set back
-            self._served_at = now
+        is_clock_set_back = now < dates.last_served
+        if is_served or is_clock_set_back:
+            dates.last_served = now
             return
         if is_voter and self._may_run_unheard():
-            self._unsure_until = now
-        due, oldest = self._job.next_time(max(self._served_at, lease.mark)), self._oldest(now)
+            dates.unsure_until = now
+        due = self._job.next_time(max(dates.last_served, lease.mark))
+        oldest = self._oldest_allowed(now)
         if due < oldest:
             self._skip(due, oldest, self._agent.trust.reason or why)
 
@@ -224,9 +251,11 @@ class OnceJob:
         n1 holds, and a firewall drops the UDP that is sent to it. Over TCP it stays alive for all.
         """
         agent, lease = self._agent, self._lease
-        if not lease.is_held and (not self._is_unfit or lease.uptimes.keys() - {agent.name}):
-            self._unheard_since = math.inf
-        is_unfit = agent.reactor.seconds() >= self._unheard_since + UNHEARD_MAX
+        hears_another = bool(lease.uptimes.keys() - {agent.name})
+        if not lease.is_held and (not self._is_unfit or hears_another):
+            self._times.unheard_since = None
+        since = self._times.unheard_since
+        is_unfit = since is not None and agent.reactor.seconds() >= since + UNHEARD_MAX
         if is_unfit is not self._is_unfit:
             self._is_unfit = is_unfit
             self.owners.set_fit(self._name, is_fit=not is_unfit)
@@ -250,29 +279,35 @@ class OnceJob:
 
         A holder that is cut off gets no confirmation, and so leaves the occurrence to the others.
         """
-        if (now := self._agent.reactor.seconds()) > self._asked_at + PUNCTUAL:
-            self._asked_at = now
+        times, reactor_time = self._times, self._agent.reactor.seconds()
+        if times.asked_at is None or reactor_time > times.asked_at + PUNCTUAL:
+            times.asked_at = reactor_time
             self._lease.withdraw_announcement()  # the voters may hear a holder that hears nothing
-        is_confirmed = self._lease.is_confirmed(self._asked_at)
-        self._unheard_since = math.inf if is_confirmed else min(self._unheard_since, now)
+        is_confirmed = self._lease.is_confirmed(times.asked_at)
+        if is_confirmed:
+            times.unheard_since = None
+        elif times.unheard_since is None:
+            times.unheard_since = reactor_time
         return is_confirmed
 
-    def _known_since(self, now: float) -> float:
-        """Return the time, in seconds since 1970, after which every run of the job is known.
+    def _known_since(self, now: float) -> float | None:
+        """Return the date after which every run of the job is known; None if all runs are known.
 
-        An earlier run may have been started by a member that is away now.
+        An earlier run may have been started by a member that is away now. All runs are known if
+        every member answers that the job's file names, or that matches the job's tags.
         """
         uptimes, old = self._lease.uptimes, self._saved_members
         if old is not None and old.union(self._members.by_name) <= uptimes.keys():
-            return -math.inf
+            return None
         return now - max(uptime or 0.0 for uptime in uptimes.values())
 
     def _taken_at(self, now: float) -> float:
-        """Return when this member, which holds the lease, took it; in seconds since 1970."""
-        assert self._held_since is not None
-        return self._date_of(self._held_since, now)
+        """Return the date at which this member, which holds the lease, took it."""
+        assert self._times.held_since is not None
+        return self._date_of(self._times.held_since, now)
 
-    def _oldest(self, now: float) -> float:
+    def _oldest_allowed(self, now: float) -> float:
+        """Return the earliest date of an occurrence that `catch_up` still allows to run."""
         return now - max(self._job.catch_up, PUNCTUAL)
 
     def _date_of(self, at: float, now: float) -> float:
@@ -280,19 +315,23 @@ class OnceJob:
         return now - max(0.0, float(self._agent.reactor.seconds()) - at)
 
     def _skip_up_to(self, until: float, why: str) -> None:
+        """Skip the occurrences between the watermark and `until`, if there are any."""
         if self._lease.mark and (due := self._job.next_time(self._lease.mark)) <= until:
             self._skip(due, until, why)
 
     def _skip(self, first: float, until: float, why: str) -> None:
+        """Give up the occurrences from `first` to `until`, and report them as missed."""
         self._raise_mark(until, int(until))
         self._report(first, until, why)
 
     def _report(self, first: float, until: float, why: str) -> None:
+        """Report the occurrences from `first` to `until` as missed, or as possibly missed."""
         times, rest = list(islice(self._job.occurrences(first, until), COUNTED_MAX + 1)), ""
         if len(times) > COUNTED_MAX:
             del times[-1]
             rest = "; later ones are missed too, and are not counted"
-        sure = [time for time in times if time > self._unsure_until]
+        unsure_until = self._dates.unsure_until
+        sure = [time for time in times if unsure_until is None or time > unsure_until]
         if unsure := times[: len(times) - len(sure)]:
             doubt = "a member that did not answer may have run it"
             self._missed(unsure, doubt if sure else doubt + rest, is_sure=False)
@@ -300,27 +339,59 @@ class OnceJob:
             self._missed(sure, why + rest)
 
     def _raise_mark(self, mark: float, since: int = 0) -> None:
-        lease = self._lease
-        lease.raise_mark(int(mark), limit=int(self._now()) + SKEW_MAX, since=since)
-        seen, self._seen_mark = self._seen_mark, lease.mark
-        if 0 < seen < lease.mark_since and (due := self._job.next_time(seen)) <= lease.mark_since:
+        """Note that all occurrences up to `mark` are dealt with.
+
+        If no watermark is known yet, the new one says nothing about the time before `since`.
+        """
+        self._lease.raise_mark(int(mark), limit=self._mark_limit(), since=since)
+        self._report_gap()
+
+    def _discard_mark_from_the_future(self) -> None:
+        """Give the lease the current limit, above which it discards a watermark.
+
+        After the clock was set back, the old watermark would otherwise keep the job from running.
+        """
+        self._lease.raise_mark(0, limit=self._mark_limit())
+
+    def _mark_limit(self) -> int:
+        """Return the latest date that a watermark from a right clock can have now."""
+        return int(self._now()) + SKEW_MAX
+
+    def _report_gap(self) -> None:
+        """Report the occurrences between the last known watermark and the start of a new one.
+
+        n1 knows that the job has run until 3:00, and is away. n2 is new, takes over at 5:00, and
+        begins a watermark there. Only n1 can tell, on its return, that the run of 4:00 is missing.
+        """
+        lease, seen = self._lease, self._dates.reviewed_mark
+        self._dates.reviewed_mark = lease.mark or None
+        if seen is None or seen >= lease.mark_since:
+            return
+        if (due := self._job.next_time(seen)) <= lease.mark_since:
             self._report(due, lease.mark_since, "a member that knew no earlier run took over")
 
     def _save_mark(self) -> None:
-        if self._lease.mark and (due := self._job.next_time(self._lease.mark)) != self._saved_next:
-            self._saved_next = due
+        """Save the job's file if the watermark has passed an occurrence since the last time."""
+        mark = self._lease.mark
+        if mark and (due := self._job.next_time(mark)) != self._dates.first_unsaved:
+            self._dates.first_unsaved = due
             self.file.save_soon()
 
     def _saved(self) -> _Saved:
+        """Return the content of the job's file."""
         members, lease = self._members.by_name, self._lease
         names = sorted({*members, *self._unseen}) if len(members) <= SAVED_MEMBERS_MAX else []
         return _Saved(1, self._schedule, lease.mark, names, lease.mark_since)
 
     def _read(self) -> tuple[int, int]:
+        """Load the job's file; return its watermark, and the date at which that began.
+
+        Both are 0 if there is no file, or if it was saved for another schedule.
+        """
         saved = self.file.read(_Saved)
         if saved is None or saved.schedule != self._schedule:
             return 0, 0
         self._unseen = set(saved.members)
         self._saved_members = set(saved.members) or None
-        self._saved_next = self._job.next_time(saved.mark)
+        self._dates.first_unsaved = self._job.next_time(saved.mark)
         return saved.mark, saved.since
