@@ -17,7 +17,7 @@ FIELDS = {
     "grants watermark older _succession _no_quorum _schedule _occasion _has_held",
     "Knowledge": "name terms view now since first number sent_at heard own own_until overdue_at",
     "Grants": "sent _granted",
-    "Watermark": "mark since limit announced",
+    "Watermark": "mark since limit announced _rejected",
     "OlderReleases": "_known _questions _older_questions unleased _is_unleased",
     "Succession": "_known last_holder given_back_at _able_since _free_since _collisions "
     "_collided_with _turns",
