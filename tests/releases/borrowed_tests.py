@@ -12,6 +12,7 @@ import sys
 import tomllib
 from functools import cache
 from importlib import import_module
+from operator import attrgetter
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -29,7 +30,9 @@ HARM = re.compile(r"\bharm: \S")
 SHOW_PRODUCT = "import serfd.package_files as it; print(it.__file__); print(it.bundled_plugins())"
 
 RENAMED = {
-    "plugins.runner.history.Record": "EndedRun",
+    "plugins.runner.Plugin._ledger": "_store",
+    "plugins.runner.deploys.roll_call": "status_poll",
+    "plugins.runner.deploys.rolling.Deploys._roll_call": "_status_poll",
     "plugins.webhook.notices.Notice": "Alert",
     "plugins.webhook.problems.findings.Findings": "AlertRules",
     "plugins.webhook.problems.told.Told": "NotificationLog",
@@ -45,6 +48,7 @@ def pytest_configure():
     check_product()
     builtins.__import__ = lenient_import
     pytest.MonkeyPatch.setattr = lenient_setattr
+    keep_renamed_attributes()
 
 
 def check_product():
@@ -153,6 +157,14 @@ class Gone:
 
 def pytest_collection_finish():
     Gone.is_strict = True
+
+
+def keep_renamed_attributes():
+    """Let tests read each private attribute of a class in `RENAMED` by its old name."""
+    for old, new in RENAMED.items():
+        module, owner, attribute = old.rsplit(".", 2)
+        if owner[0].isupper():
+            setattr(find(module, owner), attribute, property(attrgetter(new)))
 
 
 def lenient_import(module, globals=None, locals=None, fromlist=(), level=0):
