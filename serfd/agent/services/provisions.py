@@ -13,6 +13,7 @@ import msgspec
 
 from serfd.agent.services.definitions import Definitions, duration_text
 from serfd.checks.verdict import Finding, Health, one_line
+from serfd.config.checks import has_only_path
 from serfd.config.durations import Seconds
 from serfd.config.load import convert
 from serfd.config.services import ServiceCheck, ServiceSettings
@@ -144,12 +145,17 @@ class Provisions:
         found = {key[1]: self._entries[key].provided.identity for key in self._admitted}
         return {instance: identity for instance, identity in found.items() if identity}
 
-    def outlasting_restart(self) -> dict[str, dict[str, ProvidedInstance]]:
-        """Return the admitted instances that outlast a restart, by plugin and id."""
+    def outlasting_restart(self, member_ip: str) -> dict[str, dict[str, ProvidedInstance]]:
+        """Return the admitted instances that outlast a restart, by plugin and id.
+
+        A check that has only a path gets its full URL, which releases up to 0.8.0 need.
+        """
         found: dict[str, dict[str, ProvidedInstance]] = {}
-        for plugin, instance in self._admitted:
+        for (plugin, instance), definitions in self._admitted.items():
             if (provided := self._entries[plugin, instance].provided).outlasts_restart:
-                found.setdefault(plugin, {})[instance] = provided
+                found.setdefault(plugin, {})[instance] = _with_urls(
+                    provided, definitions.with_urls(member_ip)
+                )
         return found
 
     def plugins(self) -> set[str]:
@@ -213,6 +219,26 @@ class Provisions:
 
 def _verdict_id(plugin: str, instance: str) -> str:
     return f"{plugin}:{instance}"
+
+
+def _with_urls(provided: ProvidedInstance, definitions: Definitions) -> ProvidedInstance:
+    """Return `provided` with the URLs that its checks request according to `definitions`."""
+    checks = [each for each in definitions.checks.values() if has_only_path(each.settings)]
+    if not (urls := {each.settings.http: each.plan.check.http for each in checks}):
+        return provided
+
+    def with_url(check: Any) -> Any:
+        has_path = isinstance(check, Mapping) and check.get("http") in urls
+        return {**check, "http": urls[check["http"]]} if has_path else check
+
+    table = dict(provided.table)
+    if "check" in table:
+        table["check"] = with_url(table["check"])
+    if isinstance(several := table.get("checks"), Mapping):
+        table["checks"] = {name: with_url(check) for name, check in several.items()}
+    elif several:
+        table["checks"] = [with_url(check) for check in several]
+    return msgspec.structs.replace(provided, table=table)
 
 
 def _united(parts: Iterable[Definitions]) -> Definitions:

@@ -44,13 +44,15 @@ class Registrations:
         """The instances of `defined`, in the form in which they are announced."""
         self._proposed = self.instances
         """The instances whose room was checked last, kept because they are usually taken next."""
-        self._last_provisions = LastProvisions(node, None, self.provisions, self._admit_provided)
+        self._last_provisions = LastProvisions(
+            node, None, self.provisions, self._admit_provided, self._member_ip
+        )
 
     def resume(self, state_dir: Path | None) -> None:
         """Read what plugins had provided before a restart of serfd. Call `declare` next."""
         path = None if state_dir is None else state_dir / last_provisions.FILE
         self._last_provisions = LastProvisions(
-            self._node, path, self.provisions, self._admit_provided
+            self._node, path, self.provisions, self._admit_provided, self._member_ip
         )
 
     def stop(self) -> Deferred[Any]:
@@ -61,6 +63,7 @@ class Registrations:
         """Point the checks that have only a path at the node's address, if that has changed."""
         if self._member_ip() != self._ip:
             self._take(self._configured, self.registered)
+            self._last_provisions.store()
 
     # The configuration.
 

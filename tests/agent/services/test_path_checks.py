@@ -147,3 +147,38 @@ def test_a_stored_check_takes_the_address_that_the_node_has_after_a_restart(
     cluster.restart("n1")
     assert asked() == [f"{ip}:8080/health?deep"]
     assert stored(tmp_path)["check"]["http"] == f"http://{ip}:8080/health?deep"
+
+
+def provide_lasting(cluster, table):
+    instance = ProvidedInstance(table, outlasts_restart=True)
+    assert registry(cluster).provide("mine", {"web": instance}) == {}
+
+
+@pytest.mark.parametrize(
+    "form",
+    [
+        lambda it: {"check": it},
+        lambda it: {"checks": [it, {"ttl": "1h"}]},
+        lambda it: {"checks": {"http": it}, "meta": {"http": PATH["http"]}},
+    ],
+    ids=["one", "list", "named"],
+)
+def test_older_releases_find_the_current_url_in_a_provided_instance(cluster, asked, tmp_path, form):
+    table = {"port": 8080, **form(dict(PATH))}
+    provide_lasting(cluster, table)
+    for ip in (cluster.member("n1").ip, "192.0.2.7"):
+        move(cluster, ip)
+        asked()
+        state = json.loads((tmp_path / "last-instances.json").read_text())["state"]
+        with_url = form(PATH | {"http": f"http://{ip}:8080/health?deep"})
+        assert state["healthy"]["mine"]["web"]["table"] == {"port": 8080, **with_url}
+    assert table == {"port": 8080, **form(PATH)}
+
+
+def test_a_provided_instance_takes_its_path_back_after_a_restart(cluster, asked):
+    provide_lasting(cluster, WEB)
+    cluster.restart("n1")
+    cluster.agent = agent_in(cluster, "again")
+    provide_lasting(cluster, WEB)
+    move(cluster, "192.0.2.7")
+    assert asked() == ["192.0.2.7:8080/health?deep"]
