@@ -8,6 +8,7 @@
     groups          lets the resources of a group start and stop in order
     scores          compares the candidates by `rank` before a start
     fitness         judges the node by `requires` and `give_up_after`
+    supervision     runs `check` on the holder, and repeats the start if that keeps failing
     resource_tags   sets `own-KEY` and `unfit-KEY` as far as there is room
     restarts        carries out `wait_for_restart`
     splits          says when `gained` must be repeated
