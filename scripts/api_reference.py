@@ -17,7 +17,7 @@ import serfd.testing
 from scripts import main_api
 from scripts.api_subjects import SUBJECTS
 from scripts.reference_pages import prose
-from serfd.host import specs
+from serfd.host.api import specs
 
 _Entries = dict[str, tuple[str, str]]
 """The signature and the description of each name."""

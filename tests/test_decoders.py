@@ -31,7 +31,7 @@ from serfd.config.load import load
 from serfd.discovery import messages as mdns
 from serfd.errors import ConfigError, WireError
 from serfd.events import MemberEvent, MemberEventKind, UserEvent
-from serfd.host import journal_file
+from serfd.host.delivery import journal_file
 from serfd.logs.ring import LogRing
 from serfd.rpc.server import RpcFactory
 from serfd.serf import coordinates

@@ -10,7 +10,7 @@ from serfd.config.load import load
 from serfd.ctl.invocation import Failure, read_secret, variable
 from serfd.daemon.setup import warn_of_settings
 from serfd.errors import ConfigError, UnavailableError
-from serfd.host.finding import Places
+from serfd.host.loading.finding import Places
 from serfd.storage.keyring_file import load_keyring
 from serfd.storage.tags_file import load_tags
 

@@ -22,7 +22,7 @@ from serfd.daemon.misplaced_keys import keyring_as_tag, refuse_unprotected_start
 from serfd.daemon.refused_drop_ins import RefusedDropIns
 from serfd.daemon.voter_file import VoterFile
 from serfd.errors import CommandError
-from serfd.host.drop_ins import Refusal, concerns_plugins
+from serfd.host.loading.drop_ins import Refusal, concerns_plugins
 from serfd.problems import ProblemSlot
 from serfd.storage.writer import eagerly
 
@@ -259,7 +259,7 @@ class Daemon:
 
     def _open_journal(self, plugin: "LoadedPlugin") -> "Journal":
         """Open the journal of a durable plugin's mailbox. Raises ConfigError."""
-        from serfd.host.journal import FILE, SqliteJournal  # SQLite takes 1 MB
+        from serfd.host.delivery.journal import FILE, SqliteJournal  # SQLite takes 1 MB
 
         journal = SqliteJournal(plugin.agent.state_dir / FILE, self.agent.reactor, self._in_thread)
         journal.problem.connect(self.agent.report_problem)

@@ -12,7 +12,7 @@ from serfd.config.durations import Seconds
 from serfd.config.redaction import HIDDEN, URL, host_only
 from serfd.config.settings import SECRET_SETTINGS, Config
 from serfd.config.toml import key_text, value_text
-from serfd.host.secret_names import SECRET_NAME
+from serfd.host.loading.secret_names import SECRET_NAME
 from serfd.text import escape_line
 
 Sources: TypeAlias = Sequence[tuple[str, Mapping[str, Any]]]

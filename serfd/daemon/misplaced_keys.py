@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from serfd.config.settings import ABOVE_TABLES, Config
 from serfd.errors import ConfigError
-from serfd.host.drop_ins import Refusal
+from serfd.host.loading.drop_ins import Refusal
 from serfd.problems import NodeProblem
 
 

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from serfd.host.drop_ins import FOLDER, PLUGIN_NAME, Refusal
+from serfd.host.loading.drop_ins import FOLDER, PLUGIN_NAME, Refusal
 from serfd.problems import NodeProblem, ProblemSet, Report
 
 if TYPE_CHECKING:

@@ -45,7 +45,7 @@ from serfd.daemon.state_directories import StateDirectories, foreign_directories
 from serfd.daemon.stop_deadline import EXIT_TIME, STOP_MARGIN_MAX, end_within
 from serfd.doctor.doctor import Doctor
 from serfd.errors import EXIT_CANNOT, EXIT_DONE, EXIT_NOT_LEFT, DropInsRefused, SerfdError
-from serfd.host.drop_ins import Refusal, files_without_table
+from serfd.host.loading.drop_ins import Refusal, files_without_table
 from serfd.logs import setup as logs
 from serfd.logs.ring import LogRing
 from serfd.metrics import Metrics, report
@@ -165,8 +165,8 @@ class Service:
         Returns a line for the user. Raises SerfdError.
         """
         from serfd.daemon.broken_groups import broken_groups
-        from serfd.host.dry_run import no_bytecode, scratch_state
         from serfd.host.loader import load as load_plugins
+        from serfd.host.loading.dry_run import no_bytecode, scratch_state
 
         logs.set_up("WARN", sys.stderr)
         config = self._config

@@ -14,7 +14,7 @@ from serfd.agent.running_node import RunningNode
 from serfd.config.settings import Config
 from serfd.denials import REMEDY
 from serfd.errors import SerfdError
-from serfd.host.drop_ins import plugin_names
+from serfd.host.loading.drop_ins import plugin_names
 from serfd.net.timer import Timer
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.storage.atomic_file import keep_owners_in

@@ -60,10 +60,10 @@ from serfd.events import (
     Trust,
     UserEvent,
 )
+from serfd.host.api.plugin_agent import PluginAgent as Agent
+from serfd.host.api.plugin_agent import PluginMetrics
+from serfd.host.api.specs import hookimpl
 from serfd.host.hook_calls import RetryLater
-from serfd.host.plugin_agent import PluginAgent as Agent
-from serfd.host.plugin_agent import PluginMetrics
-from serfd.host.specs import hookimpl
 from serfd.installation import install_command
 from serfd.limits import Backoff, Bucket
 from serfd.metrics import METRICS, Metrics

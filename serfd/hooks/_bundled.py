@@ -19,8 +19,8 @@ from serfd.agent.view import may_act
 from serfd.agent.view.may_act import Situation
 from serfd.config.redaction import redacted
 from serfd.gossip.pacing import LAN_ANSWER_TIME
+from serfd.host.api.plugin_agent import PluginAgent
 from serfd.host.hook_calls import FAILURES_MAX
-from serfd.host.plugin_agent import PluginAgent
 from serfd.problem_ids import (
     due_to_any,
     is_due_to_absence,
@@ -33,7 +33,7 @@ from serfd.toolkit.generated_file import GeneratedFile
 from serfd.toolkit.remembered import Remembered
 
 if TYPE_CHECKING:
-    from serfd.host.resync.resync import Resync
+    from serfd.host.delivery.resync.resync import Resync
     from serfd.ownership.lease import Lease
 
 __all__ = [

@@ -5,11 +5,11 @@ from functools import partial
 
 from serfd.config.settings import Config
 from serfd.errors import ConfigError
-from serfd.host.building import Prepared
-from serfd.host.checking import NEEDED_PERMISSIONS, hook_options
-from serfd.host.dry_run import no_bytecode
-from serfd.host.finding import run_plugin_code
 from serfd.host.loader import prepare_all
+from serfd.host.loading.building import Prepared
+from serfd.host.loading.checking import NEEDED_PERMISSIONS, hook_options
+from serfd.host.loading.dry_run import no_bytecode
+from serfd.host.loading.finding import run_plugin_code
 from serfd.permissions.needs import Needs, Reasons
 from serfd.permissions.own_needs import declare_own_needs
 

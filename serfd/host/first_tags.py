@@ -5,9 +5,9 @@ from collections.abc import Callable, Mapping, Sequence
 from serfd.agent.agent import Agent
 from serfd.agent.services.node_health import TAG as HEALTH
 from serfd.errors import CommandError, ConfigError, SerfdError
-from serfd.host.building import FIRST_TAGS, LoadedPlugin, first_tags_of, in_call_order
 from serfd.host.interpreter.watchdog import Watchdog
 from serfd.host.loader import is_signal
+from serfd.host.loading.building import FIRST_TAGS, LoadedPlugin, first_tags_of, in_call_order
 
 
 class FirstTags:

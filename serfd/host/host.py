@@ -28,18 +28,18 @@ from serfd.agent.mailbox import Journal, Mailbox
 from serfd.config.durations import Seconds
 from serfd.errors import AnswerTooLong, CommandError, ConfigError, SerfdError
 from serfd.events import Event, Query, ServiceEvent
-from serfd.host.building import LoadedPlugin, in_call_order
+from serfd.host.delivery.plugin_state import RUNNING, PluginState
+from serfd.host.delivery.resync.resyncs import Resyncs
+from serfd.host.delivery.runner import PluginRunner
 from serfd.host.first_tags import FirstTags
-from serfd.host.hook_caller import Runtime
 from serfd.host.hook_calls import LEAVING, SERVICE_CHANGED, HookCall, HookResult, Outcome, call_for
 from serfd.host.interpreter.guest_loop import GuestLoop
 from serfd.host.interpreter.leftovers import Leftovers
 from serfd.host.interpreter.watchdog import Watchdog
 from serfd.host.loader import without_waiting
-from serfd.host.plugin_state import RUNNING, PluginState
+from serfd.host.loading.building import LoadedPlugin, in_call_order
+from serfd.host.loading.hook_caller import Runtime
 from serfd.host.reload_report import changes_between
-from serfd.host.resync.resyncs import Resyncs
-from serfd.host.runner import PluginRunner
 from serfd.http.messages import HttpAnswer, HttpRequest, problem
 from serfd.limits import LimitedLog, Shares
 from serfd.net.ports import Opener, PortOpener

@@ -15,15 +15,15 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from serfd.agent.agent import Agent
 from serfd.config.settings import ABOVE_TABLES, Config
 from serfd.errors import ConfigError, SerfdError, UnavailableError
-from serfd.host.building import LoadedPlugin as LoadedPlugin
-from serfd.host.building import Prepared, build, prepare
-from serfd.host.checking import UnknownKeys, typed_settings
-from serfd.host.drop_ins import DropIns, Refusal
-from serfd.host.finding import Found, Places, PluginFile, UnsafeFile
+from serfd.host.api.plugin_agent import PluginAgent
 from serfd.host.interpreter.plugin_modules import forget_module
 from serfd.host.interpreter.watchdog import Watchdog, load_time
-from serfd.host.options import PluginOptions, read_options, split_table
-from serfd.host.plugin_agent import PluginAgent
+from serfd.host.loading.building import LoadedPlugin as LoadedPlugin
+from serfd.host.loading.building import Prepared, build, prepare
+from serfd.host.loading.checking import UnknownKeys, typed_settings
+from serfd.host.loading.drop_ins import DropIns, Refusal
+from serfd.host.loading.finding import Found, Places, PluginFile, UnsafeFile
+from serfd.host.loading.options import PluginOptions, read_options, split_table
 from serfd.package_files import bundled_plugins
 
 if TYPE_CHECKING:  # `host/child/` is imported only by a daemon that has such plugins

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Literal
 
-from serfd.host.building import LoadedPlugin
+from serfd.host.loading.building import LoadedPlugin
 from serfd.problems import PluginChange, printable
 
 

@@ -13,7 +13,7 @@ from itertools import count
 
 from serfd.arguments import checked, checks_arguments
 from serfd.gossip.leases.votes import Ballot, Vote
-from serfd.host.plugin_agent import PluginAgent
+from serfd.host.api.plugin_agent import PluginAgent
 
 PAUSE = 1.0
 """Seconds after a piece of work in which the next one has begun, if there is any."""

@@ -6,7 +6,7 @@ from heapq import nlargest
 
 from serfd.agent.view.selection import Selection
 from serfd.events import STICKY, Event, Member, MemberEvent, MemberEventKind, Status, health_in
-from serfd.host.plugin_agent import PluginAgent
+from serfd.host.api.plugin_agent import PluginAgent
 from serfd.ownership.protocol.values import View
 from serfd.ownership.rendezvous import Rank, hash_of, rank
 from serfd.serf.patterns import matcher

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from serfd.agent.resources.reports import HELD, RELEASED, Report
 from serfd.agent.resources.resources import Order
-from serfd.host.plugin_agent import PluginAgent
+from serfd.host.api.plugin_agent import PluginAgent
 from serfd.ownership.candidates import DRAINED, UNFIT
 
 TAGS_SPARED = 64

@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 
 from serfd.checks.verdict import Health
 from serfd.events import Member, health_in
-from serfd.host.plugin_agent import PluginAgent
+from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
 from serfd.ownership.candidates import AILING, HEALTH
 from serfd.ownership.lease_problems import subject_of

@@ -20,7 +20,7 @@ from serfd.arguments import checked, checks_arguments
 from serfd.config.durations import Seconds
 from serfd.config.redaction import redacted
 from serfd.errors import ConfigError
-from serfd.host.plugin_agent import PluginAgent
+from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
 from serfd.ownership.lease import Lease
 from serfd.ownership.lease_problems import GRACE, subject_of

@@ -14,9 +14,9 @@ from serfd.agent.view.may_act import is_usual_distrust
 from serfd.agent.view.selection import NOT_WELL, Selection
 from serfd.config.redaction import redacted
 from serfd.events import Instance, Member, Status
+from serfd.host.api.plugin_agent import PluginAgent
+from serfd.host.api.retries import pause_after
 from serfd.host.hook_calls import RetryLater
-from serfd.host.plugin_agent import PluginAgent
-from serfd.host.retries import pause_after
 from serfd.net.timer import Timer
 from serfd.ownership.one_caller import OneCaller
 from serfd.problems import NodeProblem, ProblemSet

@@ -11,7 +11,7 @@ from hashlib import sha256
 from msgspec.structs import replace
 
 from serfd.agent.resources.resources import Order
-from serfd.host.plugin_agent import PluginAgent
+from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
 from serfd.ownership.departures import Departures
 from serfd.ownership.lateness import Lateness, Workload

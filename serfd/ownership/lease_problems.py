@@ -8,7 +8,7 @@ from hashlib import sha256
 from msgspec.structs import replace
 
 from serfd.events import health_in
-from serfd.host.plugin_agent import PluginAgent
+from serfd.host.api.plugin_agent import PluginAgent
 from serfd.ownership.protocol.state import LeaseState
 from serfd.ownership.protocol.values import Phase
 from serfd.problem_ids import due_to_any, resource_subject

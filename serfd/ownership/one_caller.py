@@ -18,7 +18,7 @@ from serfd.agent.drain.rounds import ROUND_INTERVAL
 from serfd.agent.drain.values import MaintenanceChange
 from serfd.agent.services.node_health import TAG
 from serfd.events import Status
-from serfd.host.plugin_agent import PluginAgent
+from serfd.host.api.plugin_agent import PluginAgent
 from serfd.ownership.fitness import GivingUp
 from serfd.ownership.lease_problems import GRACE, PLUGINS_START
 from serfd.ownership.owners import Owners

@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 
 from serfd.arguments import checked, checks_arguments
 from serfd.config.durations import Seconds
-from serfd.host.plugin_agent import PluginAgent
+from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
 from serfd.ownership.fitness import Fitness
 from serfd.ownership.groups import Groups, NoLeaderError

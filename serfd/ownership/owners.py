@@ -13,7 +13,7 @@ from twisted.internet.defer import DeferredLock
 
 from serfd.arguments import checked, checks_arguments
 from serfd.events import STICKY, Member, Status
-from serfd.host.plugin_agent import PluginAgent, retries_of
+from serfd.host.api.plugin_agent import PluginAgent, retries_of
 from serfd.net.timer import Timer
 from serfd.ownership.candidates import DRAINED, HEALTH, UNFIT, Candidates, key_text
 from serfd.ownership.elected_keys import TAGS_SPARED, ElectedKeys

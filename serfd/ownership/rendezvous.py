@@ -12,7 +12,7 @@ from hashlib import sha256
 from serfd.agent.view.selection import Selection
 from serfd.arguments import checked, checks_arguments
 from serfd.events import Status
-from serfd.host.plugin_agent import PluginAgent
+from serfd.host.api.plugin_agent import PluginAgent
 
 _MIX = 0x9E3779B97F4A7C15
 """An odd multiplier that spreads hashes: 2**64 divided by the golden ratio."""

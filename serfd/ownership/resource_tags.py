@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 
 from serfd.errors import CommandError
-from serfd.host.plugin_agent import PluginAgent
+from serfd.host.api.plugin_agent import PluginAgent
 from serfd.ownership.candidates import DRAINED, UNFIT
 from serfd.ownership.elected_keys import TAGS_SPARED
 from serfd.problems import NodeProblem, ProblemSlot

@@ -6,7 +6,7 @@ when it holds again or is known not to want the resource. The voters end the wai
 member leaves or is forced to (`gossip/leases/voter.py`).
 """
 
-from serfd.host.plugin_agent import PluginAgent
+from serfd.host.api.plugin_agent import PluginAgent
 from serfd.ownership.lease import Lease
 
 

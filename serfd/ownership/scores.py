@@ -15,7 +15,7 @@ from msgspec import Meta, Struct
 from twisted.internet.defer import CancelledError, Deferred
 
 from serfd.agent.asking import Encoding, NoAnswer, Topic
-from serfd.host.plugin_agent import PluginAgent
+from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
 from serfd.net.wakeup import Wakeup
 from serfd.ownership.holder import HolderError, command_output

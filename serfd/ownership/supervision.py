@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from serfd.host.plugin_agent import PluginAgent
+from serfd.host.api.plugin_agent import PluginAgent
 from serfd.limits import Backoff
 from serfd.net.timer import Timer
 from serfd.ownership.holder import RETRY_MAX, Holder, HolderError, run_command

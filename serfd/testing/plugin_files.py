@@ -7,7 +7,7 @@ from types import ModuleType
 from msgspec import Struct
 from msgspec.structs import FieldInfo, fields
 
-from serfd.host.finding import Places
+from serfd.host.loading.finding import Places
 from serfd.package_files import bundled_plugins
 
 __all__ = ["PluginFiles"]

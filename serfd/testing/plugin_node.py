@@ -8,7 +8,7 @@ import msgspec
 
 from serfd.agent.agent import PluginStats
 from serfd.config.settings import Config
-from serfd.host.building import ModulePlugin
+from serfd.host.loading.building import ModulePlugin
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import Process
 from serfd.testing.nodes import HOST, Nodes

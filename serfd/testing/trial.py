@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from serfd.config.durations import parse_duration
-from serfd.host.options import split_table
+from serfd.host.loading.options import split_table
 from serfd.logs.formats import STAMP_SIZE, line_of
 from serfd.logs.setup import send_to
 from serfd.testing.cluster import SerfCluster

@@ -28,8 +28,8 @@ from serfd.config.durations import Seconds
 from serfd.config.redaction import redacted
 from serfd.denials import permission_hint
 from serfd.events import Member, Trust
-from serfd.host.plugin_agent import PluginAgent
-from serfd.host.specs import hookimpl
+from serfd.host.api.plugin_agent import PluginAgent
+from serfd.host.api.specs import hookimpl
 from serfd.limits import Backoff
 from serfd.permissions.needs import Needs
 from serfd.problems import NodeProblem, ProblemSlot

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from serfd.agent.view.selection import NOT_WELL, Selection
 from serfd.agent.view.watches import Watch
 from serfd.events import Instance, Member, Status, health_in
-from serfd.host.plugin_agent import PluginAgent
+from serfd.host.api.plugin_agent import PluginAgent
 from serfd.toolkit.run_progress import service_names
 
 

@@ -7,7 +7,7 @@ from twisted.internet.defer import Deferred
 
 from serfd.agent import surveys
 from serfd.agent.surveys import A, Q
-from serfd.host.plugin_agent import PluginAgent
+from serfd.host.api.plugin_agent import PluginAgent
 
 
 class LongTopic(surveys.LongTopic[Q, A]):

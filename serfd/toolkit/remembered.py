@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 
 from serfd.events import Member
-from serfd.host.plugin_agent import PluginAgent
+from serfd.host.api.plugin_agent import PluginAgent
 
 
 class Remembered:

@@ -8,7 +8,7 @@ from serfd.agent.drain.values import MaintenanceChange
 from serfd.agent.services.node_health import TAG
 from serfd.agent.view.selection import Selection
 from serfd.events import SERVICES_TAG
-from serfd.host.plugin_agent import PluginAgent
+from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.wakeup import Wakeup
 
 

@@ -16,7 +16,7 @@ from serfd.agent.view.selection import Selection
 from serfd.agent.view.watches import Watch
 from serfd.config.durations import Seconds
 from serfd.events import Member
-from serfd.host.plugin_agent import PluginAgent
+from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
 from serfd.toolkit.run_progress import RunProgress, service_names
 

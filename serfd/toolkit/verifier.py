@@ -14,7 +14,7 @@ from twisted.internet.error import ConnectError
 
 from serfd.config.durations import Seconds
 from serfd.config.redaction import HIDDEN, redacted
-from serfd.host.plugin_agent import PluginAgent
+from serfd.host.api.plugin_agent import PluginAgent
 from serfd.http.exchange import Url, tls_context
 from serfd.http.fetch import Request, fetch
 from serfd.limits import Backoff

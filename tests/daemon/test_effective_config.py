@@ -9,7 +9,7 @@ from msgspec import Struct, structs
 
 from serfd.config.load import load
 from serfd.daemon.main import main
-from serfd.host.finding import Places
+from serfd.host.loading.finding import Places
 from serfd.package_files import bundled_plugins
 
 NO_COMMANDS = {

@@ -16,7 +16,7 @@ from serfd.daemon.state_directories import (
     foreign_directories,
     minding_owners,
 )
-from serfd.host import dry_run
+from serfd.host.loading import dry_run
 from serfd.storage.atomic_file import write_atomically
 from tests.host.idle import Idle
 

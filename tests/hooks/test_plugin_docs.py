@@ -21,7 +21,7 @@ from serfd.config.settings import Config
 from serfd.errors import ConfigError
 from serfd.events import MemberEventKind, QueryAnswer, QueryDone
 from serfd.hooks import FileSettings, OwnedSettings, Owners, Status, hookimpl
-from serfd.host import specs
+from serfd.host.api import specs
 from serfd.subprocesses.process import KILL_AFTER, ProcessResult
 from tests.plugins.values import bundled
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from serfd.host.resync.resyncs import Resyncs
+from serfd.host.delivery.resync.resyncs import Resyncs
 from tests.sweep import plan_files, run
 
 

@@ -18,15 +18,15 @@ from serfd.arguments import checks_arguments
 from serfd.config.durations import Seconds
 from serfd.config.redaction import adopt_secrets
 from serfd.events import Trust
-from serfd.host.building import LoadedPlugin, Prepared, build, first_tags_of, prepare
-from serfd.host.checking import typed_settings
+from serfd.host.api.plugin_agent import PluginAgent, PluginMetrics
 from serfd.host.child.bridge import Bridge
 from serfd.host.child.replica import Replica
-from serfd.host.finding import Places, PluginFile
-from serfd.host.hook_caller import HookCaller, Runtime
 from serfd.host.hook_calls import SLICE, HookCall, Outcome, Tally, call_for
-from serfd.host.options import PluginOptions
-from serfd.host.plugin_agent import PluginAgent, PluginMetrics
+from serfd.host.loading.building import LoadedPlugin, Prepared, build, first_tags_of, prepare
+from serfd.host.loading.checking import typed_settings
+from serfd.host.loading.finding import Places, PluginFile
+from serfd.host.loading.hook_caller import HookCaller, Runtime
+from serfd.host.loading.options import PluginOptions
 from serfd.metrics import Metrics
 from serfd.net.threads import ThreadPools
 from serfd.package_files import bundled_plugins

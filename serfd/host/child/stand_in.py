@@ -3,10 +3,10 @@
 from collections.abc import Mapping
 from typing import Any
 
-from serfd.host.building import Hook, LoadedPlugin
+from serfd.host.api.plugin_agent import PluginAgent
+from serfd.host.api.specs import hookimpl
 from serfd.host.child.supervisor import Child
-from serfd.host.plugin_agent import PluginAgent
-from serfd.host.specs import hookimpl
+from serfd.host.loading.building import Hook, LoadedPlugin
 
 
 async def build_in(child: Child, agent: PluginAgent, *, blocking: bool) -> LoadedPlugin:

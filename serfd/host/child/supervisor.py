@@ -12,13 +12,13 @@ from twisted.internet.defer import Deferred
 from serfd.agent.agent import Agent
 from serfd.config.redaction import known_secrets
 from serfd.errors import UnavailableError
+from serfd.host.api.plugin_agent import PluginMetrics
 from serfd.host.child.process import STACK_TIME, ChildProcess, Process, Spawn
 from serfd.host.child.replica import MemberFeed, Update
-from serfd.host.finding import Found, PluginFile
 from serfd.host.interpreter import own_writes
 from serfd.host.interpreter.watchdog import LOAD_ADVICE, STUCK
-from serfd.host.options import PluginOptions
-from serfd.host.plugin_agent import PluginMetrics
+from serfd.host.loading.finding import Found, PluginFile
+from serfd.host.loading.options import PluginOptions
 from serfd.net.timer import Timer
 
 LOOK_INTERVAL, MEMORY_INTERVAL = 1.0, 0.25

@@ -1,0 +1,136 @@
+"""`SqliteJournal`: keeps a durable plugin's mailbox in a file, which a thread writes.
+
+As long as the disk keeps up, each change is committed before anything that follows from it happens.
+Otherwise changes collect in memory, at most one for each event that waits or has a row, and only
+the plugin waits for them.
+"""
+
+import logging
+import sqlite3
+from collections.abc import Mapping
+from pathlib import Path
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.interfaces import IReactorTime
+
+from serfd.agent.mailbox import Changes, Journal, Pending
+from serfd.formats import unknown_in_file
+from serfd.host.delivery.journal_file import JournalFile
+from serfd.net.timer import Timer
+from serfd.problems import ProblemSlot
+from serfd.storage.full_disk import unwritten
+from serfd.storage.open_files import LOOK_INTERVAL
+from serfd.storage.writer import InThread, Writer
+
+FILE = "mailbox.sqlite"
+"""The name of the journal's file in the plugin's `state_dir`."""
+RETRY = 10.0
+"""Seconds until a write that failed is tried again."""
+
+log = logging.getLogger("serfd.hooks.journal")
+
+
+class SqliteJournal(Journal):
+    """While the disk is full or hangs, changes are kept in memory and written later.
+
+    A file that is deleted is written again.
+    """
+
+    def __init__(self, path: Path, clock: IReactorTime, in_thread: InThread) -> None:
+        """Open or create the file, in this thread; a corrupt file is renamed and replaced.
+
+        Raises ConfigError if the file cannot be used, and UnavailableError if it is locked; a full
+        or faulty disk is only logged.
+        """
+        self._path = path
+        self._in_thread = in_thread
+        self._file = JournalFile(path)
+        self._writer = Writer(self._write, self._report, clock, retry=RETRY)
+        self._rows: set[int] = set()
+        """The keys of events that have a row."""
+        self._writing: Changes = {}
+        """The changes that a thread is writing."""
+        self._behind: dict[int, Pending | None] = {}
+        """By key, the events still to be written; None for those still to be removed."""
+        self._next_look = Timer(clock, self._writer.write_soon)
+        self._is_closed = False
+        self.problem = ProblemSlot()
+        self.unknown = ProblemSlot()
+        """The problem that the file has events which this release cannot read."""
+        if fault := self._file.open():
+            self._writer.note(fault)
+
+    def load(self) -> Mapping[int, Pending]:
+        """Return the events that waited. Those that cannot be read are logged and stay."""
+        try:
+            pending = self._file.read()
+        except sqlite3.Error as error:
+            self._writer.note(str(error))
+            return {}
+        self.unknown.set(unknown_in_file(self._path, self._file.unknown))
+        self._rows = set(pending)
+        self._look_later()
+        return pending
+
+    def change(self, changes: Changes) -> None:
+        """Write these changes in one transaction; while that is impossible, keep them in memory."""
+        if not self._is_closed:
+            self._keep(changes)
+            self._writer.write_soon()
+
+    def catching_up(self) -> Deferred[str] | None:
+        """Return a Deferred that fires when the changes so far are written, have failed or hang.
+
+        Return None if there is nothing to wait for.
+        """
+        is_under_way = (self._writing or self._behind) and not self._writer.failure
+        return self._writer.answered() if is_under_way else None
+
+    def close(self) -> Deferred[None]:
+        """Try a last time to write what is not written yet, and close the file."""
+        if self._is_closed:
+            return succeed(None)
+        self._is_closed = True
+        self.unknown.set(None)
+        self._writer.stop()
+        self._next_look.cancel()
+        closed = self._writer.written().addCallback(lambda _: self._in_thread(self._file.close))
+        return closed.addCallback(lambda _: self.problem.set(None))
+
+    def _keep(self, changes: Changes) -> None:
+        for key, pending in changes.items():
+            if pending is None and key not in self._rows and key not in self._writing:
+                self._behind.pop(key, None)
+            else:
+                self._behind[key] = pending
+
+    async def _write(self) -> str:
+        # Changes are still there if the last write has raised, as it does without a free thread.
+        self._writing = changes = {**self._writing, **self._behind}
+        self._behind = {}
+        failure: str = await self._in_thread(self._file.write, changes)
+        self._writing = {}
+        if failure:
+            later, self._behind = self._behind, {}
+            self._keep({**changes, **later})
+        else:
+            self._rows |= changes.keys()
+            self._rows -= {key for key, pending in changes.items() if pending is None}
+            self._look_later()
+        return failure
+
+    def _look_later(self) -> None:
+        """While events wait, plan a write, which restores the file if it has been deleted."""
+        if self._rows and not self._is_closed:
+            self._next_look.set_within(LOOK_INTERVAL)
+
+    def _report(self, failure: str) -> None:
+        if failure and not self.problem.current:
+            self.problem.set(unwritten(f"cannot write {self._path}: {failure}", failure))
+            log.error(
+                "%s: cannot be written, keeping waiting events in memory; next try in %g s: %s",
+                self._path, RETRY, failure,
+            )  # fmt: skip
+        elif self.problem.current and not failure:
+            self.problem.set(None)
+            log.info("%s: can be written again, waiting events are on disk", self._path)

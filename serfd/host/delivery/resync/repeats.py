@@ -1,0 +1,70 @@
+"""`Repeats`: decides when a failed call about members is repeated, and together with which others.
+
+A pure class; all times are monotonic seconds.
+"""
+
+from collections.abc import Hashable, Mapping, Sequence
+from math import inf
+from typing import NamedTuple
+
+from serfd.agent.mailbox import TOGETHER_MAX
+from serfd.events import Member
+from serfd.host.api.retries import RETRY
+from serfd.host.hook_calls import FAILURES_MAX
+
+
+class _Failures(NamedTuple):
+    in_a_row: int = 0
+    together_max: int = TOGETHER_MAX
+    """The most members that the next call for this member may be about."""
+    is_error: bool = False
+    """Whether the last call has failed with more than a `RetryLater`."""
+
+
+_NONE = _Failures()
+
+
+class Repeats:
+    """The failed calls of one hook.
+
+    All members share one pause, so an outside service that is down gets one call at a time, however
+    large the cluster is. Each failure halves the next call, so that a member for which the hook
+    always fails ends up alone, and holds up no other. The caller chooses the key by which a member
+    is known here.
+    """
+
+    def __init__(self) -> None:
+        self._failures: dict[Hashable, _Failures] = {}
+        self.due_at = -inf
+        """When the pause after the last failure is over."""
+
+    def __len__(self) -> int:
+        return len(self._failures)
+
+    @property
+    def keeps_failing(self) -> bool:
+        """Whether the hook has failed `FAILURES_MAX` times in a row for any member."""
+        return any(it.is_error and it.in_a_row >= FAILURES_MAX for it in self._failures.values())
+
+    def failed(self, keys: Sequence[Hashable], now: float, retry_in: float | None = None) -> None:
+        """Note a call that has failed, or has asked with `RetryLater` for a pause of `retry_in`."""
+        half = min((len(keys) + 1) // 2, TOGETHER_MAX)
+        for key in keys:
+            in_a_row = self._failures.get(key, _NONE).in_a_row + 1
+            self._failures[key] = _Failures(in_a_row, half, is_error=retry_in is None)
+        in_a_row = min(self._failures[key].in_a_row for key in keys)
+        due_at = now + (retry_in if retry_in and 0 < retry_in < inf else RETRY.pause(in_a_row))
+        self.due_at = min(due_at, self.due_at) if self.due_at > now else due_at
+
+    def end(self, key: Hashable) -> None:
+        """Forget the failures for a member."""
+        self._failures.pop(key, None)
+
+    def next_call(self, members: Mapping[Hashable, Member], now: float) -> Sequence[Member]:
+        """Return those of `members` that a call may be about now; fewest failures come first."""
+        if new := [each for key, each in members.items() if key not in self._failures]:
+            return new[:TOGETHER_MAX]
+        if not members or now < self.due_at:
+            return ()
+        ordered = sorted(members, key=lambda key: self._failures[key].in_a_row)
+        return [members[key] for key in ordered[: self._failures[ordered[0]].together_max]]

@@ -1,0 +1,569 @@
+"""`Resync`: follows what one plugin has handled, and makes up the events that it still needs."""
+
+import logging
+from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
+from functools import partial
+from math import inf
+from pathlib import Path
+from typing import TypeAlias
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+
+from serfd.agent.agent import Agent
+from serfd.agent.mailbox import Mailbox, Pending
+from serfd.events import Member, MemberEvent, MemberEventKind, Status
+from serfd.host.delivery.resync.call import Call
+from serfd.host.delivery.resync.record import Place, Record, place_of
+from serfd.host.delivery.resync.repeats import Repeats
+from serfd.host.hook_calls import hook_of
+from serfd.net.timer import Timer
+
+JOIN, LEAVE, FAILED = MemberEventKind.JOIN, MemberEventKind.LEAVE, MemberEventKind.FAILED
+UPDATE = MemberEventKind.UPDATE
+ENDS = frozenset({LEAVE, FAILED})
+FOLLOWED = LEAVE, FAILED, JOIN, UPDATE
+"""The kinds of events that are made up for, in the order in which they are delivered."""
+KINDS = {Status.ALIVE: JOIN, Status.LEAVING: JOIN, Status.LEFT: LEAVE, Status.FAILED: FAILED}
+"""The event after which a plugin is right about a member with this status."""
+LOOK_INTERVAL = 1.0
+"""Seconds between two looks at the members of which this node cannot tell yet what has happened."""
+REPEATED_ENDS_MAX = 8192
+"""The most members for which `member_leave` is being repeated, and likewise `member_failed`."""
+ADDRESSES_MAX = 16
+"""The most addresses of one member that are recorded; then the oldest gets no end."""
+
+_Needs: TypeAlias = dict[MemberEventKind, Member]
+"""The events that a plugin needs about one member, each with the member as it is delivered."""
+
+log = logging.getLogger("serfd.hooks.runner")
+
+
+class Resync:
+    """Belongs to a plugin's name, and so outlasts the instances of the plugin.
+
+    Only the members that are in question are compared, so an event costs the same in any cluster.
+
+    Joins and ends are followed by their `Place`, so that the end at an old address and the join at
+    a new one fail and are repeated independently. Updates are followed by the member's name. A
+    *key* is one of the two.
+    """
+
+    def __init__(self, agent: Agent, plugin: str, state_dir: Path | None) -> None:
+        self._agent = agent
+        self._plugin = plugin
+        self._record = Record(agent, plugin, state_dir)
+        self._hooks: Collection[MemberEventKind] = ()
+        """The kinds of events for which the plugin has a hook, or a script."""
+        self._leaves_on_move = False
+        """Whether the plugin gets a move as a leave and a join, because it knows no updates."""
+        self._joined: set[str] = set()
+        """The members whose joins the running instance of the plugin has handled."""
+        self._owed: dict[Place, MemberEventKind] = {}
+        """The places that the plugin has yet to drop, and why: a leave, a failure, or a move, which
+        is noted as `UPDATE`."""
+        self._before: dict[str, Member] = {}
+        """By name, the `before` of an update that has not succeeded yet."""
+        self._in_question: dict[str, None] = {}
+        """The members about which the plugin may be wrong."""
+        self._repeats = {kind: Repeats() for kind in FOLLOWED}
+        self._under_way: dict[Hashable, Call] = {}
+        """By key, the latest call, until it has ended."""
+        self._made_up: dict[MemberEventKind, Call] = {}
+        """The calls under way that `next_event` has caused, at most one of each hook."""
+        self._current: Call | None = None
+        """The call whose hook is running."""
+        self._succeeded: dict[Hashable, tuple[MemberEventKind, tuple[str, ...]]] = {}
+        """By key, the latest change and the scripts that have succeeded for that."""
+        self._next_join: Pending | None = None
+        self._ends_first: list[MemberEvent] = []
+        """The ends that have yet to be tried before `_next_join` is delivered."""
+        self._writing: Deferred[str] | None = None
+        self._wake: Callable[[], None] | None = None
+        self._timer = Timer(agent.reactor, self._look_again)
+        self._may_have_event = self._had_own_process = False
+
+    @property
+    def is_due(self) -> bool:
+        """Whether `next_event` should be called as soon as the plugin is idle."""
+        return self._may_have_event and bool(self._in_question)
+
+    @property
+    def failing_hooks(self) -> list[str]:
+        """The hooks that keep failing for some member."""
+        failing = (kind for kind, repeats in self._repeats.items() if repeats.keeps_failing)
+        return [hook_of(MemberEvent(kind, ())) for kind in failing]
+
+    def follow(self, hooks: Collection[str], *, has_plain_pair: bool = False) -> None:
+        """Take the names of the plugin's hooks, on which it depends what the plugin gets.
+
+        `has_plain_pair` is true if a script for joins and one for leaves both get no updates.
+        """
+        self._hooks = {kind for kind in FOLLOWED if hook_of(MemberEvent(kind, ())) in hooks}
+        self._leaves_on_move = has_plain_pair or (self._has_pair and UPDATE not in self._hooks)
+
+    # For the plugin's runner.
+
+    def attach(self, wake: Callable[[], None], *, has_own_process: bool) -> None:
+        """An instance of the plugin has started, and may know nothing.
+
+        `wake` is called when `is_due` or `is_ready` may have become true by something other than
+        a call of the runner.
+        """
+        if self._had_own_process:  # which has ended, and will not report on its scripts
+            self._under_way.clear()
+            self._made_up.clear()
+        self._wake, self._had_own_process = wake, has_own_process
+        self._succeeded.clear()
+        self._in_question |= dict.fromkeys(self._record.names)
+        for name in () if UPDATE in self._hooks else self._record.names:
+            self._forget_update(name)
+        self.repeat_joins()
+
+    def detach(self) -> None:
+        """The instance has stopped."""
+        self._wake = None
+        self._timer.cancel()
+
+    def follows(self, event: Pending) -> bool:
+        """Return whether this kind of event is made up for if it fails or is lost."""
+        if type(event) is not MemberEvent:
+            return False
+        return UPDATE in self._hooks if event.kind is UPDATE else event.kind in self._repeats
+
+    def happened(self, event: MemberEvent) -> bool:
+        """Take an event before it waits in the mailbox, where it may be merged or dropped.
+
+        Returns whether the event must wait there even if the plugin has no hook for it.
+        """
+        if event.kind is not UPDATE:
+            for each in event.members:
+                self._in_question[each.name] = None
+        elif UPDATE not in self._hooks:
+            for each in event.members:
+                self._note_update(each)
+        self._may_have_event = True
+        return event.kind is not UPDATE and event.kind in self._repeats
+
+    def is_ready(self, event: MemberEvent, mailbox: Mailbox) -> bool:
+        """Whether the oldest event may be delivered. A new place must wait until it is recorded."""
+        if not (members := self._entering(event)):
+            return True
+        coming = (each for pending in mailbox for each in self._entering(pending))
+        return self._is_recorded(members, coming)
+
+    def end_before(self, event: MemberEvent) -> MemberEvent | None:
+        """Return an end at an old address that must come before this join from the mailbox.
+
+        Each end gets one attempt, so that a hook which always fails holds up no join. The join is
+        repeated after each later attempt.
+        """
+        if event.kind is not JOIN:
+            return None
+        if event is not self._next_join:
+            ends: dict[MemberEventKind, list[Member]] = {}
+            for member in event.members:
+                for kind, old in self._ends_at_old_addresses(member).items():
+                    ends.setdefault(kind, []).append(old)
+            self._next_join = event
+            self._ends_first = [MemberEvent(kind, tuple(old)) for kind, old in ends.items()]
+        return self._ends_first.pop() if self._ends_first else None
+
+    def next_event(self) -> MemberEvent | None:
+        """Return an event that the idle plugin needs now, or None."""
+        now = self._agent.reactor.seconds()
+        needed, look_at = self._needed(now)
+        for kind in FOLLOWED if needed else ():
+            if (members := needed.get(kind)) and kind not in self._made_up:
+                if not (chosen := self._repeats[kind].next_call(members, now)):
+                    look_at = min(look_at, self._repeats[kind].due_at)
+                elif kind in ENDS or self._is_recorded(chosen, members.values()):
+                    return MemberEvent(kind, tuple(chosen))
+        self._may_have_event = False
+        self._timer.set_at(look_at)
+        return None
+
+    def hook_begins(self, event: MemberEvent, *, is_made_up: bool) -> MemberEvent:
+        """Note that the hook for an event is called; `is_made_up` unless it is from the mailbox.
+
+        Returns the event to deliver, whose `before` is what the plugin has last handled.
+        """
+        if not self.follows(event):
+            return event
+        kind, keys = event.kind, [_key(event.kind, each) for each in event.members]
+        if kind is UPDATE:
+            before = tuple(map(self._last_handled, event.before or event.members))
+            event = MemberEvent(kind, event.members, before)
+            self._before |= {each.name: each for each in before}
+        self._current = call = Call(event, keys, self._ended)
+        if is_made_up:
+            self._made_up[kind] = call
+        for member, key in zip(event.members, keys, strict=True):
+            if kind in ENDS:
+                self._end_begins(kind, member, is_made_up=is_made_up)
+            elif self._owed:
+                self._cancel_end(place_of(member))
+            if kind is JOIN:
+                self._joined.discard(member.name)
+            self._under_way[key] = call
+            if not is_made_up or self._succeeded.get(key, (None,))[0] is not kind:
+                self._succeeded.pop(key, None)
+        return event
+
+    def hook_ended(self, *, has_succeeded: bool, retry_in: float | None) -> None:
+        """Note the outcome of the hook for an event; `retry_in` is that of a `RetryLater`."""
+        call, self._current = self._current, None
+        if call is not None:
+            call.retry_in = retry_in
+            call.end(() if has_succeeded else (each.name for each in call.event.members))
+
+    def stop(self) -> Deferred[str]:
+        """Write the record for the last time; fires when that is done."""
+        return self._record.stop()
+
+    # For the plugin's `HookCaller`.
+
+    def leaves_work(self) -> Callable[[], None] | None:
+        """In a hook that has failed: note that its work goes on in a thread.
+
+        Returns the function to call when that work has ended; None if the event is not followed.
+        """
+        return None if self._current is None else partial(self._ended_late, self._current.event)
+
+    # For the plugin `script`, whose hooks only queue the work.
+
+    def done_by(self, script: str, *, gets_updates: bool = False) -> list[str]:
+        """In a hook: return the members for which `script` need not run.
+
+        It has succeeded for their change already. Or it `gets_updates`, and so does not need the
+        leave that stands for a move.
+        """
+        if (call := self._current) is None:
+            return []
+        moves = self._owed if gets_updates else {}
+        return [
+            member.name
+            for member, key in zip(call.event.members, call.keys, strict=True)
+            if script in self._scripts_of(key) or moves.get(place_of(member)) is UPDATE
+        ]
+
+    def begin_script(self, script: str, names: Sequence[str]) -> Callable[..., None] | None:
+        """In a hook: let its call last until `script` has ended for these members.
+
+        Returns the function that takes the outcome as `has_succeeded`; None if the event is not
+        followed.
+        """
+        if (call := self._current) is None:
+            return None
+
+        def ended(*, has_succeeded: bool) -> None:
+            succeeded = set(names if has_succeeded else ())
+            for member, key in zip(call.event.members, call.keys, strict=True):
+                if member.name in succeeded and self._under_way.get(key) is call:
+                    self._succeeded[key] = call.event.kind, (*self._scripts_of(key), script)
+            call.end(() if has_succeeded else names)
+            self._look_again()
+
+        call.extend()
+        return ended
+
+    def repeat_joins(self) -> None:
+        """Deliver the joins of all live members again, for a new instance or a new script."""
+        self._joined.clear()
+        self._in_question |= dict.fromkeys(each.name for each in self._agent.members())
+        self._look_again()
+
+    # Before a call.
+
+    @property
+    def _has_pair(self) -> bool:
+        return JOIN in self._hooks and LEAVE in self._hooks
+
+    def _scripts_of(self, key: Hashable) -> tuple[str, ...]:
+        return self._succeeded[key][1] if key in self._succeeded else ()
+
+    def _last_handled(self, member: Member) -> Member:
+        return self._before.get(member.name) or self._record.as_handled(member)
+
+    def _look_again(self) -> None:
+        self._may_have_event = True
+        if self._wake is not None:
+            self._wake()
+
+    def _note_update(self, member: Member) -> None:
+        """Take an update that the plugin does not get, so that an end has the last tags."""
+        if places := self._record.places(member.name):
+            has_moved = place_of(member) not in places
+            if has_moved or len(places) > 1:
+                self._in_question[member.name] = None
+            if not (has_moved and self._leaves_on_move):  # otherwise the join records the place
+                self._record.add((member,))
+
+    def _entering(self, event: Pending) -> Sequence[Member]:
+        """Return the members that an event may make the plugin add."""
+        if not isinstance(event, MemberEvent):
+            return ()
+        if event.kind is UPDATE and UPDATE in self._hooks:
+            return [each for each in event.members if KINDS[each.status] is JOIN]
+        return event.members if event.kind is JOIN else ()
+
+    def _is_recorded(self, members: Sequence[Member], coming: Iterable[Member]) -> bool:
+        """Record members, and return whether that is done. One write covers the `coming` ones too.
+
+        A disk that fails or hangs is listed as a problem, and does not hold up the plugin.
+        """
+        if self._record.add(members):
+            self._record.add(each for each in coming if each.name not in self._record)
+            self._writing = self._record.write()
+            if not self._writing.called:
+                _ = self._writing.addCallback(lambda _: self._look_again())
+        return self._writing is None or self._writing.called
+
+    def _end_begins(self, kind: MemberEventKind, member: Member, *, is_made_up: bool) -> None:
+        place, places = place_of(member), self._record.places(member.name)
+        self._repeat_join(member.name)  # a plugin that goes by names drops the member as a whole
+        if not is_made_up or place not in self._owed:
+            # A member ends once. Any other address that the plugin holds is one that it has left.
+            for other in places:
+                self._owed.setdefault(other, UPDATE)
+            self._owed[place] = kind
+        if place not in places:  # a leave that follows a failure is about a forgotten member
+            self._record.add((member,))
+        self._end_repeats(place, but=kind)
+
+    # What the plugin needs.
+
+    def _needed(self, now: float) -> tuple[dict[MemberEventKind, dict[Hashable, Member]], float]:
+        """Return, by key, the members that each hook has yet to handle, and when to look again."""
+        needed: dict[MemberEventKind, dict[Hashable, Member]] = {}
+        outages = self._agent.outages
+        if outages.holds_events_back:
+            return needed, now + LOOK_INTERVAL
+        look_at, may_judge, under_way = inf, None, self._under_way.keys()
+        for name in list(self._in_question):
+            if under_way and not under_way.isdisjoint((name, *self._record.places(name))):
+                continue
+            member, needs = self._agent.member(name), {}
+            if member is not None and KINDS[member.status] is JOIN:
+                needs = self._needs_of_live(member)
+            elif name in self._record:
+                may_judge = not outages.doubt if may_judge is None else may_judge
+                if (gone := self._as_gone(name, member, may_judge=may_judge)) is None:
+                    look_at = now + LOOK_INTERVAL
+                    continue
+                needs = self._needs_of_gone(gone)
+            for kind, each in needs.items():
+                needed.setdefault(kind, {})[_key(kind, each)] = each
+            if not needs:
+                del self._in_question[name]
+                if name not in self._record:
+                    self._forget_update(name)
+        return needed, look_at
+
+    def _needs_of_live(self, member: Member) -> _Needs:
+        name, place = member.name, place_of(member)
+        self._cancel_end(place)
+        needs = self._ends_at_old_addresses(member)
+        if name not in self._joined:
+            needs[JOIN] = member
+        elif UPDATE in self._hooks and (name in self._before or self._record.is_unhandled(place)):
+            needs[UPDATE] = member
+        return needs
+
+    def _as_gone(self, name: str, member: Member | None, *, may_judge: bool) -> Member | None:
+        """Return a recorded member that is not alive; None while this node cannot tell its end."""
+        outages, names = self._agent.outages, self._record.names
+        if member is not None:
+            return member if may_judge or member.status is Status.LEFT else None
+        if not may_judge or (end := outages.end_of(name)) is None:
+            return None
+        # n1 leaves, and starts again without a join list. It trusts its view, but has asked nobody
+        # about n2 and n3. If it has lost only n2, then nobody else is left to report that.
+        is_guess = end.status is Status.FAILED and end.member is None and not outages.has_met_peer
+        if is_guess and len(names) - (self._agent.name in names) > 1:
+            return None
+        return replace(end.member or self._record.member(name), status=end.status)
+
+    def _needs_of_gone(self, member: Member) -> _Needs:
+        place, places = place_of(member), self._record.places(member.name)
+        unended = [each for each in places if each not in self._owed]
+        if unended and place not in places and JOIN in self._hooks:  # it has moved unseen
+            member = self._record.as_at(unended[-1], member)
+        elif not unended and self._owed.get(place) not in ENDS:  # its end has been handled
+            return self._ends_at(list(places), member)
+        if JOIN not in self._hooks:  # a pager: its old places are forgotten after this end
+            return {KINDS[member.status]: member}
+        return self._ends_at_old_addresses(member) | {KINDS[member.status]: member}
+
+    def _ends_at_old_addresses(self, member: Member) -> _Needs:
+        """Return the ends for the recorded places of a member other than its present one."""
+        present = place_of(member)
+        if not (old := [each for each in self._record.places(member.name) if each != present]):
+            return {}
+        while len(old) >= ADDRESSES_MAX:
+            dropped = self._record.as_at(old[0], member)
+            log.error(
+                "plugin %s: has yet to drop %d old addresses of %r, and gets no end for %s",
+                self._plugin,
+                len(old),
+                member.name,
+                dropped.address,
+            )
+            self._forget(old.pop(0))
+        if KINDS[member.status] is JOIN and UPDATE in self._hooks and not self._leaves_on_move:
+            handled = place_of(self._last_handled(member))  # the update takes that one away
+            old = [each for each in old if each != handled or each in self._owed]
+        return self._ends_at(old, member)
+
+    def _ends_at(self, places: Sequence[Place], member: Member) -> _Needs:
+        """Return the next ends for places that a member has left; forget those that need none."""
+        needs: _Needs = {}
+        for place in places:
+            if place in self._owed and place in self._under_way:
+                continue
+            kind = FAILED if self._owed.get(place) is FAILED else LEAVE
+            if JOIN not in self._hooks or kind not in self._hooks:
+                self._forget(place)
+            elif kind not in needs:
+                self._owed.setdefault(place, UPDATE)
+                status = Status.LEFT if kind is LEAVE else Status.FAILED
+                needs[kind] = replace(self._record.as_at(place, member), status=status)
+        return needs
+
+    # After a call.
+
+    def _ended(self, call: Call) -> None:
+        kind = call.event.kind
+        if self._made_up.get(kind) is call:
+            del self._made_up[kind]
+        failed = []
+        for member, key in zip(call.event.members, call.keys, strict=True):
+            # A later call decides about the member, even if it has ended first.
+            if self._under_way.get(key) is not call:
+                continue
+            del self._under_way[key]
+            self._in_question[member.name] = None
+            if member.name in call.failed:
+                failed.append(member)
+            else:
+                self._repeats[kind].end(key)
+                self._handled(kind, member)
+                if self._is_settled(member.name):
+                    del self._in_question[member.name]
+        if failed:
+            self._failed(call, failed)
+        if kind is not JOIN:
+            self._restore_successors(call.event)
+        self._may_have_event = True
+
+    def _handled(self, kind: MemberEventKind, member: Member) -> None:
+        name, place = member.name, place_of(member)
+        if kind in ENDS:
+            if self._owed.get(place) is not UPDATE or self._live(name) is None:
+                self._forget_update(name)
+            self._forget(place)
+            return
+        if UPDATE in self._hooks:
+            self._record.note_handled(place, is_update=kind is UPDATE)
+        if kind is JOIN:
+            self._joined.add(name)
+        else:
+            self._succeeded.pop(name, None)
+            old = place_of(self._before.pop(name, member))
+            if old != place and old not in self._owed and not self._leaves_on_move:
+                self._forget(old)
+
+    def _is_settled(self, name: str) -> bool:
+        """Whether the plugin is plainly right about a member, which saves a call of `_needed`."""
+        places, live = self._record.places(name), self._live(name)
+        if live is None or name not in self._joined or len(places) != 1:
+            return live is None and not places
+        place = place_of(live)
+        return place in places and name not in self._before and not self._record.is_unhandled(place)
+
+    def _failed(self, call: Call, members: Sequence[Member]) -> None:
+        kind, now = call.event.kind, self._agent.reactor.seconds()
+        self._repeats[kind].failed([_key(kind, each) for each in members], now, call.retry_in)
+        if kind in ENDS and len(self._repeats[kind]) > REPEATED_ENDS_MAX:
+            log.error(
+                "plugin %s: %s keeps failing for %d members, and is not repeated for %d more",
+                self._plugin,
+                hook_of(call.event),
+                REPEATED_ENDS_MAX,
+                len(members),
+            )
+            for member in members:
+                self._forget(place_of(member))
+
+    def _ended_late(self, event: MemberEvent) -> None:
+        """Undo the work that a failed hook has left in a thread, where it is no longer true."""
+        for member in event.members:
+            name, place, live = member.name, place_of(member), self._live(member.name)
+            if event.kind in ENDS:
+                if live is not None:
+                    self._repeat_join(name)
+                continue
+            if live is None or place_of(live) != place:
+                self._record.add((member,))
+                self._under_way.pop(place, None)
+                self._repeat_join(name)
+            elif live.tags != member.tags and UPDATE not in self._hooks:
+                self._repeat_join(name)
+            if live is not None and live != member and UPDATE in self._hooks:
+                self._under_way.pop(name, None)
+                self._before[name], self._in_question[name] = member, None
+        self._restore_successors(event)
+        self._look_again()
+
+    def _restore_successors(self, event: MemberEvent) -> None:
+        """Repeat the joins of live members whose addresses a call about others may have removed."""
+        if event.kind is JOIN or event.kind not in self._hooks:
+            return
+        for old, new in zip(event.before or event.members, event.members, strict=True):
+            dropped = place_of(old)
+            if event.kind is UPDATE and dropped == place_of(new):
+                continue
+            for place in self._record.places_at(dropped[1]):
+                if place != dropped and (live := self._live(place[0])) and place_of(live) == place:
+                    self._repeat_join(live.name)
+
+    def _live(self, name: str) -> Member | None:
+        member = self._agent.member(name)
+        return member if member is not None and KINDS[member.status] is JOIN else None
+
+    def _repeat_join(self, name: str) -> None:
+        """Take back what is known of a member's join, also of one that is still under way."""
+        self._joined.discard(name)
+        self._in_question[name] = None
+        for place in self._record.places(name):
+            if place not in self._owed:
+                self._succeeded.pop(place, None)
+                self._under_way.pop(place, None)
+
+    def _cancel_end(self, place: Place) -> None:
+        """Owe no end at a place to which its member has returned."""
+        if self._owed.pop(place, None) is not None:
+            self._end_repeats(place)
+
+    def _forget(self, place: Place) -> None:
+        self._record.forget(place)
+        self._owed.pop(place, None)
+        self._succeeded.pop(place, None)
+        self._under_way.pop(place, None)
+        self._end_repeats(place)
+
+    def _forget_update(self, name: str) -> None:
+        self._record.forget_handled(name)
+        self._before.pop(name, None)
+        self._succeeded.pop(name, None)
+        self._under_way.pop(name, None)
+        self._repeats[UPDATE].end(name)
+
+    def _end_repeats(self, place: Place, but: MemberEventKind | None = None) -> None:
+        for kind, repeats in self._repeats.items():
+            if kind is not but:
+                repeats.end(place)
+
+
+def _key(kind: MemberEventKind, member: Member) -> Hashable:
+    return member.name if kind is UPDATE else place_of(member)

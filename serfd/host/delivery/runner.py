@@ -1,0 +1,352 @@
+"""`PluginRunner`: takes one plugin through its states, from `start` to `stop`.
+
+Its `Deliveries` gives the plugin its events, and its `FailurePolicy` says what follows a failure.
+Queries, HTTP requests and timers do not wait for events.
+"""
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+from twisted.internet.defer import Deferred, TimeoutError, succeed
+from twisted.internet.task import deferLater
+
+from serfd.agent.agent import Agent
+from serfd.agent.mailbox import Mailbox
+from serfd.agent.plugin_stats import PluginStats
+from serfd.config.durations import Seconds
+from serfd.host.delivery.deliveries import Deliveries
+from serfd.host.delivery.failure_policy import REST, FailurePolicy
+from serfd.host.delivery.plugin_state import NEXT, RUNNING, SHOWN, PluginState
+from serfd.host.hook_calls import START, STOP, HookCall, HookResult, Outcome, Tally
+from serfd.host.interpreter.watchdog import STALL_SHOWN
+from serfd.host.loading.building import LoadedPlugin
+from serfd.host.loading.hook_caller import HookCaller, Runtime
+from serfd.metrics import Metrics
+from serfd.net.timer import Timer
+
+if TYPE_CHECKING:  # imported only by a daemon that has such plugins
+    from serfd.host.child.caller import ChildCaller
+    from serfd.host.delivery.resync.resync import Resync
+    from serfd.host.delivery.resync.resyncs import NoResync
+
+log = logging.getLogger("serfd.hooks.runner")
+
+
+class PluginRunner:
+    """Starts one plugin, restarts it after a failure, gives it new settings, and stops it."""
+
+    def __init__(
+        self,
+        plugin: LoadedPlugin,
+        mailbox: Mailbox,
+        metrics: Metrics,
+        runtime: Runtime,
+        hook_timeout: Seconds,
+        resync: "Resync | NoResync",
+    ) -> None:
+        """Set up the runner; a hook gets `hook_timeout` seconds unless the plugin sets its own."""
+        self.plugin = plugin
+        self.clock = runtime.clock
+        self.hook_timeout = plugin.agent.hook_timeout = plugin.options.hook_timeout or hook_timeout
+        self.state = PluginState.LOADED
+        self._resync = resync
+        self._tally = Tally(plugin.name, metrics)
+        self._tally.last_error = "; ".join(plugin.warnings)
+        self._policy = FailurePolicy(
+            plugin.name, event_retries=plugin.options.event_retries, hook_timeout=self.hook_timeout
+        )
+        self._restart = Timer(self.clock, self.start)
+        self._drained = Deferred[None]()
+        """Fires when the stopping plugin has handled its waiting events, or its time is up."""
+        self._settings_taken = Deferred[None]()
+        """Fires when the next call of `reload` has ended, or the plugin turns out not to run."""
+        self._held_queries: list[Deferred[None]] | None = None
+        """While the plugin `is_awaited`: the queries that wait for its start."""
+        self._admit_absence: Callable[[], None] = lambda: None
+        """Lets the node tell other members that the plugin is absent, if its start fails."""
+        self._caller = caller = self._make_caller(runtime)
+        self.deliveries = Deliveries(
+            plugin,
+            mailbox,
+            resync,
+            caller,
+            self._policy,
+            self._tally,
+            self.clock,
+            self._check_drained,
+        )
+        self._call = self.deliveries.call
+
+    def _make_caller(self, runtime: Runtime) -> "HookCaller | ChildCaller":
+        if self.plugin.child is None:
+            return HookCaller(self.plugin, runtime, self._tally, self._check_drained)
+        from serfd.host.child.caller import ChildCaller
+
+        return ChildCaller(self.plugin, runtime, self._tally, self._check_drained, self._crashed)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether one of the plugin's hooks is under way, or is about to be called."""
+        return self.deliveries.is_due or self._caller.is_busy
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether a reload must replace the plugin, because its `start` or `reload` has failed."""
+        return self.state in (PluginState.START_FAILED, PluginState.MISCONFIGURED)
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether queries wait for the plugin, because `hide_absence` is in effect."""
+        return self._held_queries is not None
+
+    @property
+    def since_stall(self) -> float | None:
+        """Seconds since the plugin last blocked the daemon; None if it has not done so lately."""
+        seconds = self.clock.seconds() - self._tally.stalled_at
+        return seconds if self._tally.stalls and seconds < STALL_SHOWN else None
+
+    def stats(self) -> PluginStats:
+        """Return the plugin's state and counters, as `serfctl plugins` shows them."""
+        is_failing = self._policy.is_failing or self._tally.failing_functions
+        should_run = self.state in (PluginState.STARTING, PluginState.START_FAILED, *RUNNING)
+        child, mailbox = self.plugin.child, self.deliveries.mailbox
+        return PluginStats(
+            name=self.plugin.name,
+            state="failing" if is_failing else SHOWN[self.state],
+            source=self.plugin.source,
+            durable=self.plugin.durable,
+            calls=self._tally.calls,
+            errors=self._tally.errors,
+            timeouts=self._tally.timeouts,
+            merged=mailbox.merged,
+            lost=mailbox.lost + self._tally.dropped,
+            waiting=len(mailbox) + len(self.deliveries.ahead),
+            seconds=self._tally.seconds,
+            last_error=self._tally.last_error,
+            stalls=self._tally.stalls,
+            stalled_hook=self._tally.stalled_hook,
+            is_stalling=self.since_stall is not None,
+            own_process=child is not None,
+            pid=0 if child is None else child.pid,
+            restarts=self._tally.restarts,
+            set_aside=self._tally.set_aside,
+            is_bundled=self.plugin.is_bundled,
+            outage=self._policy.outage(self.clock.seconds()) if should_run else "",
+            held_up_by=self.deliveries.hold_up.hook,
+            hook_error=self._hook_error(),
+            hooks=tuple(self.plugin.hooks),
+        )
+
+    def _hook_error(self) -> str:
+        """Return the errors of the hooks that keep failing, for all members or only for some."""
+        for_some = dict.fromkeys(self._resync.failing_hooks, self._tally.last_error)
+        return "; ".join(dict.fromkeys((for_some | self._policy.hook_errors).values()))
+
+    # Calls that do not wait for events.
+
+    def ask(self, call: HookCall, limit: float) -> Deferred[bytes | None]:
+        """Pass a query to the plugin immediately, and return its answer within `limit` seconds.
+
+        The answer is None if the plugin has none, does not run, or rests after failures.
+        """
+        if self.state not in RUNNING or self.clock.seconds() < self._policy.queried_again_at:
+            return succeed(None)
+
+        def answered(result: HookResult) -> bytes | None:
+            now = self.clock.seconds()
+            self._policy.query_ended(call.hook, result, self._tally.last_error, now)
+            self._check_drained()
+            answer: bytes | None = result.answer
+            return answer
+
+        return self._call(call, limit).addCallback(answered)
+
+    async def await_start(self, limit: float) -> None:
+        """Wait until `is_awaited` is false, even if the plugin then fails; at most `limit` s."""
+        if (held := self._held_queries) is None:
+            return
+        held.append(started := Deferred[None](held.remove))
+        with suppress(TimeoutError):
+            await started.addTimeout(max(0.0, limit), self.clock)
+        await deferLater(self.clock, 0)  # lets the start finish
+
+    def request(self, call: HookCall, limit: float) -> Deferred[HookResult]:
+        """Call a hook of a running plugin immediately. The result is `FAILED` in other states."""
+        if self.state not in RUNNING:
+            return succeed(HookResult(Outcome.FAILED))
+
+        def answered(result: HookResult) -> HookResult:
+            self._check_drained()
+            return result
+
+        return self._call(call, limit).addCallback(answered)
+
+    def failed(self, why: str) -> None:
+        """Count an error that the plugin reports itself, and show it as the plugin's last error."""
+        self._tally.failed(why)
+
+    def read_certificates(self) -> None:
+        """Read the TLS certificates of the plugin's ports again, for use in new connections."""
+        self._caller.read_certificates()
+
+    # The plugin's life.
+
+    def hide_absence(self, node: Agent) -> None:
+        """Hide from other members that the plugin does not run, until its first start has ended.
+
+        Their queries wait for that. Their questions get no answer, and so are repeated.
+        """
+        self._held_queries = []
+        node.set_starting(self.plugin.name, is_starting=True)
+        self._admit_absence = partial(node.set_starting, self.plugin.name, is_starting=False)
+
+    def start(self) -> Deferred[None]:
+        """Call the plugin's `start` hook; fires when it has ended. A failed start is retried."""
+        self._enter(PluginState.STARTING)
+        return self._call(START, self.hook_timeout).addCallback(self._started)
+
+    def take_settings(self, plugin: LoadedPlugin) -> Deferred[None]:
+        """Pass new settings to the hook `reload` before the next event; fires when it has ended.
+
+        A plugin that is not started yet gets them after its start. The Deferred does not wait for
+        that if the start fails.
+        """
+        self.plugin = plugin
+        self.deliveries.interpose(self._reload)
+        return succeed(None) if self.state is PluginState.START_FAILED else self._settings_taken
+
+    def drain(self, limit: float) -> Deferred[None]:
+        """Before a stop, let the plugin finish its running hooks and handle its waiting events.
+
+        Fires when that is done, or after `limit` seconds.
+        """
+        self._caller.serve(runs=False)
+        match self.state:
+            case PluginState.STARTING:
+                self._enter(PluginState.STOPPING_EARLY)
+            case PluginState.RUNNING | PluginState.MISCONFIGURED:
+                self._enter(PluginState.DRAINING)
+            case _:
+                self._enter(PluginState.STOPPED)
+                self._give_up()
+                return self._drained
+        deadline = Timer(self.clock, self._give_up)
+        deadline.set(limit)
+        self.deliveries.schedule()
+        self._check_drained()
+        return self._drained.addCallback(lambda _: deadline.cancel())
+
+    def stop(self, limit: float) -> Deferred[None]:
+        """After `drain`, call the plugin's `stop` hook, and release its mailbox and resources.
+
+        The hook gets `limit` seconds, and is called only if the plugin's `start` succeeded.
+        """
+        deadline = self.clock.seconds() + limit
+
+        def release(_: None = None) -> Deferred[None]:
+            self.deliveries.hold_up.cancel()
+            self._resync.detach()
+            closed = self.deliveries.mailbox.close()
+            left = max(0.0, deadline - self.clock.seconds())
+            return self._caller.release(left, for_good=True).addCallback(lambda _: closed)
+
+        if self.state is PluginState.STOPPED:
+            return release()
+        self._enter(PluginState.STOPPING)
+        stopped = self._call(STOP, limit).addCallback(lambda _: self._enter(PluginState.STOPPED))
+        return stopped.addCallback(release)
+
+    # The steps.
+
+    def _enter(self, state: PluginState) -> None:
+        assert state in NEXT[self.state], f"{self.state} → {state}"
+        self.state = self.deliveries.state = state
+        if state is not PluginState.STARTING:
+            held, self._held_queries = self._held_queries or [], None
+            for each in held:
+                each.callback(None)
+
+    def _started(self, result: HookResult) -> None:
+        is_started = result.outcome is Outcome.DONE
+        if is_started:
+            has_own_process = self.plugin.child is not None
+            self._resync.attach(self.deliveries.schedule, has_own_process=has_own_process)
+        if self.state is PluginState.STOPPING_EARLY:
+            self._enter(PluginState.DRAINING if is_started else PluginState.STOPPED)
+            if is_started:
+                self.deliveries.schedule()
+                self._check_drained()
+            else:
+                self._give_up()
+        elif is_started:
+            self._enter(PluginState.RUNNING)
+            self._policy.started(self.clock.seconds())
+            self._caller.serve(runs=True)
+            self.deliveries.schedule()
+        else:
+            _ = self._caller.release(REST.first, for_good=False)
+            self._start_later(self._policy.start_failed(), "start failed, next attempt")
+
+    def _crashed(self) -> None:
+        if self.state is PluginState.DRAINING:
+            self._give_up()
+        elif self.state in RUNNING:
+            self.deliveries.timer.cancel()
+            self._start_later(self._policy.crashed(self.clock.seconds()), "starting a new process")
+
+    def _start_later(self, rest: float, what: str) -> None:
+        self._enter(PluginState.START_FAILED)
+        self._admit_absence()
+        log.error("plugin %s: %s in %g s", self.plugin.name, what, rest)
+        self._restart.set(rest)
+        self._pop_settings_taken().callback(None)
+
+    def _pop_settings_taken(self) -> Deferred[None]:
+        taken, self._settings_taken = self._settings_taken, Deferred()
+        return taken
+
+    def _reload(self) -> None:
+        taken = self._pop_settings_taken()
+        self._caller.take_settings(self.plugin)
+        _ = self._call(HookCall("reload"), self.hook_timeout).addCallback(self._reloaded, taken)
+
+    def _reloaded(self, result: HookResult, taken: Deferred[None]) -> None:
+        if result.outcome is Outcome.DONE:
+            log.info("plugin %s: has taken its new settings", self.plugin.name)
+        else:
+            if self.state is PluginState.RUNNING:
+                self._enter(PluginState.MISCONFIGURED)
+            log.error(
+                "plugin %s: reload failed, it may still use its old settings; the next reload of "
+                "serfd replaces it",
+                self.plugin.name,
+            )
+        self.deliveries.resume()
+        taken.callback(None)
+
+    def _check_drained(self) -> None:
+        if (
+            self.state is PluginState.DRAINING
+            and not self._caller.is_busy
+            and not self.deliveries.mailbox
+            and self.deliveries.interposed is None
+            and not self.deliveries.has_given_up
+        ):
+            self._enter(PluginState.DRAINED)
+            self._drained.callback(None)
+
+    def _give_up(self) -> None:
+        """End a stopping plugin's time for events: drop what still waits, and cancel its hooks."""
+        if self.deliveries.has_given_up:
+            return
+        self._restart.cancel()
+        self.deliveries.give_up()
+        self._pop_settings_taken().callback(None)
+        if self.state is PluginState.DRAINING:
+            self._enter(PluginState.DRAINED)
+        self._caller.cancel_all()
+        # Only now, so that the plugin's hooks are cancelled before `stop` is called.
+        self._drained.callback(None)

@@ -1,0 +1,262 @@
+"""Builds one plugin in this process, which is the daemon or the plugin's own."""
+
+import inspect
+import logging
+import sys
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from types import ModuleType
+from typing import Any, NamedTuple, Protocol
+
+from msgspec import Struct, structs
+from pluggy import PluginManager, PluginValidationError
+from twisted.internet.defer import Deferred
+
+from serfd.config.settings import TlsFiles
+from serfd.errors import ConfigError
+from serfd.host.api import specs
+from serfd.host.api.plugin_agent import PluginAgent
+from serfd.host.api.specs import HOOKS, PROJECT
+from serfd.host.interpreter import origins
+from serfd.host.interpreter.plugin_code import Origin
+from serfd.host.interpreter.plugin_log import adopt_logger
+from serfd.host.interpreter.plugin_modules import forget_module
+from serfd.host.loading.checking import (
+    Definition,
+    check_hooks,
+    constructor,
+    hook_options,
+    typed_settings,
+)
+from serfd.host.loading.dead_hooks import dead_hooks
+from serfd.host.loading.finding import Found, PluginFile, run_plugin_code
+from serfd.host.loading.options import PluginOptions
+from serfd.host.loading.plugin_folders import outdated_modules
+from serfd.net.load_tls import import_tls
+
+FIRST_TAGS = "first_tags"
+
+log = logging.getLogger("serfd.hooks.loader")
+
+
+class Hook(NamedTuple):
+    """A plugin's implementation of a hook."""
+
+    function: Callable[..., object]
+    arguments: tuple[str, ...]
+    """The names of its arguments, a subset of those that serfd passes."""
+    options: Mapping[str, Any]
+    """Those of its `@hookimpl`."""
+
+
+class ModulePlugin:
+    """A plugin that is a module; its attributes are the module's functions that are hooks.
+
+    Each table of the configuration has its own object, though tables may share the module.
+    """
+
+    def __init__(self, module: ModuleType) -> None:
+        self.plugin_module = module
+        for name, value in vars(module).items():
+            if hook_options(value) is not None:
+                setattr(self, name, value)
+
+
+class OwnProcess(Protocol):
+    """What the host needs of the process in which a plugin runs; `host/child/` provides it."""
+
+    @property
+    def pid(self) -> int:
+        """That of the process; 0 while there is none."""
+
+    def ask(self, method: str, *args: object, blocking: bool = False) -> "Deferred[Any]":
+        """Call a method in the process. If `blocking`, the result has fired on return."""
+
+    def first_tags(self, *, blocking: bool) -> "Deferred[Any]":
+        """Call the hook of this name there, within the time limit for loading."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class LoadedPlugin:
+    """A plugin that was built and not started yet; the same object for as long as it is kept."""
+
+    name: str
+    source: str
+    """Its file, or its installed package and version."""
+    found: Found
+    """Its code, as it was found."""
+    table: Mapping[str, Any]
+    """Its settings as the configuration has them."""
+    settings: Struct | None
+    """Its settings with types; None for a plugin without settings."""
+    setting_names: frozenset[str]
+    options: PluginOptions
+    agent: PluginAgent
+    """The plugin's access to the node."""
+    definition: Definition
+    plugin: object
+    """Its instance: of its class, or a ModulePlugin."""
+    hooks: Mapping[str, Hook] = field(repr=False)
+    """Its implementations, by hook."""
+    module: ModuleType | None = field(repr=False)
+    """The module of its file; None for an installed package."""
+    warnings: Sequence[str] = ()
+    """Notes for its author about what works but is probably a mistake."""
+    is_bundled: bool = False
+    """Whether it comes with serfd."""
+    child: OwnProcess | None = None
+    """Its own process, which then has the real settings, definition, instance and hooks."""
+    imported: Origin | None = None
+    """Marks the threads and timers that the import of a user's file has started in this process."""
+    built: Origin | None = None
+    """The same for those of the instance of a user's plugin."""
+
+    @property
+    def durable(self) -> bool:
+        """Whether the events that wait for the plugin survive the daemon."""
+        return self.options.durable
+
+    @property
+    def module_name(self) -> str:
+        """The name of the module that defines it."""
+        if isinstance(self.definition, ModuleType):
+            return self.definition.__name__
+        return self.definition.__module__ if self.module is None else self.module.__name__
+
+    def forget(self) -> None:
+        """Drop the imported file, after the plugin was replaced and has stopped."""
+        if self.module is not None and sys.modules.get(self.module.__name__) is self.module:
+            forget_module(self.module.__name__)
+
+
+class Prepared(Struct):
+    """A plugin that has passed all checks and can be built."""
+
+    found: Found
+    table: Mapping[str, Any]
+    options: PluginOptions
+    definition: Definition
+    settings: Struct | None
+    module: ModuleType | None
+    warnings: Sequence[str]
+    make: Callable[[PluginAgent], object]
+    """Makes the instance."""
+    imported: Origin | None
+
+    @property
+    def setting_names(self) -> frozenset[str]:
+        """The keys of the plugin's own settings."""
+        return frozenset(() if self.settings is None else self.settings.__struct_encode_fields__)
+
+
+def prepare(found: Found, table: Mapping[str, Any], options: PluginOptions) -> Prepared:
+    """Import and check a plugin. Raises ConfigError."""
+    imported = None
+    if isinstance(found, PluginFile) and not found.is_bundled:
+        adopt_logger(found.module_name, found.name)  # already for the records of its import
+        imported = origins.follow_file(found.module_name, found.name)
+    with origins.loading(imported):
+        definition, module = found.load()
+    if not found.is_bundled:
+        home = definition.__name__ if isinstance(definition, ModuleType) else definition.__module__
+        adopt_logger(home, found.name)
+        origins.follow_package(home)
+    check_hooks(found.name, definition)
+    # Parsing the bundled files again would only slow down the start.
+    content = found.content if isinstance(found, PluginFile) and not found.is_bundled else b""
+    warnings = dead_hooks(definition, module, content)
+    if isinstance(found, PluginFile):
+        warnings += outdated_modules(found.path)
+    for warning in warnings:
+        log.warning("plugin %s: %s", found.name, warning)
+    settings = typed_settings(found.name, definition, table)
+    if settings is not None and any(isinstance(v, TlsFiles) for v in structs.astuple(settings)):
+        import_tls()  # now, because gossip does not run yet when the daemon starts
+    make = (
+        constructor(found.name, definition, settings)
+        if isinstance(definition, type)
+        else lambda agent: ModulePlugin(definition)
+    )
+    return Prepared(found, table, options, definition, settings, module, warnings, make, imported)
+
+
+def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
+    """Create the plugin's instance and find its hooks, but do not call any of them yet.
+
+    Raises ConfigError if the plugin's code fails, or a hook does not match its specification.
+    """
+    found = prepared.found
+    path = found.path if isinstance(found, PluginFile) else None
+    built = None if found.is_bundled else Origin(found.name)
+    with origins.loading(built):
+        plugin: object = run_plugin_code(
+            lambda: prepared.make(agent),
+            f"plugin {found.name!r} could not be built from [plugins.{found.name}]",
+            path,
+        )
+    manager = _manager()
+    try:
+        manager.register(plugin, found.name)
+        manager.check_pending()
+    except PluginValidationError as error:
+        raise ConfigError(f"plugin {found.name!r}: {error}") from None
+    hooks = {
+        hook: Hook(impl.function, tuple(inspect.signature(impl.function).parameters), impl.opts)
+        for hook in HOOKS
+        for impl in getattr(manager.hook, hook).get_hookimpls()
+    }
+    log.info("plugin %s: loaded from %s", found.name, found.source)
+    return LoadedPlugin(
+        name=found.name,
+        source=found.source,
+        found=found,
+        table=prepared.table,
+        settings=prepared.settings,
+        setting_names=prepared.setting_names,
+        options=prepared.options,
+        agent=agent,
+        definition=prepared.definition,
+        plugin=plugin,
+        hooks=hooks,
+        module=prepared.module,
+        warnings=prepared.warnings,
+        is_bundled=found.is_bundled,
+        imported=prepared.imported,
+        built=built,
+    )
+
+
+def first_tags_of(plugin: LoadedPlugin) -> Mapping[str, str]:
+    """Call the hook `first_tags`. Raises ConfigError."""
+    what = f"plugin {plugin.name!r}: {FIRST_TAGS}"
+    hook = plugin.hooks[FIRST_TAGS]
+    known = {"agent": plugin.agent, "settings": plugin.settings}
+    arguments = {name: known[name] for name in hook.arguments}
+    tags = run_plugin_code(lambda: hook.function(**arguments), f"{what} failed", None)
+    if tags is None:
+        return {}
+    if not isinstance(tags, Mapping):
+        raise ConfigError(f"{what} returned a {type(tags).__name__}, expected a mapping")
+    for name, value in tags.items():
+        if not isinstance(name, str) or not isinstance(value, str):
+            raise ConfigError(f"{what} returned {name!r}: {value!r}, expected strings")
+    return tags
+
+
+def in_call_order(plugins: Iterable[LoadedPlugin], hook: str) -> list[LoadedPlugin]:
+    """Return the plugins that implement `hook`, in order; `tryfirst` and `trylast` change it."""
+    by_name = {plugin.name: plugin for plugin in plugins if hook in plugin.hooks}
+    options = [plugin.hooks[hook].options for plugin in by_name.values()]
+    if not any(each["tryfirst"] or each["trylast"] for each in options):
+        return list(by_name.values())
+    manager = _manager()
+    # pluggy calls the last one registered first.
+    for name, plugin in reversed(by_name.items()):
+        manager.register(plugin.plugin, name)
+    return [by_name[i.plugin_name] for i in reversed(getattr(manager.hook, hook).get_hookimpls())]
+
+
+def _manager() -> PluginManager:
+    manager = PluginManager(PROJECT)
+    manager.add_hookspecs(specs)
+    return manager

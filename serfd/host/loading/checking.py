@@ -1,0 +1,271 @@
+"""Checks a plugin before it is built: its hooks and its settings."""
+
+import inspect
+import sys
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from types import ModuleType
+from typing import Any, TypeAlias, get_args
+
+import msgspec
+from msgspec import Struct
+
+from serfd.config import msgspec_errors, unknown_keys
+from serfd.config.durations import Seconds, parse_duration
+from serfd.config.redaction import redacted, without_secrets
+from serfd.config.settings import ABOVE_TABLES, Config
+from serfd.errors import ConfigError
+from serfd.host.api.specs import HOOKS, PROJECT
+from serfd.host.loading.options import RESERVED, PluginOptions, duration
+from serfd.host.loading.secret_names import SECRET_NAME
+from serfd.text import nearest
+
+Definition: TypeAlias = type | ModuleType
+"""What defines a plugin: its class, or a module with its hooks."""
+
+NEEDED_PERMISSIONS = "needed_permissions"
+"""The hook that is called without an instance of the plugin."""
+
+
+class UnknownKeys(ConfigError):
+    """A plugin's table has keys that the plugin does not take.
+
+    The arguments are the message and then those of the keys that have a value. Unlike attributes,
+    arguments arrive from a plugin's own process.
+    """
+
+    def __str__(self) -> str:
+        """Return only the message."""
+        return str(ConfigError(self.args[0]))
+
+
+# Hooks
+
+
+def hook_options(attribute: object) -> Mapping[str, Any] | None:
+    """Return the options of `@hookimpl` on a function; None if it is not marked."""
+    function = getattr(attribute, "__func__", attribute)
+    mark = f"{PROJECT}_impl"
+    options = getattr(attribute, mark, None) or getattr(function, mark, None)
+    return options if isinstance(options, Mapping) else None
+
+
+def check_hooks(name: str, definition: Definition) -> None:
+    """Raise ConfigError if a plugin has hooks that could not be called."""
+    implemented: dict[str, str] = {}
+    for attribute in dir(definition):
+        static = inspect.getattr_static(definition, attribute)
+        options = hook_options(static)
+        if options is None:
+            continue
+        hook = options["specname"] or attribute
+        function = getattr(static, "__func__", static)
+        place = f"plugin {name!r}: {_place(function)}"
+        _check_kind(attribute, function, options, place)
+        if hook not in HOOKS:
+            if options["optionalhook"]:
+                continue
+            raise ConfigError(
+                f"{place}: there is no hook {hook!r}; the hooks are {', '.join(HOOKS)}"
+                f"{hint(hook, HOOKS)}"
+            )
+        if hook in implemented:
+            raise ConfigError(
+                f"{place}: {attribute} and {implemented[hook]} both implement {hook!r}"
+            )
+        implemented[hook] = attribute
+        _check_arguments(attribute, hook, static, definition, place)
+
+
+def _check_kind(attribute: str, function: Any, options: Mapping[str, Any], place: str) -> None:
+    if not inspect.isfunction(function):
+        raise ConfigError(f"{place}: {attribute} is marked with @hookimpl but is not a function")
+    if options["wrapper"] or options["hookwrapper"]:
+        raise ConfigError(f"{place}: {attribute} is a hook wrapper, which serfd does not call")
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise ConfigError(f"{place}: {attribute} contains yield, use async def and await")
+
+
+def _check_arguments(
+    attribute: str, hook: str, static: Any, definition: Definition, place: str
+) -> None:
+    parameters = list(inspect.signature(getattr(static, "__func__", static)).parameters.values())
+    is_method = isinstance(definition, type) and not isinstance(static, staticmethod)
+    if hook == NEEDED_PERMISSIONS:
+        if is_method and not isinstance(static, classmethod):
+            raise ConfigError(
+                f"{place}: {attribute} is called without an instance: add @staticmethod"
+            )
+        if inspect.iscoroutinefunction(getattr(static, "__func__", static)):
+            raise ConfigError(f"{place}: {attribute} cannot be a coroutine")
+    if is_method:
+        if not parameters or parameters[0].name in HOOKS[hook]:
+            raise ConfigError(f"{place}: {attribute} lacks its first argument, self")
+        del parameters[0]
+    for parameter in parameters:
+        _check_argument(parameter, hook, place, is_method=is_method)
+        if (
+            parameter.name == "settings"
+            and hook not in ("reload", NEEDED_PERMISSIONS)  # which `FilePlugin` passes on
+            and getattr(definition, "Settings", None) is None
+        ):
+            raise ConfigError(
+                f"{place}: {attribute} takes settings, but the plugin has no class Settings"
+                f"{_settings_hint(definition)}"
+            )
+
+
+def _check_argument(
+    parameter: inspect.Parameter, hook: str, place: str, *, is_method: bool
+) -> None:
+    passed = HOOKS[hook]
+    if parameter.name in passed and parameter.kind in (
+        parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY,
+    ):  # fmt: skip
+        return
+    if parameter.name == "self" and not is_method:
+        advice = "; only the methods of a class take self"
+    else:
+        advice = hint(parameter.name, passed)
+    raise ConfigError(
+        f"{place}: hook {hook!r} gets no argument '{parameter}'; serfd passes "
+        f"{', '.join(passed)}{advice}"
+    )
+
+
+# Arguments and settings
+
+
+def constructor(name: str, make: type, settings: Struct | None) -> Callable[[object], object]:
+    """Return a function that gets the agent and makes an instance of a plugin's class.
+
+    An `__init__` without `agent` gets the settings if it names them, and otherwise nothing.
+    Raises ConfigError if it needs other arguments.
+    """
+    own = (each for base in make.__mro__ if base is not object for each in vars(base))
+    if {"__init__", "__new__"}.isdisjoint(own):
+        return lambda agent: make()
+    signature = inspect.signature(make)
+    given = {} if settings is None else {"settings": settings}
+    with suppress(TypeError):
+        signature.bind(None, *given.values())
+        return lambda agent: make(agent, *given.values())
+    if signature.parameters.keys() <= given.keys():
+        return lambda agent: make(**{each: given[each] for each in signature.parameters})
+    raise ConfigError(
+        f"plugin {name!r}: __init__ must take (self, {', '.join(['agent', *given])}), found "
+        f"{signature}{_settings_hint(make)}"
+    )
+
+
+def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) -> Struct | None:
+    """Convert a table to the plugin's `Settings`; None if it has none. Raises ConfigError."""
+    section = f"[plugins.{name}]"
+    kind = getattr(definition, "Settings", None)
+    where = "Plugin.Settings" if isinstance(definition, type) else "Settings"
+    known = getattr(kind, "__struct_encode_fields__", ())
+    options = PluginOptions._fields
+    table = {key: value for key, value in table.items() if key in known or key not in options}
+    if kind is None:
+        if table:
+            key = next(iter(table))
+            raise UnknownKeys(
+                f"plugin {name!r}: takes no settings, found {key!r} in {section}"
+                f"{_settings_hint(definition) or _key_hint(key, options)}",
+                *filter(table.get, table),
+            )
+        return None
+    if not (isinstance(kind, type) and issubclass(kind, Struct)):
+        raise ConfigError(
+            f"plugin {name!r}: {where} is {kind!r}, expected a subclass of serfd.hooks.Struct"
+        )
+    for key in RESERVED:
+        if key in known:
+            raise ConfigError(
+                f"plugin {name!r}: a setting cannot be named {key!r}, serfd uses that key itself"
+            )
+    if unknown := [key for key in table if key not in known]:
+        allowed = (*known, *options)
+        error = unknown_keys.all_of(
+            unknown, lambda key: f"unknown key {key!r} in {section}{_key_hint(key, allowed)}"
+        )
+        raise UnknownKeys(f"plugin {name!r}: {error}", *filter(table.get, unknown))
+    try:
+        _check_defaults(kind)
+        return msgspec.convert(table, kind, dec_hook=_seconds)
+    except msgspec.ValidationError as error:
+        invalid = msgspec_errors.parse(error, table, kind, _seconds)
+        why = f"plugin {name!r}: {without_secrets(_explain(invalid, section))}"
+        if invalid.unknown_key:  # in a table below the plugin's own
+            raise UnknownKeys(why, invalid.unknown_key) from None
+        raise ConfigError(why) from None
+    except ConfigError as error:
+        raise ConfigError(f"plugin {name!r}: {redacted(str(error))}") from None
+    except (TypeError, ValueError, NameError, NotImplementedError) as error:
+        raise ConfigError(f"plugin {name!r}: {where} is invalid: {redacted(str(error))}") from None
+    except (Exception, SystemExit) as error:  # the plugin's own check, which may read a file
+        why = f"{type(error).__name__}: {redacted(str(error))}"
+        raise ConfigError(f"plugin {name!r}: checking [plugins.{name}] failed: {why}") from error
+
+
+def _check_defaults(kind: type[Struct]) -> None:
+    """Refuse a string as the default of a duration, because msgspec does not convert defaults."""
+    for setting in msgspec.structs.fields(kind):
+        if isinstance(setting.default, str) and Seconds in (setting.type, *get_args(setting.type)):
+            seconds = parse_duration(setting.default)
+            raise TypeError(
+                f"the default of {setting.name!r} is the string {setting.default!r}, expected "
+                f"Seconds({seconds:g})"
+            )
+
+
+def _seconds(kind: type, value: object) -> Seconds:
+    if kind is not Seconds:
+        raise NotImplementedError(f"a setting cannot be of type {kind.__name__}")
+    return duration(value)
+
+
+def _explain(invalid: msgspec_errors.Invalid, section: str) -> str:
+    """Return the error with the key, what was expected and what was found."""
+    key, found = invalid.place, invalid.found
+    where = f"key {key!r} in {section}" if key else section
+    if invalid.missing_key:
+        return f"missing key {invalid.missing_key!r} in {where}"
+    if invalid.unknown_key:
+        return f"unknown key {invalid.unknown_key!r} in {where}{_key_hint(invalid.unknown_key, ())}"
+    what = invalid.what
+    if not invalid.is_wrong_value:
+        return f"{where}: {what}" if key else what
+    # The path of a webhook's URL is a secret too.
+    is_secret = SECRET_NAME.search(f"{key} {found!r}") or "://" in repr(found)
+    shown = "a value that is not shown" if is_secret else repr(found)
+    return f"{where}: {what[0].lower()}{what[1:]}, found {shown}"
+
+
+# Errors
+
+
+def hint(found: str, known: Iterable[str]) -> str:
+    """Return `; did you mean 'url'?` if a known name is similar to what was found."""
+    near = nearest(found, known, cutoff=0.5)
+    return f"; did you mean {near!r}?" if near else ""
+
+
+def _settings_hint(definition: Definition) -> str:
+    """Return the next step if a class lacks the `Settings` that stands beside it in its module."""
+    if not isinstance(definition, type) or hasattr(definition, "Settings"):
+        return ""
+    if not isinstance(getattr(sys.modules.get(definition.__module__), "Settings", None), type):
+        return ""
+    name = definition.__name__
+    return f"; the class Settings is beside the class {name}: add `Settings = Settings` to {name}"
+
+
+def _key_hint(key: str, known: Iterable[str]) -> str:
+    """Return where a key belongs if it is one of serfd's own settings; otherwise a `hint`."""
+    return f". {ABOVE_TABLES}" if key in Config.__struct_fields__ else hint(key, known)
+
+
+def _place(function: Any) -> str:
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    return f"{code.co_filename}:{code.co_firstlineno}" if code else repr(function)

@@ -1,0 +1,93 @@
+"""Finds functions that look like hooks, but that serfd never calls."""
+
+import ast
+import inspect
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from types import ModuleType
+
+from serfd.host.api.specs import HOOKS
+from serfd.host.loading.checking import Definition, hook_options
+
+
+def dead_hooks(definition: Definition, module: ModuleType | None, content: bytes) -> list[str]:
+    """Return a warning for each such function of a plugin.
+
+    `module` and `content` are those of the plugin's file. Without `content`, serfd examines only
+    the names of the functions and methods of `definition`.
+    """
+    warnings = list(_unmarked(definition))
+    if module is not None and content:
+        warnings += _outside(definition, module)
+        warnings += _defined_twice(ast.parse(content))
+        for source in _sources_of_classes(definition, module):
+            warnings += _defined_twice(ast.parse(source))
+    return warnings
+
+
+def classes_with_hooks(module: ModuleType) -> Iterator[tuple[type, list[str]]]:
+    """Yield each class of a plugin's module that has marked methods, with the names of those."""
+    for value in vars(module).values():
+        if isinstance(value, type) and _is_from(value, module):
+            marked = [name for name, it in vars(value).items() if _is_marked(it)]
+            if marked:
+                yield value, marked
+
+
+def _unmarked(definition: Definition) -> Iterator[str]:
+    for name in sorted(HOOKS):
+        function = inspect.getattr_static(definition, name, None)
+        if not inspect.isroutine(function) or hook_options(function) is not None:
+            continue
+        what = f"{name} has the name of a hook but no @hookimpl; it is never called"
+        if isinstance(definition, type):
+            yield f"method {what}"
+        elif _is_from(function, definition):  # an imported one may have that name by chance
+            yield f"function {what}"
+
+
+def _outside(definition: Definition, module: ModuleType) -> Iterator[str]:
+    if definition is not module:
+        for name, value in vars(module).items():
+            if _is_marked(value) and _is_from(value, module):
+                yield f"function {name} is outside of the class Plugin; it is never called"
+    for other, marked in classes_with_hooks(module):
+        if other not in getattr(definition, "__mro__", ()):
+            yield (
+                f"class {other.__name__} is neither the class Plugin nor a base of it; its hooks "
+                f"are never called: {', '.join(marked)}"
+            )
+
+
+def _defined_twice(scope: ast.Module | ast.ClassDef) -> Iterator[str]:
+    """Look only at unconditional definitions, as those in `if` and `try` are alternatives."""
+    marked_at: dict[str, int] = {}
+    for node in scope.body:
+        if isinstance(node, ast.ClassDef):
+            yield from _defined_twice(node)
+        elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+            if line := marked_at.pop(node.name, 0):
+                yield (
+                    f"{node.name} is defined twice, in lines {line} and {node.lineno}; the first "
+                    "one is never called"
+                )
+            if any("hookimpl" in ast.unparse(each) for each in node.decorator_list):
+                marked_at[node.name] = node.lineno
+
+
+def _sources_of_classes(definition: Definition, module: ModuleType) -> Iterator[str]:
+    """Yield the code of the other modules in a plugin's folder that define its class or a base."""
+    bases = (each for each in getattr(definition, "__mro__", ()) if _is_from(each, module))
+    for name in sorted({each.__module__ for each in bases} - {module.__name__}):
+        with suppress(OSError):  # there is only bytecode
+            yield inspect.getsource(sys.modules[name])
+
+
+def _is_marked(value: object) -> bool:
+    return inspect.isroutine(value) and hook_options(value) is not None
+
+
+def _is_from(value: object, module: ModuleType) -> bool:
+    """Whether a function or a class is defined in a module, or in one of its submodules."""
+    return f"{getattr(value, '__module__', '')}.".startswith(f"{module.__name__}.")

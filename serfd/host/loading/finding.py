@@ -1,0 +1,424 @@
+"""Finds plugins: files in directories, installed packages, and the plugins that come with serfd."""
+
+import inspect
+import os
+import stat
+import sys
+import traceback
+from collections.abc import Callable, Sequence
+from functools import cached_property
+from pathlib import Path
+from types import ModuleType
+from typing import TYPE_CHECKING, TypeAlias, TypeVar
+
+from msgspec import Struct, structs
+
+from serfd.config.load import OWN_TABLES
+from serfd.config.redaction import redacted
+from serfd.errors import ConfigError, UnavailableError
+from serfd.host.api.specs import HOOKS
+from serfd.host.interpreter import own_writes
+from serfd.host.interpreter.plugin_modules import Source, offer_to_workers
+from serfd.host.loading.checking import Definition, hook_options
+from serfd.host.loading.dead_hooks import classes_with_hooks
+from serfd.host.loading.drop_ins import INIT, PLUGIN_NAME, is_safe_name
+from serfd.host.loading.installed_packages import may_have_entry_points
+from serfd.host.loading.other_writers import other_writers
+from serfd.host.loading.plugin_folders import (
+    Stamp,
+    entries_of,
+    hash_of,
+    libraries_hash,
+    stamps_of,
+    version_of,
+)
+from serfd.installation import are_added_packages_outdated, install_command
+from serfd.text import nearest
+from serfd.user_files import is_litter, why_unreadable
+
+if TYPE_CHECKING:
+    from importlib.metadata import EntryPoint
+
+ENTRY_POINTS = "serfd.plugins"
+"""The entry point group in which installed packages offer plugins."""
+
+_SERVED_BY = {
+    "docker": "containers", "podman": "containers", "haproxy": "template", "nginx": "template",
+    "slack": "webhook", "alertmanager": "webhook", "consul": "http", "keepalived": "vip",
+    "cron": "runner",
+}  # fmt: skip
+"""For well-known programs, the bundled plugin that works with each or replaces it. It is suggested
+when the configuration names a plugin after the program."""
+_PACKAGE_OF = {
+    "yaml": "pyyaml", "dns": "dnspython", "dateutil": "python-dateutil", "jwt": "pyjwt",
+    "OpenSSL": "pyopenssl", "paho": "paho-mqtt", "bs4": "beautifulsoup4", "grpc": "grpcio",
+    "dotenv": "python-dotenv", "PIL": "pillow", "git": "gitpython", "serial": "pyserial",
+}  # fmt: skip
+"""The PyPI package of common modules whose package has another name, for hints on what to
+install."""
+
+_FILE = "__serfd_file__"
+"""The attribute in which the module of a plugin's folder has its `PluginFile`."""
+
+T = TypeVar("T")
+
+
+class UnsafeFile(ConfigError):
+    """A plugin file in `drop_in_dir` is refused, because other users could change it."""
+
+
+class PluginFile(Struct, frozen=True):
+    """A plugin's file, or the `__init__.py` of its folder, read but not run."""
+
+    name: str
+    """The plugin's name in the configuration; several plugins may use the same file."""
+    source: str
+    """The plugin's path and the place where it was found, such as `plugin_dirs`, as text for
+    logs."""
+    path: Path
+    """The plugin's `.py` file, or its folder if it has several modules."""
+    content: bytes
+    version: int = 0
+    """Changes when a user changes a module or a data file in the plugin's folder."""
+    code_version: int = 0
+    """Changes only with that folder's path and modules."""
+    ignored: tuple[str, ...] = ()
+    """The directories there that `version` leaves out, such as a virtual environment."""
+    roots: tuple[str, ...] = ()
+    """The real path of the plugin's folder, and of the target of each link in it."""
+    is_bundled: bool = False
+    """Whether the plugin comes with serfd."""
+    is_drop_in: bool = False
+    """Whether the plugin was found in `drop_in_dir`."""
+
+    @property
+    def file(self) -> Path:
+        """The file that defines the plugin."""
+        return self.path / INIT if self.path.is_dir() else self.path
+
+    @property
+    def digest(self) -> str:
+        """A hash of the plugin's path and files, comparable only within this process."""
+        # hash() instead of hashlib, which would load OpenSSL: 3 MB.
+        return f"{hash((self.path, self.content, self.version)) & 0xFFFFFFFFFFFFFFFF:016x}"
+
+    @property
+    def module_name(self) -> str:
+        """The plugin's name in `sys.modules`; it changes with the code, so versions never mix."""
+        return f"serfd_plugin_{self.path.stem.replace('-', '_')}_{self.digest[:16]}"
+
+    def with_libraries(self) -> "PluginFile":
+        """Return a copy whose version also changes with the modules in the `ignored` directories.
+
+        That is for a plugin with its own process, which unlike the daemon imports them again.
+        """
+        libraries = libraries_hash(self.ignored)
+        return structs.replace(self, version=hash((self.version, libraries))) if libraries else self
+
+    def imported_before(self) -> "PluginFile | None":
+        """Return the version in this process that differs from this one only in its data files."""
+        for name, module in list(sys.modules.items()):
+            other = vars(module).get(_FILE) if name.startswith("serfd_plugin_") else None
+            if other and other.code_version == self.code_version and other.version != self.version:
+                return structs.replace(self, version=other.version)
+        return None
+
+    def load(self) -> tuple[Definition, ModuleType]:
+        """Run the file unless it has run already; return what defines the plugin, and the module.
+
+        Raises ConfigError.
+        """
+        if not self.content.strip():
+            raise ConfigError(f"plugin {self.name!r}: {self.file} is empty")
+        loaded = sys.modules.get(self.module_name)
+        if loaded is not None:
+            return _definition(loaded, str(self.path)), loaded
+        module = ModuleType(self.module_name)
+        source = Source(str(self.file), self.content, str(self.path) if self.path.is_dir() else "")
+        # `typing` looks up names in annotations there, and pickle looks up classes.
+        sys.modules[self.module_name] = module
+        if not self.is_bundled:
+            offer_to_workers(self.module_name, source)
+            own_writes.watch(self.roots)
+        what = f"plugin {self.name!r} cannot be imported"
+        run = source.exec_cached if self.is_bundled else source.exec_module
+        run_plugin_code(lambda: run(module), what, self.path)
+        if self.roots and not self.is_bundled:
+            setattr(module, _FILE, self)
+        return _definition(module, str(self.path)), module
+
+
+class InstalledPlugin(Struct, frozen=True):
+    """An entry point of an installed package. Its code is imported once per process."""
+
+    name: str
+    entry_point: "EntryPoint"
+
+    digest = ""
+    module_name = ""
+    is_bundled = False
+    is_drop_in = False
+
+    @property
+    def source(self) -> str:
+        """The plugin's package, that package's version and the entry point, as text for logs."""
+        package = self.entry_point.dist
+        title = f"{package.name} {package.version}, " if package is not None else ""
+        return f"{title}{self.entry_point.value} (installed package)"
+
+    def load(self) -> tuple[Definition, None]:
+        """Import the package; return what defines the plugin. Raises ConfigError."""
+        found = run_plugin_code(
+            self.entry_point.load, f"plugin {self.name!r} cannot be imported", None
+        )
+        if isinstance(found, ModuleType):
+            found = _definition(found, self.source)
+        if not isinstance(found, type | ModuleType):
+            raise ConfigError(f"{self.source}: expected a class or a module, found {found!r}")
+        return found, None
+
+
+Found: TypeAlias = PluginFile | InstalledPlugin
+
+
+class Places:
+    """Finds plugins in `plugin_dirs`, `drop_in_dir`, installed packages and serfd's own folder."""
+
+    def __init__(self, plugin_dirs: Sequence[str], bundled: Path, drop_in_dir: str = "") -> None:
+        """Raise ConfigError unless all `plugin_dirs` exist; `bundled` holds serfd's own plugins."""
+        for text in plugin_dirs:
+            _check_directory(text)
+        self._folders = [Path(text) for text in plugin_dirs]
+        self._bundled = bundled
+        self._dropped = [Path(drop_in_dir)] if drop_in_dir else []
+
+    def find_dropped(self, name: str, file: str) -> PluginFile:
+        """Read the plugin `file` of `drop_in_dir`. Raises ConfigError."""
+        if not is_safe_name(name):
+            raise ConfigError(
+                f"rename the table {name!r}: serfd names files in state_dir after it, so it cannot "
+                "begin with '/', have '.' or '..' as a part, or have a control character"
+            )
+        [folder] = self._dropped
+        try:
+            path = _in_folder(folder, file)
+            if path is not None and path.exists() and (why := other_writers(path)):
+                raise UnsafeFile(f"plugin {name!r} is refused, because {why}")
+        except OSError as error:
+            raise _unreadable(name, folder / file, error) from None
+        if path is None:
+            raise ConfigError(f"plugin {name!r}: {folder / file}.py is not a regular file")
+        return structs.replace(_read(name, path, "drop_in_dir"), is_drop_in=True)
+
+    def is_bundled(self, file: str) -> bool:
+        """Whether a plugin of this name comes with serfd."""
+        return _in_folder(self._bundled, file) is not None
+
+    def find(self, name: str, file: str) -> Found:
+        """Find a plugin in `plugin_dirs`, then in installed packages, then among the bundled ones.
+
+        `name` is the plugin's name in the configuration; `file` is its name in those places,
+        without `.py`. Raises ConfigError.
+        """
+        for text in {name: None, file: None}:
+            if not PLUGIN_NAME.fullmatch(text):
+                raise ConfigError(
+                    f"[plugins.{name}]: {text!r} is not a plugin's name, expected letters, digits, "
+                    "'_' and '-'"
+                )
+        for folder in self._folders:
+            if (path := _in_folder(folder, file)) is not None:
+                return _read(name, path, "plugin_dirs")
+        installed = [each for each in self._entry_points if each.name == file]
+        if len(installed) > 1:
+            both = " and ".join(sorted(InstalledPlugin(name, each).source for each in installed))
+            raise ConfigError(f"plugin {file!r} is offered twice: by {both}")
+        for entry_point in installed:
+            return InstalledPlugin(name, entry_point)
+        if (path := _in_folder(self._bundled, file)) is not None:
+            return structs.replace(_read(name, path, "comes with serfd"), is_bundled=True)
+        where = [*map(str, self._dropped + self._folders), "installed packages", str(self._bundled)]
+        raise ConfigError(
+            f"plugin {file!r}, switched on by [plugins.{name}], was not found; looked in "
+            f"{', '.join(where)}{self._hint(file)}"
+        )
+
+    @cached_property
+    def _entry_points(self) -> "Sequence[EntryPoint]":
+        if not may_have_entry_points(ENTRY_POINTS):
+            return ()
+        from importlib.metadata import entry_points
+
+        return list(entry_points(group=ENTRY_POINTS))
+
+    def _hint(self, name: str) -> str:
+        """Return a hint, such as "did you mean", for the error that a plugin was not found."""
+        if name in OWN_TABLES:
+            return f"; did you mean [{name}], which is no plugin?"
+        near = _SERVED_BY.get(name.lower()) or nearest(name, self._names())
+        if near:
+            return f"; did you mean {near!r}?"
+        if self._dropped:
+            return "; if you have removed its file, remove the table too"
+        if self._folders:
+            return ""
+        return "; if it is a file, put it into drop_in_dir, or name its directory in plugin_dirs"
+
+    def _names(self) -> list[str]:
+        folders = (*self._dropped, *self._folders, self._bundled)
+        names = {path.stem for folder in folders for path in folder.glob("*.py")}
+        names |= {path.parent.name for folder in folders for path in folder.glob(f"*/{INIT}")}
+        names |= {entry_point.name for entry_point in self._entry_points}
+        return sorted(name for name in names if not is_litter(name))
+
+
+def _check_directory(path: str) -> None:
+    """Raise ConfigError unless an entry of `plugin_dirs` is a directory."""
+    problem = f"plugin_dirs: {path!r} is not a directory"
+    try:
+        mode = Path(path).stat().st_mode
+    except (OSError, ValueError) as error:
+        raise ConfigError(f"{problem}: {why_unreadable(error)}") from None
+    if not stat.S_ISDIR(mode):
+        raise ConfigError(problem)
+
+
+def run_plugin_code(call: Callable[[], T], what: str, path: Path | None) -> T:
+    """Return the result of `call`, which runs a plugin's code.
+
+    If it raises, raise ConfigError with the words `what`, the file, the line and the exception.
+    """
+    try:
+        return call()
+    except ConfigError as error:
+        # The message is written for the operator, who does not need the place in the code.
+        raise type(error)(f"{what}: {redacted(str(error))}") from error
+    # SystemExit: a file that calls sys.exit() must not end a running daemon at its reload.
+    except (Exception, SystemExit) as error:
+        frames = traceback.extract_tb(error.__traceback__)
+        own = [f for f in frames if path is None or Path(f.filename).is_relative_to(path)]
+        if isinstance(error, SyntaxError) and error.filename:
+            place = f"{error.filename}:{error.lineno}"
+        else:
+            place = f"{own[-1].filename}:{own[-1].lineno}" if own else "before its first line"
+        why = f"{type(error).__name__}: {redacted(str(error))}"
+        text = f"{what}: {place}: {why}{_next_step(error, path)}"
+        # Most errors can disappear by themselves, for example when a database is up again. Wrong
+        # syntax and missing packages cannot.
+        kind = ConfigError if isinstance(error, (SyntaxError, ImportError)) else UnavailableError
+        raise kind(text) from error
+
+
+def _next_step(error: BaseException, path: Path | None) -> str:
+    """Return advice if `error` means that the plugin at `path` lacks a module; otherwise ""."""
+    if not isinstance(error, ModuleNotFoundError) or not error.name:
+        return ""
+    module = error.name
+    if are_added_packages_outdated():
+        return "; serfd or Python was upgraded: type serfctl plugin rebuild"
+    if "." in module or module in sys.stdlib_module_names:
+        return ""  # its package is there, so the name is wrong or the version is
+    importer = Path(traceback.extract_tb(error.__traceback__)[-1].filename)
+
+    def has_module(folder: Path) -> bool:
+        """A file that imports its own name means a library, as `redis.py` does."""
+        found = _in_folder(folder, module)
+        return found is not None and found not in (path, importer)
+
+    if path is not None and path.is_dir() and has_module(path):
+        return f"; import a module of the plugin's folder with `from . import {module}`"
+    if path is not None and has_module(path.parent):
+        return (
+            f"; a plugin cannot import the files beside it: put both into a folder, the plugin as "
+            f"{INIT}, and write `from . import {module}`"
+        )
+    command = install_command(_PACKAGE_OF.get(module, module.replace("_", "-")))
+    return f"; install the package that has this module for serfd's Python, probably: {command}"
+
+
+def _in_folder(folder: Path, name: str) -> Path | None:
+    """Return the plugin's file `NAME.py` or its folder `NAME`, if there is one."""
+    if (path := folder / f"{name}.py").is_file():
+        return path
+    if (folder / name / INIT).is_file():
+        return folder / name
+    # A dangling link is found too, or another plugin of this name would run in its place.
+    links = (path, folder / name, folder / name / INIT)
+    return next((link for link in links if link.is_symlink() and not link.exists()), None)
+
+
+def _read(name: str, path: Path, origin: str) -> PluginFile:
+    source = f"{path} ({origin})"
+    try:
+        if not path.is_dir():
+            return PluginFile(name, source, path, _source(path))
+        content, (entries, ignored) = _source(path / INIT), entries_of(path)
+        roots = tuple(map(os.path.realpath, (path, *filter(os.path.islink, entries))))
+        files = [each for each in entries if not os.path.isdir(each)]
+        # A linked directory may have modules for others, whose faults are not the plugin's.
+        stamps = {
+            str(each): Stamp(hash(_source(each)))
+            for each in files
+            if each.suffix == ".py" and each.parent.resolve().is_relative_to(roots[0])
+        }
+        stamps |= stamps_of([each for each in files if str(each) not in stamps])
+        modules = {file: stamp for file, stamp in stamps.items() if file.endswith(".py")}
+        return PluginFile(
+            name,
+            source,
+            path,
+            content,
+            version=version_of(path, stamps),
+            code_version=hash((path, content, hash_of(modules))),
+            ignored=tuple(map(str, ignored)),
+            roots=roots,
+        )
+    except OSError as error:
+        raise _unreadable(name, path, error) from None
+
+
+def _unreadable(name: str, path: Path, error: OSError) -> ConfigError:
+    why = f"cannot read {error.filename or path}: {why_unreadable(error)}"
+    return ConfigError(f"plugin {name!r}: {why}")
+
+
+def _source(path: Path) -> bytes:
+    """Return the bytes of a plugin's source file; raise ConfigError if it is binary or UTF-16.
+
+    For such a file, Python itself would only complain of null bytes.
+    """
+    content = path.read_bytes()
+    if b"\0" in content[:4]:
+        raise ConfigError(f"{path} is binary or in UTF-16; save the file as UTF-8")
+    return content
+
+
+def _definition(module: ModuleType, source: str) -> Definition:
+    """Return the module's class `Plugin`; without one, the module itself if it has hooks."""
+    found = getattr(module, "Plugin", None)
+    if isinstance(found, type):
+        return found
+    if isinstance(found, ModuleType) and found is not module:  # as in the testing kit's stand-ins
+        return _definition(found, source)
+    if any(hook_options(each) is not None for each in vars(module).values()):
+        return module
+    raise ConfigError(
+        f"{source}: found neither functions marked with @hookimpl nor a class named Plugin"
+        f"{_missing(module)}"
+    )
+
+
+def _missing(module: ModuleType) -> str:
+    """Return a hint for a plugin file without hooks: a missing `@hookimpl`, or a misnamed class."""
+    own = {
+        name: value
+        for name, value in vars(module).items()
+        if getattr(value, "__module__", None) == module.__name__
+    }
+    for name, value in own.items():
+        if name in HOOKS and inspect.isroutine(value):
+            return f"; the function {name} has the name of a hook but no @hookimpl"
+    for marked, _ in classes_with_hooks(module):
+        return f"; the class {marked.__name__} must be named Plugin"
+    near = nearest("Plugin", [name for name, value in own.items() if isinstance(value, type)])
+    return f"; the class {near} must be named Plugin" if near else ""

@@ -1,0 +1,339 @@
+"""`HookCaller`: calls the hooks of one plugin, within time limits, and counts how they end.
+
+Whatever a hook raises ends here: as a `HookResult`, in the log and in the plugin's counters.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import NamedTuple, TypeVar
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.interfaces import IReactorTime
+from twisted.python.failure import Failure
+
+from serfd.agent.plugin_problems import stall_remedy
+from serfd.errors import ConfigError
+from serfd.host.api.plugin_ports import PluginPorts
+from serfd.host.hook_calls import DONE, HookCall, HookResult, Outcome, Tally, postponement
+from serfd.host.interpreter.attribution import Owner
+from serfd.host.interpreter.guest_loop import GuestLoop
+from serfd.host.interpreter.plugin_tasks import PluginTasks
+from serfd.host.interpreter.watchdog import BLOCKING_MAX, Interrupted, Watchdog
+from serfd.host.loading.building import LoadedPlugin
+from serfd.http.messages import HttpAnswer
+from serfd.limits import LimitedLog
+from serfd.net.ports import Opener
+from serfd.net.threads import CURRENT_POOL, pool_of
+
+T = TypeVar("T")
+
+# Not even sys.exit() in a plugin may end the daemon.
+_ERRORS = (Exception, SystemExit, Interrupted, asyncio.CancelledError, BaseExceptionGroup)
+
+log = logging.getLogger("serfd.hooks.hook_caller")
+
+
+class Runtime(NamedTuple):
+    """What the plugins of one process share."""
+
+    clock: IReactorTime
+    loop: GuestLoop
+    opener: Opener
+    watchdog: Watchdog | None
+    """The watchdog of the daemon; None in a plugin's own process, which the plugin may block."""
+
+
+class HookCaller:
+    """Calls the hooks of a plugin in this process, and its functions that run like hooks."""
+
+    def __init__(
+        self, plugin: LoadedPlugin, runtime: Runtime, tally: Tally, changed: Callable[[], None]
+    ) -> None:
+        """`changed` is called when a function that runs like a hook has paused or ended."""
+        self.name = plugin.name
+        self._pool = pool_of(plugin.name)
+        self._hooks = plugin.hooks
+        self._stall_advice = "set own_process = true, or use agent.in_thread()"
+        if plugin.is_bundled:
+            self._stall_advice = stall_remedy(plugin.name, is_bundled=True)
+        self._agent = plugin.agent
+        self._threads = plugin.agent._threads
+        self._settings = plugin.settings
+        self.clock = runtime.clock
+        self._watchdog = runtime.watchdog
+        self._is_measuring = False
+        self._tally = tally
+        self._changed = changed
+        self._under_way: dict[Deferred[HookResult], Callable[[], None]] = {}
+        """The results that are still to come, each with a function that ends its call."""
+        self._limited_log = LimitedLog(log)
+        self._tasks = PluginTasks(runtime.loop, self._pool, self._step, self._callback_failed)
+        self._ports = PluginPorts(plugin.name, runtime.opener, self._port_step, self.clock)
+        plugin.agent.use_ports(self._ports)
+        plugin.agent.as_task = self._as_task
+        runtime.loop.authors.add(self, plugin.module_name)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a call is under way."""
+        return bool(self._under_way)
+
+    def begin(self, call: HookCall, limit: float) -> HookResult | Deferred[HookResult]:
+        """Call a hook. If it has not ended yet, the result comes within `limit` seconds."""
+        implementation = self._hooks.get(call.hook)
+        if implementation is None:
+            return DONE
+        known = {"agent": self._agent, "settings": self._settings, **call.arguments}
+        arguments = {name: known[name] for name in implementation.arguments}
+        return self._begin(call, limit, partial(implementation.function, **arguments))
+
+    def take_settings(self, plugin: LoadedPlugin) -> None:
+        """Pass these new settings to all hooks from now on."""
+        self._settings = plugin.settings
+
+    def serve(self, *, runs: bool) -> None:
+        """Start or stop the plugin's timers and subscriptions."""
+        self._agent.serve(self if runs else None)
+
+    def read_certificates(self) -> None:
+        """Use certificates that were renewed, for new connections to the plugin's ports."""
+        try:
+            self._ports.read_certificates()
+        except ConfigError as error:
+            log.error("plugin %s: keeps its old certificates: %s", self.name, error)
+
+    def cancel_all(self) -> None:
+        """End the calls under way as if their time was up."""
+        while self._under_way:  # the end of one call may be that of another
+            next(iter(self._under_way.values()))()
+
+    def release(self, limit: float, *, for_good: bool) -> Deferred[None]:
+        """End the plugin's tasks within `limit` seconds, and close its ports.
+
+        `for_good` is true if the plugin has stopped, and false if its start has failed.
+        """
+
+        def ended(_: None) -> Deferred[None]:
+            self._tasks.has_stopped |= for_good
+            return closed
+
+        if for_good:
+            self._agent.end_answers()
+        closed = self._ports.close(keep=for_good)
+        return self._tasks.cancel(limit).addCallback(ended)
+
+    # For the plugin's agent.
+
+    def call(self, function: Callable[[], object]) -> "Deferred[object]":
+        """Call a function of the plugin like a hook; fires with its `Outcome`."""
+        call = HookCall(getattr(function, "__name__", repr(function)), about="()")
+        result = self._begin(call, self._agent.hook_timeout, function)
+        self._changed()
+        if not isinstance(result, Deferred):
+            return succeed(result.outcome)
+
+        def ended(result: HookResult) -> object:
+            self._changed()
+            return result.outcome
+
+        return result.addCallback(ended)
+
+    def failed(self, why: str) -> None:
+        """Count an error that no hook has raised, and keep it as the last one."""
+        self._tally.failed(why)
+
+    def judge_function(self, number: int, *, is_failing: bool) -> None:
+        """Note that a repeated function keeps failing, or no longer does."""
+        self._tally.judge_function(number, is_failing=is_failing)
+
+    def _as_task(self, awaitable: Awaitable[T]) -> "Deferred[T]":
+        name = getattr(awaitable, "__qualname__", "a task")
+        return self._tasks.start(awaitable, HookCall(name, about="()"))
+
+    # For code of the plugin that no hook has called: see `Author`.
+
+    @property
+    def time_max(self) -> float:
+        """Seconds for which the plugin's code may block."""
+        return self._agent.hook_timeout
+
+    def owner(self, call: HookCall) -> Owner:
+        """Return an owner for the tasks and callbacks that this code creates."""
+        return self._tasks.owner(call)
+
+    def blocked(self, call: HookCall, seconds: float, place: str, *, was_interrupted: bool) -> None:
+        """Count the time of a step, and log it if it stalled the daemon; `place` is its stack."""
+        self._tally.seconds += seconds
+        if was_interrupted:
+            self._tally.failed(f"{call} blocked the daemon for {seconds:.1f} s", timed_out=True)
+        if seconds > BLOCKING_MAX:
+            self._tally.stalls += 1
+            self._tally.stalled_hook, self._tally.stalled_at = call.hook, self.clock.seconds()
+            log.warning(
+                "plugin %s: %s blocked the daemon for %d ms; %s%s",
+                self.name, call, seconds * 1000, self._stall_advice,
+                ". It was here:" if place else "", extra={"details": place},
+            )  # fmt: skip
+
+    # The steps.
+
+    def _port_step(self, call: HookCall, function: Callable[..., object], *args: object) -> bool:
+        self._tally.called()
+        return self._step(call, function, *args)
+
+    def _step(self, call: HookCall, function: Callable[..., object], *args: object) -> bool:
+        """Run a callback of a port or of asyncio; return whether it succeeded."""
+        try:
+            self._measured(call, function, *args)
+        except _ERRORS as error:
+            self._callback_failed(call, error)
+            return False
+        return True
+
+    def _callback_failed(self, call: HookCall, error: BaseException) -> None:
+        """Count a callback's error, and log it at a limited rate, since any client can cause it."""
+        self._count(call, error)
+        self._limited_log(
+            logging.ERROR, call.hook, self.clock.seconds(),
+            "plugin %s: %s failed", self.name, call, exc_info=error,
+        )  # fmt: skip
+
+    def _begin(
+        self, call: HookCall, limit: float, function: Callable[[], object]
+    ) -> HookResult | Deferred[HookResult]:
+        self._tally.called()
+        first_thread = self._threads.begun
+        outer_pool = CURRENT_POOL.set(self._pool)  # tasks inherit it
+        try:
+            result = self._measured(call, function)
+            if result is None or not isinstance(result, Awaitable):
+                return _done(call, result)
+        except _ERRORS as error:
+            return self._raised(call, error)
+        else:
+            return self._wait_for(result, call, limit, first_thread)
+        finally:
+            CURRENT_POOL.reset(outer_pool)
+
+    def _wait_for(
+        self, awaitable: Awaitable[object], call: HookCall, limit: float, first_thread: int
+    ) -> Deferred[HookResult]:
+        """Run the awaitable to its end, or until `limit` seconds are over.
+
+        Then the result is `TIMED_OUT` immediately and the awaitable is cancelled; whatever it does
+        after that has no effect on the result. `first_thread` numbers the call's first `in_thread`.
+        """
+
+        def abandon(_: object) -> None:
+            """End the call, because its result was cancelled."""
+            finish(HookResult(Outcome.FAILED))
+            running.cancel()
+
+        result: Deferred[HookResult] = Deferred(abandon)
+
+        def finish(ended: HookResult) -> None:
+            if result.called:
+                return
+            del self._under_way[result]
+            if timer.active():
+                timer.cancel()
+            if ended is not DONE and "members" in call.arguments:
+                self._threads.outlive_hook(first_thread)
+            result.callback(ended)
+
+        def time_out() -> None:
+            self._tally.failed(f"{call} did not finish in time", timed_out=True)
+            log.error("plugin %s: %s did not finish in time; cancelling it", self.name, call)
+            # The result comes first, so that a hook which resists cancelling delays nothing.
+            finish(HookResult(Outcome.TIMED_OUT))
+            running.cancel()
+
+        def not_cancelled(failure: Failure) -> None:
+            log.error(
+                "plugin %s: cancelling %s failed", self.name, call, extra={"details": failure}
+            )
+
+        self._under_way[result] = time_out
+        timer = self.clock.callLater(limit, time_out)
+        running = self._tasks.start(self._ended(awaitable, call, result), call)
+        _ = running.addCallbacks(finish, not_cancelled)
+        return result
+
+    async def _ended(
+        self, awaitable: Awaitable[object], call: HookCall, result: Deferred[HookResult]
+    ) -> HookResult:
+        """Await a hook's end. An exception after its `result` has fired is not counted."""
+        try:
+            return _done(call, await awaitable)
+        except _ERRORS as error:
+            if result.called:
+                log.debug("plugin %s: %s has ended", self.name, call, exc_info=True)
+                return HookResult(Outcome.FAILED)
+            return self._raised(call, error)
+
+    def _raised(self, call: HookCall, error: BaseException) -> HookResult:
+        if (postponed := postponement(call, error)) is not None:
+            return postponed
+        self._count(call, error)
+        log.error("plugin %s: %s failed", self.name, call, exc_info=error)
+        return HookResult(Outcome.FAILED)
+
+    def _count(self, call: HookCall, error: BaseException) -> None:
+        if isinstance(error, RuntimeError) and "no running event loop" in str(error):
+            error.add_note("asyncio runs in hooks that are defined with async def")
+        notes = "".join(f"; {note}" for note in getattr(error, "__notes__", ()))
+        self._tally.failed(
+            f"{call}: {type(error).__name__}: {error}{notes}",
+            timed_out=isinstance(error, Interrupted),
+        )
+
+    def _measured(self, call: HookCall, function: Callable[..., object], *args: object) -> object:
+        """Run a step and count its time; log it if it stalled the daemon."""
+        if self._watchdog is None or self._is_measuring:
+            return function(*args)
+        self._is_measuring = True
+        step = self._watchdog.begin(self.name, call, self._agent.hook_timeout)
+        step.advice = self._stall_advice
+        try:
+            return function(*args)
+        finally:
+            self._is_measuring = False
+            # An interruption is counted where its exception arrives.
+            self.blocked(call, self._watchdog.end(step), step.place, was_interrupted=False)
+
+
+def _done(call: HookCall, returned: object) -> HookResult:
+    match call.hook:
+        case "query":
+            return HookResult(Outcome.DONE, _answer(returned))
+        case "http_request":
+            return HookResult(Outcome.DONE, _http_answer(returned))
+        case _:
+            return DONE
+
+
+def _answer(returned: object) -> bytes | None:
+    """Return what the hook `query` returned, as it is sent.
+
+    Raises TypeError for other types, and ValueError for a string that is not valid Unicode.
+    """
+    match returned:
+        case None | bytes():
+            return returned
+        case str():
+            # Strings from the network may hold bytes that were not UTF-8.
+            return returned.encode("utf-8", "surrogateescape")
+        case _:
+            kind = type(returned).__name__
+            raise TypeError(f"query returned a {kind}, expected bytes, str or None")
+
+
+def _http_answer(returned: object) -> object:
+    """Check what the hook `http_request` returned. Raises TypeError for other types."""
+    if returned is None or isinstance(returned, HttpAnswer):
+        return returned
+    raise TypeError(
+        f"http_request returned a {type(returned).__name__}, expected HttpAnswer or None"
+    )

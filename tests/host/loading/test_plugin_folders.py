@@ -1,0 +1,282 @@
+"""Which changes in a plugin's folder a reload applies."""
+
+import os
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from serfd.host import loader
+from serfd.host.interpreter import own_writes
+from serfd.host.loading import plugin_folders
+from tests.host.hosting import start, turns
+
+CODE = """
+import logging, os, sqlite3, tempfile
+from pathlib import Path
+HERE = Path(__file__).parent
+@hookimpl
+def user_event(event): exec(event.payload.decode())
+"""
+
+
+def write(path, text="new"):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text)
+
+
+@pytest.fixture
+def folder(plugins):
+    (folder := plugins.own / "a").mkdir()
+    plugins.write_module("__init__", CODE, to=folder)
+    write(folder / "body.txt", "old")
+    return folder
+
+
+def is_replaced(plugins, held):
+    [new] = plugins.load("a", held=held)
+    assert (new.module is held[0].module) == (new is held[0])
+    return new is not held[0]
+
+
+@pytest.mark.parametrize("name", ["body.txt", "new.txt", ".env", "deep/er/x.json", "deep/x.py"])
+def test_a_changed_or_new_file_replaces_the_plugin(plugins, folder, name):
+    held = plugins.load("a")
+    write(folder / name)
+    assert is_replaced(plugins, held)
+
+
+def test_a_removed_file_replaces_the_plugin_and_a_touched_one_does_not(plugins, folder):
+    held = plugins.load("a")
+    os.utime(folder / "body.txt", (1, 1))
+    assert not is_replaced(plugins, held)
+    (folder / "body.txt").unlink()
+    assert is_replaced(plugins, held)
+
+
+@pytest.mark.parametrize("changed", ["file.txt", "lib/words.py", "lib/words.txt"])
+def test_changes_are_seen_through_links(plugins, folder, tmp_path, changed):
+    for name in ("file.txt", "lib/words.py", "lib/words.txt"):
+        write(tmp_path / name, "old")
+    for name in ("file.txt", "lib"):
+        (folder / name).symlink_to(tmp_path / name)
+    (tmp_path / "lib/circle").symlink_to(folder)
+    (tmp_path / "lib/dangling.py").symlink_to("gone")
+    os.mkfifo(folder / "pipe")
+    held = plugins.load("a")
+    assert not is_replaced(plugins, held)
+    write(tmp_path / changed)
+    assert is_replaced(plugins, held)
+
+
+def test_caches_environments_and_leftovers_of_editors_are_no_changes(plugins, folder):
+    write(folder / "env/pyvenv.cfg")
+    write(folder / "cache/CACHEDIR.TAG")
+    held = plugins.load("a")
+    for name in [
+        "env/lib/x.py",
+        "cache/x",
+        "__pycache__/x",
+        ".git/index",
+        "body.txt~",
+        ".body.txt.swp",
+    ]:
+        write(folder / name)
+    write(folder / "venv/pyvenv.cfg")
+    assert not is_replaced(plugins, held)
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "(HERE / 'body.txt').write_text('own')",
+        "(HERE / 'body.txt').unlink()",
+        "(HERE / 'out').mkdir(); (HERE / 'out/x').touch()",
+        "fd, path = tempfile.mkstemp(dir=HERE); os.close(fd); os.replace(path, HERE / 'body.txt')",
+        "db = sqlite3.connect(HERE / 'x.db'); db.execute('create table t (x)'); db.close()",
+    ],
+)
+def test_what_the_plugin_writes_is_no_change(plugins, folder, host, agent, clock, code):
+    held, _ = start(host, plugins, "a")
+    agent.user_event_happens(payload=code.encode())
+    turns(clock)
+    assert host.stats()[0].last_error == ""
+    assert not is_replaced(plugins, held)
+    write(folder / "other.txt")
+    assert is_replaced(plugins, held)
+
+
+def test_many_temporary_files_displace_no_file_that_is_still_written(
+    plugins, folder, host, agent, clock, monkeypatch
+):
+    monkeypatch.setattr(own_writes, "WRITTEN_MAX", 10)
+    held, _ = start(host, plugins, "a")
+    code = (
+        "(HERE / 'log').touch()\nfor _ in range(30): tempfile.NamedTemporaryFile(dir=HERE).close()"
+    )
+    agent.user_event_happens(payload=code.encode())
+    turns(clock)
+    assert (folder / "log").exists()
+    assert len(own_writes._written) <= 10
+    assert not is_replaced(plugins, held)
+
+
+def test_an_edit_that_keeps_a_modules_size_and_time_is_applied(plugins, folder, monkeypatch):
+    monkeypatch.setattr(sys, "dont_write_bytecode", False)
+    plugins.write_module("__init__", f"from .words import WORD{CODE}", to=folder)
+    for word in ("one", "two"):
+        write(folder / "words.py", f"WORD = {word!r}")
+        os.utime(folder / "words.py", (1, 1))
+        assert word == plugins.load("a")[0].module.WORD
+
+
+def test_a_changed_module_that_was_imported_by_its_absolute_name_causes_a_warning(
+    plugins, folder, monkeypatch
+):
+    monkeypatch.syspath_prepend(folder)
+    write(folder / "absolute_words.py", "WORD = 'old'")
+    plugins.write_module("__init__", f"import absolute_words{CODE}", to=folder)
+    assert plugins.load("a")[0].warnings == []
+    write(folder / "absolute_words.py", "WORD = 'newer'")
+    [warning] = plugins.load("a")[0].warnings
+    assert warning.startswith("the module absolute_words has changed, but keeps its old code")
+    assert sys.modules.pop("absolute_words").WORD == "old"
+
+
+def test_a_large_file_counts_by_its_time_and_a_large_folder_is_logged(
+    plugins, folder, monkeypatch, caplog
+):
+    monkeypatch.setattr(plugin_folders, "COMPARED_SIZE_MAX", 2)
+    monkeypatch.setattr(plugin_folders, "ENTRIES_MAX", 2)
+    write(folder / "late.txt")
+    held = plugins.load("a")
+    assert f"a reload misses changes of {folder}/late.txt" in caplog.text
+    os.utime(folder / "body.txt", (1, 1))
+    assert is_replaced(plugins, held)
+
+
+def test_a_folder_imports_its_modules_and_reads_its_files_as_a_package_does(plugins, folder):
+    write(folder / "words.py", "WORD = 'hello'")
+    code = "from importlib.resources import files\nfrom .words import WORD\n"
+    code += "BODY = files(__package__).joinpath('body.txt').read_text()\n"
+    plugins.write_module("__init__", code + CODE, to=folder)
+    [loaded] = plugins.load("a")
+    assert (loaded.module.WORD, loaded.module.BODY) == ("hello", "old")
+
+
+def test_only_the_first_files_of_a_large_folder_are_read(plugins, folder, tmp_path, monkeypatch):
+    monkeypatch.setattr(plugin_folders, "COMPARED_TOTAL_MAX", 25)
+    for number in range(50):
+        write(tmp_path / f"media/{number:02}.bin", "ten bytes.")
+    (folder / "media").symlink_to(tmp_path / "media")
+    opened, open_file = [], Path.open
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "open", lambda *a, **k: opened.append(a[0].name) or open_file(*a, **k))
+        held = plugins.load("a")
+    assert [name for name in opened if name.endswith(".bin")] == ["00.bin", "01.bin"]
+    os.utime(folder / "body.txt", (1, 1))
+    assert not is_replaced(plugins, held)
+    write(tmp_path / "media/49.bin")
+    assert is_replaced(plugins, held)
+
+
+def test_own_output_that_displaces_other_files_from_being_read_is_no_change(
+    plugins, folder, host, agent, clock, monkeypatch
+):
+    monkeypatch.setattr(plugin_folders, "COMPARED_TOTAL_MAX", 10)
+    held, _ = start(host, plugins, "a")
+    agent.user_event_happens(payload=b"(HERE / 'audit.log').write_text('ten bytes.')")
+    turns(clock)
+    assert (folder / "audit.log").exists()
+    assert not is_replaced(plugins, held)
+
+
+@pytest.mark.parametrize("name", ["env/lib/x.py", ".venv/lib/x.so", ".deps/x.py"])
+def test_an_upgraded_library_replaces_a_plugin_that_has_its_own_process(plugins, folder, name):
+    def load(held=()):
+        return plugins.load(held=held, a={"own_process": True})
+
+    write(folder / "env/pyvenv.cfg")
+    write(folder / name, "old")
+    held = load()
+    for other in ("env/lib/__pycache__/x.pyc", "env/pip.log", ".git/index"):
+        write(folder / other)
+    assert load(held) == held
+    write(folder / name, "upgraded")
+    assert load(held) != held
+
+
+def test_a_module_that_the_plugin_has_generated_is_no_upgraded_library(plugins, folder):
+    held = plugins.load(a={"own_process": True})
+    write(folder / ".templates/page.py", "compiled")
+    own_writes.record(str((folder / ".templates/page.py").resolve()))
+    assert plugins.load(held=held, a={"own_process": True}) == held
+
+
+ONCE = """
+import registry
+def register(place):
+    assert place != registry.place or not registry.is_taken, "a duplicate"
+    registry.is_taken |= place == registry.place
+register("import")
+class Plugin:
+    class Settings(Struct): level: int = 0
+    def __init__(self): register("__init__")
+"""
+RELOAD_HOOK = "    @hookimpl\n    def reload(self): registry.reloads += 1\n"
+KEPT = "it has not been loaded again, although data files in its folder have changed: "
+
+
+@pytest.fixture(params=["import", "__init__"])
+def registry(request, plugins, folder, monkeypatch):
+    """A library that refuses a second registration, which a new process would therefore accept."""
+
+    async def loads_in_new_process(self, error, *_):
+        return "a duplicate" in str(error)
+
+    registry = SimpleNamespace(place=request.param, is_taken=False, reloads=0)
+    monkeypatch.setitem(sys.modules, "registry", registry)
+    monkeypatch.setattr(loader._Loader, "_loads_in_new_process", loads_in_new_process)
+    plugins.write_module("__init__", ONCE + RELOAD_HOOK, to=folder)
+    return registry
+
+
+def test_a_plugin_that_loads_only_once_stays_when_its_program_has_written_a_file(
+    plugins, folder, registry, host, clock
+):
+    def reload(level):
+        _ = host.reload(plugins.load(held=host.kept(), a={"level": level}))
+        turns(clock)
+        [change] = host.last_reload
+        return change.change, [text.startswith(KEPT) for text in change.warnings], registry.reloads
+
+    [first], _ = start(host, plugins, a={"level": 0})
+    turns(clock)
+    write(folder / "audit.log")
+    assert reload(0) == reload(0) == ("unchanged", [True], 0)
+    (folder / "audit.log").unlink()
+    assert reload(0) == ("unchanged", [], 0)
+    write(folder / "audit.log")
+    assert reload(1) == ("reconfigured", [True], 1)
+    assert reload(1) == ("unchanged", [True], 1)
+    assert [name for name in sys.modules if "serfd_plugin_a_" in name] == [first.module_name]
+
+
+def test_such_a_plugin_gets_new_settings_as_if_no_file_had_changed(plugins, folder, registry):
+    plugins.write_module("__init__", ONCE, to=folder)
+    held = plugins.load("a")
+    write(folder / "audit.log")
+    if registry.place == "__init__":
+        assert "set own_process = true" in plugins.error(held=held, a={"level": 1})
+    else:
+        [new] = plugins.load(held=held, a={"level": 1})
+        assert (new.settings.level, new.module) == (1, held[0].module)
+
+
+@pytest.mark.parametrize("name", ["__init__.py", "words.py"])
+def test_such_a_plugin_refuses_the_reload_if_its_code_has_changed(plugins, folder, registry, name):
+    held = plugins.load("a")
+    with (folder / name).open("a") as file:
+        file.write("# edited")
+    assert "set own_process = true" in plugins.error("a", held=held)
