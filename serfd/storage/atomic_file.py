@@ -72,9 +72,9 @@ def create(beside: str, mode: int, *, instead_of: str = "") -> int | None:
         if error.errno not in _CANNOT_CREATE or not os.path.exists(instead_of):
             raise
         return None
-    if _state_dirs and instead_of:
-        _keep_owner(fd, instead_of)
     os.fchmod(fd, mode)  # whatever the umask
+    if _state_dirs and instead_of:  # last: another user's file takes a mode only with CAP_FOWNER
+        _keep_owner(fd, instead_of)
     return fd
 
 

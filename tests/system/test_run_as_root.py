@@ -62,3 +62,16 @@ def test_a_service_that_cannot_open_roots_new_file_names_the_chown(state):
     )
     assert "failed to open snapshot" in done.stderr
     assert done.stderr.endswith(f"as root, type chown -R nobody {state}/snapshot\n")
+
+
+def test_root_without_cap_fowner_replaces_another_users_file(state):
+    """A container's root often has only a few capabilities, among them CAP_CHOWN."""
+    (kept := state / "kept").touch()
+    os.chown(kept, NOBODY, NOBODY)
+    source = (
+        "from serfd.storage.atomic_file import keep_owners_in, write_atomically\n"
+        f"keep_owners_in('{state}'), write_atomically('{kept}', b'new')"
+    )
+    command = ["setpriv", "--bounding-set=-fowner", sys.executable, "-c", source]
+    subprocess.run(command, check=True, timeout=LIMIT)
+    assert (kept.read_bytes(), kept.stat().st_uid) == (b"new", NOBODY)
