@@ -197,6 +197,8 @@ BATCH = _Batch()
 class _Raw(RawIOBase):
     """A descriptor as a file, whose bytes go into a queue."""
 
+    mode = "wb"
+
     def __init__(self, descriptor: int, queue: OutputQueue) -> None:
         self._descriptor = descriptor
         self._queue = queue
@@ -223,12 +225,7 @@ def install() -> None:
     err = out if os.path.sameopenfile(1, 2) else OutputQueue(2)
     _queues[:] = {out, err}
     _streams[:] = (
-        TextIOWrapper(
-            raw,  # type: ignore[type-var]
-            encoding="utf-8",
-            errors="backslashreplace",
-            write_through=True,
-        )
+        TextIOWrapper(raw, encoding="utf-8", errors="backslashreplace", write_through=True)
         for raw in (_Raw(1, out), _Raw(2, err))
     )
     for stream in _streams:

@@ -93,9 +93,9 @@ from serfd.hooks import hookimpl
 
 @hookimpl
 def start():
-    mode = sys.stdout.mode
+    modes = sys.stdout.mode, sys.stdout.buffer.mode
     sys.stdout = io.TextIOWrapper(sys.stdout.buffer, encoding="utf-8")
-    print("streams:", sys.stdout.name, sys.stderr.name, mode, flush=True)
+    print("streams:", sys.stdout.name, sys.stderr.name, *modes, flush=True)
 """)
     config = {"plugin_dirs": [str(tmp_path)], "plugins": {"talk": {"own_process": True}}}
-    agents.start("serfd", "n1", config=config).wait_for_log("streams: <stdout> <stderr> w")
+    agents.start("serfd", "n1", config=config).wait_for_log("streams: <stdout> <stderr> w wb")
