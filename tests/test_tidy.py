@@ -219,6 +219,21 @@ def test_the_map_names_only_files_classes_and_methods_that_exist() -> None:
     assert found > 100
 
 
+def test_the_map_gives_the_path_of_a_class_whose_name_another_class_has_too() -> None:
+    page = (ROOT / "ARCHITECTURE.md").read_text(encoding="utf-8")
+    homes = defaultdict(list)
+    for path in *(ROOT / "serfd").rglob("*.py"), *(ROOT / "plugins").rglob("*.py"):
+        for kind in re.findall(r"^class (\w+)", path.read_text(encoding="utf-8"), re.MULTILINE):
+            homes[kind].append(f"`{path.relative_to(ROOT)}`".replace("`serfd/", "`"))
+    ambiguous = [
+        kind
+        for passage in re.split(r"\n\n|\n(?=\|)", page)  # a paragraph, or a row of a table
+        for kind in re.findall(r"`([A-Z]\w+)[`.]", passage)
+        if len(homes[kind]) > 1 and not any(home in passage for home in homes[kind])
+    ]
+    assert ambiguous == []
+
+
 def test_every_guarantee_names_a_test_that_exists() -> None:
     page = (ROOT / "docs/concepts/guarantees.md").read_text(encoding="utf-8")
     table = tomllib.loads((ROOT / "tests/guarantees.toml").read_text(encoding="utf-8"))
