@@ -286,8 +286,10 @@ def test_the_bundled_template_ends_an_idle_connection_before_a_drain_can_end(tmp
         until("HAProxy answers", is_served)
         assert select.select([connection.sock], [], [], 10 * DRAIN_DELAY)[0], "it stays open"
         assert connection.sock.recv(1) == b""
-    seconds = re.search(r"timeout http-keep-alive (\d+)s", balancer.target.read_text())[1]
-    assert int(seconds) < DRAIN_DELAY
+    number, unit = re.search(r"http-keep-alive (\d+)(m?s)", balancer.target.read_text()).groups()
+    seconds = int(number) / (1000 if unit == "ms" else 1)
+    assert seconds < DRAIN_DELAY
+    assert seconds % 1, "a client that pauses for whole seconds would send just as it is closed"
 
 
 def test_no_two_sections_have_one_name_which_haproxy_refuses_since_3_3(site):
