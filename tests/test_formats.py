@@ -175,7 +175,9 @@ def test_an_unknown_key_of_a_heartbeat_is_named_and_costs_nothing(serf_cluster, 
 def test_further_elements_of_a_ballot_or_vote_are_named(monkeypatch, what, reader, further):
     def encode_as_a_later_release(*message):
         content = encode(*message)
-        return content[:2] + msgpack.packb([*msgpack.unpackb(content[2:]), *range(further)])
+        omitted = [False] if what == "vote" else []  # `has_lost_mark` is sent only if it is true
+        elements = [*msgpack.unpackb(content[2:]), *omitted, *range(further)]
+        return content[:2] + msgpack.packb(elements)
 
     encode, heard, cluster = getattr(votes, f"encode_{what}"), [], make(2, 1)
     monkeypatch.setattr(votes, f"encode_{what}", encode_as_a_later_release)

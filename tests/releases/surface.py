@@ -66,7 +66,7 @@ def names():
     for kind, home in homes.items() if find_spec("serfd.permissions") else ():
         for name in re.findall(rf"^#+ {kind}\.(\w+)", reference, re.M):
             yield from described(f"{kind}.{name}", getattr(wherever(kind, home), name))
-    for hook, passed in wherever("HOOKS", "host.specs", "hooks.specs").items():
+    for hook, passed in wherever("HOOKS", "host.api.specs", "host.specs", "hooks.specs").items():
         yield f"hook {hook}", *passed
 
 
