@@ -46,7 +46,6 @@ _setattr = pytest.MonkeyPatch.setattr
 
 def pytest_configure():
     check_product()
-    builtins.__import__ = lenient_import
     pytest.MonkeyPatch.setattr = lenient_setattr
     keep_renamed_attributes()
 
@@ -220,3 +219,7 @@ def sources(package):
         )
         for path in sorted((TODAY / package).rglob("*.py"))
     }
+
+
+# At once, because pytest imports the conftest of a file on its command line before any hook.
+builtins.__import__ = lenient_import
