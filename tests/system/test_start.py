@@ -220,7 +220,8 @@ def test_a_daemon_imports_what_runs_plugins_only_with_its_first_plugin(agents, t
     agent = agents.start("serfd", "n1", f"--drop-in-dir={folder}", env=env)
     with Connection(agent.rpc_addr) as client:
         client.call("reload")
-        assert imported() == {"serfd.host.loading.drop_ins", "serfd.host.loading.secret_names"}
+        loading = "serfd.host.loading"
+        assert imported() == {loading, f"{loading}.drop_ins", f"{loading}.secret_names"}
         (folder / "box.py").write_text(PROVIDER)
         client.call("reload")
         assert "pluggy" in imported()
