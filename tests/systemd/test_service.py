@@ -126,7 +126,7 @@ def test_a_reload_whose_check_times_out_is_a_problem(one: Machine) -> None:
 
 
 def test_a_reload_is_checked_although_secrets_come_from_credentials(one: Machine) -> None:
-    unit, keys, restart = blocks("start/systemd.md")[1:]
+    unit, keys, restart = blocks("start/systemd.md")[-3:]
     assert "LoadCredential" in unit.text
     rpc = "LoadCredential=rpc.toml:/etc/credstore/rpc.toml"
     one.configure("", unit=f"[Service]\n{rpc}\n")

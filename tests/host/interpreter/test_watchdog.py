@@ -15,6 +15,7 @@ from serfd.errors import UnavailableError
 from serfd.host.hook_calls import HookCall
 from serfd.host.host import PluginHost
 from serfd.host.interpreter.attribution import Authors
+from serfd.host.interpreter.off_cpu import OffCpu
 from serfd.host.interpreter.watchdog import Watchdog
 from serfd.host.loader import load
 from tests.host.hosting import start, stats, turns
@@ -131,7 +132,11 @@ def test_a_step_that_does_not_end_is_reported_repeatedly(caplog) -> None:
     "block",
     ["pass", "time.sleep(60)", "serfd_code(self.agent.seen)", "asyncio.run(asyncio.sleep(60))"],
 )
-def test_a_hook_that_blocks_is_interrupted_but_not_in_serfd(agent, clock, plugins, define, block):
+def test_a_hook_that_blocks_is_interrupted_but_not_in_serfd(
+    agent, clock, plugins, monkeypatch, define, block
+):
+    # The timeout is only 10 ms longer than a stall, so any wait for a CPU would excuse the hook.
+    monkeypatch.setattr(OffCpu, "seconds_since", lambda *_: 0.0)
     source = f"""
     @hookimpl
     {define} user_event(self):
