@@ -314,7 +314,7 @@ test-deb: deb .venv/dev  ## install, upgrade and purge the package in a booted S
 		$(BIN)/pytest tests/systemd/test_readme.py -k takes_over)
 
 test-site: deb .venv/dev  ## follow whole-site.md and second-week.md on booted machines, with the package and Docker; needs root
-	SERFD_DEB=$$(realpath dist/serfd_*.deb) SERFD_INTEROP=required $(BIN)/pytest $(REPORT) \
+	SERFD_DEB=$$(realpath dist/serfd_*.deb) SERFD_INTEROP=required $(BIN)/pytest $(REPORT) -o faulthandler_timeout=3600 \
 		tests/systemd/test_whole_site.py tests/systemd/test_whole_site_second_week.py
 
 test-container: wheel  ## build the container image and run it; needs root and Podman

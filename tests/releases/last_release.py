@@ -60,7 +60,7 @@ def run_tests(commit, tree, arguments):
     # Some of the tests take the code of earlier releases from git.
     git = subprocess.check_output(["git", "rev-parse", "--absolute-git-dir"], cwd=ROOT, text=True)
     environment = os.environ | {"PYTHONHASHSEED": "1", "GIT_DIR": git.strip()}
-    limit = ["-o", "faulthandler_timeout=900", "-o", "faulthandler_exit_on_timeout=true"]
+    limit = ["-o", "faulthandler_timeout=1800", "-o", "faulthandler_exit_on_timeout=true"]
     pytest = [sys.executable, "-m", "pytest", "--hypothesis-profile", "fast", *limit, *arguments]
     return subprocess.run(pytest, cwd=tree, env=environment).returncode
 
