@@ -37,6 +37,7 @@ RENAMED = {
     "plugins.webhook.problems.findings.Findings": "AlertRules",
     "plugins.webhook.problems.told.Told": "NotificationLog",
     "serfd.host.checking.HostKeys": "PluginOptions",
+    "serfd.host.resync.resync": "resync.resync",
 }
 """Today's names of what is internal and was renamed, by the module and name in the release."""
 
