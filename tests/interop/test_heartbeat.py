@@ -1,0 +1,55 @@
+"""The real curl runs the jobs of the example site's alerts.toml, against a site and a monitor."""
+
+import subprocess
+import threading
+import tomllib
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+
+import pytest
+
+from tests.system.processes import LIMIT
+
+pytestmark = pytest.mark.interop("curl")
+
+ALERTS = Path(__file__).parents[2] / "conf/examples/site/alerts.toml"
+
+
+def run_job(name, statuses):
+    """Return whether a job succeeds, and the paths that it has requested.
+
+    The site answers with `statuses`, of which it repeats the last one. The job retries for 3 s
+    instead of 20.
+    """
+    paths = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            status = statuses[min(len(paths), len(statuses) - 1)] if self.path == "/" else 200
+            paths.append(self.path)
+            self.send_response(status)
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        own = f"http://127.0.0.1:{server.server_port}"
+        text = ALERTS.read_text().replace('"--retry-max-time", "20"', '"--retry-max-time", "3"')
+        text = text.replace("http://10.0.0.100", own).replace("https://monitor.example.org", own)
+        command = tomllib.loads(text)["plugins"]["runner"]["jobs"][name]["command"]
+        assert all(word.startswith(own) for word in command if "://" in word)
+        try:
+            status = subprocess.run([*command, "--noproxy", "*"], timeout=LIMIT, check=False)
+        finally:
+            server.shutdown()
+    return status.returncode == 0, paths
+
+
+def test_the_heartbeat_follows_an_answer_of_the_site():
+    assert run_job("heartbeat", [503, 200]) == (True, ["/", "/", "/ping/shop"])
+
+
+@pytest.mark.parametrize("name", ["heartbeat", "site-answers"])
+def test_a_site_that_keeps_failing_fails_the_job_and_sends_no_heartbeat(name):
+    has_succeeded, paths = run_job(name, [503])
+    assert not has_succeeded
+    assert set(paths) == {"/"}
