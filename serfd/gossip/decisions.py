@@ -61,7 +61,7 @@ class Revived(Struct, frozen=True):
     joined: bool
     """Before, the member was unknown, dead or left."""
     before: Peer | None
-    """The member as it was, if it was present with other metadata or another address."""
+    """The member's former address and metadata, if it was present and either has changed."""
 
 
 class Suspected(NamedTuple):

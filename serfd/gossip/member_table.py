@@ -5,7 +5,6 @@ The rules of SWIM's dissemination with incarnations (SWIM section 4.2), in membe
 """
 
 from collections.abc import Callable, Iterator
-from copy import copy
 from functools import lru_cache
 from random import Random
 
@@ -416,7 +415,9 @@ class MemberTable:
             self._unbury(rumour)
         joined = not peer.is_present
         is_updated = not joined and (is_elsewhere or rumour.meta != peer.meta)
-        before = copy(peer) if is_updated else None
+        before = None
+        if is_updated:  # `copy` would take several times as long
+            before = Peer(peer.name, peer.addr, peer.port, peer.meta, peer.versions)
         peer.incarnation = rumour.incarnation
         peer.addr = rumour.addr
         peer.port = _one_port(rumour.port)

@@ -35,7 +35,7 @@ def place_of(member: Member) -> Place:
     return member.name, (member.addr.removeprefix(_MAPPED), member.port)
 
 
-class Row(Struct, frozen=True, gc=False):
+class Row(Struct, frozen=True, gc=False, cache_hash=True):  # each write hashes all rows
     """A member at one address, with the tags that it had there.
 
     The name and the tags are bytes, as on the wire, because they need not be valid UTF-8.
