@@ -68,6 +68,13 @@ class Crowd:
         alive = Alive(self._incarnation, "node-0", LOOPBACK, self._port, meta, VERSIONS)
         self._udp.sendto(encode(alive), _address(gossip))
 
+    def announce(self, gossip: str, number: int, tags: dict[str, str]) -> None:
+        """Tell that agent that the member with this number is alive, and has these tags."""
+        self._incarnation += 1
+        meta = encode_tags(tags, protocol=5)
+        alive = Alive(self._incarnation, f"node-{number}", LOOPBACK, self._port, meta, VERSIONS)
+        self._udp.sendto(encode(alive), _address(gossip))
+
     def _meta(self, services: list[Service]) -> bytes:
         tags = {"dc": "east"}
         if services:

@@ -13,6 +13,7 @@ import itertools
 import multiprocessing
 import random
 import statistics
+import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
@@ -47,6 +48,22 @@ IDLE_SIZE = 8
 IDLE_SECONDS = 10
 SETTLE_SECONDS = 7
 """Longer than the gossip about the joins, and than the doctor's test 5 s after the start."""
+MEMBER_CHANGES = 200
+FOLLOWER = """
+from pathlib import Path
+from serfd.hooks import hookimpl
+
+calls = Path(__file__).with_name("calls").open("ab", buffering=0)
+
+@hookimpl
+def member_join():
+    calls.write(b".")
+
+@hookimpl
+def member_update():
+    calls.write(b".")
+"""
+"""A plugin that adds one byte to the file `calls` for each call of a hook."""
 
 
 class Trial(NamedTuple):
@@ -135,6 +152,27 @@ def _script() -> Costs:
 
 def _plugins() -> Costs:
     return plugin_cpu(own_process=False), plugin_cpu(own_process=True), own_process_memory()
+
+
+def _resync() -> Costs:
+    """Send each change when the plugin has handled the one before, so that none are merged."""
+    with tempfile.TemporaryDirectory() as folder, Crowd(0, 0) as crowd:
+        calls, config = Path(folder, "calls"), Path(folder, "serfd.toml")
+        Path(folder, "follower.py").write_text(FOLLOWER)
+        folders = f'plugin_dirs = ["{folder}"]\nstate_dir = "{folder}"\n'
+        config.write_text(f"{UNPROBED}{folders}resync_members = true\n[plugins.follower]")
+        with Agent("serfd", "n1", f"-config-file={config}") as agent:
+
+            def cpu_per_member(version: str) -> float:
+                keep_step()
+                before, count = agent.cpu(), calls.stat().st_size
+                for number in range(1, MEMBER_CHANGES + 1):
+                    crowd.announce(agent.addr, number, {"version": version})
+                    until(lambda size=count + number: calls.stat().st_size >= size, "the hook runs")
+                return 1e6 * (agent.cpu() - before) / MEMBER_CHANGES
+
+            until(lambda: calls.exists() and calls.stat().st_size, "the plugin gets its own join")
+            return cpu_per_member("1"), cpu_per_member("2")
 
 
 def _answers() -> Costs:
@@ -254,6 +292,10 @@ TRIALS = {
             "memory of a plugin's own process": "MiB",
         },
         side_by_side(_plugins),
+    ),
+    "resync": Trial(
+        {"a join to a plugin with resync_members, CPU": "µs", "a change of tags to it": "µs"},
+        side_by_side(_resync),
     ),
     "answers": Trial(
         {"DNS answer of five instances, CPU": "µs", "the same over HTTP": "µs"},
