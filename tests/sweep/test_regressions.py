@@ -12,7 +12,8 @@ from tests.sweep.plan_files import REGRESSIONS
 @pytest.mark.series
 def test_the_runs_that_once_failed_pass():
     sweep = [sys.executable, "-m", "tests.sweep", "--regressions"]
-    done = subprocess.run(sweep, capture_output=True, text=True, timeout=900, check=False)
+    # This takes six minutes of CPU time, at a low priority in `make test-all`.
+    done = subprocess.run(sweep, capture_output=True, text=True, timeout=1700, check=False)
     count = len(list(REGRESSIONS.glob("*.toml")))
     assert done.stdout == f"{count} plans, 0 failed\n", done.stdout + done.stderr
 
