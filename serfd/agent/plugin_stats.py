@@ -41,7 +41,8 @@ class PluginStats(Struct, frozen=True):
     restarts: int = 0
     """How often that process was replaced after a crash or a kill."""
     set_aside: int = 0
-    """Events given up because the process ended on each attempt; they also count as `lost`."""
+    """Events given up because the process ended on each attempt. They also count as `lost`, unless
+    `resync_members` makes up for them."""
     is_bundled: bool = False
     """Whether the plugin comes with serfd."""
     outage: str = ""

@@ -125,7 +125,7 @@ class Tally:
         self._errors_metric = f"plugin.errors.{plugin}"
         self._lost_metric = f"plugin.lost.{plugin}"
         self.dropped = self.set_aside = 0
-        """The events that were lost outside the mailbox, and those of them that caused crashes."""
+        """The events that were lost outside the mailbox, and those that caused crashes."""
         self.calls = self.errors = self.timeouts = self.stalls = self.restarts = 0
         self.seconds = self.stalled_at = 0.0
         self.last_error = self.stalled_hook = ""

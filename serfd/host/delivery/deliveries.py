@@ -325,19 +325,21 @@ class Deliveries:
         lost. That includes one that `_resync` repeats, as it may cease to be true before a success.
         """
         call, retries = call_for(pending), self._plugin.options.event_retries
-        level, fate = logging.WARNING, "set aside"
-        if self._resync.follows(pending):
-            why, fate = f"resync_members repeats {call} while it is still true", "noted"
-        elif has_crashed:
+        is_followed, level = self._resync.follows(pending), logging.WARNING
+        if has_crashed:
             why, level = f"its process has ended {CRASHES_MAX} times during {call}", logging.ERROR
-            self._tally.lost(1)
+            why += ", which resync_members repeats while it is still true" if is_followed else ""
             self._tally.set_aside += 1
+        elif is_followed:
+            why = f"resync_members repeats {call} while it is still true"
         elif isinstance(pending, Lost):  # it stands for events that are counted already
             return
         else:
             why = f"{call} is not repeated, with event_retries = {retries}"
+        if not is_followed:
             self._tally.lost(1)
         if has_crashed or retries or self._plugin.durable:
+            fate = "noted" if is_followed else "set aside"
             message = f"plugin {self._plugin.name}: {why}; the event is {fate}"
             stored = Deferred.fromCoroutine(set_aside(pending, self._plugin.agent))
             _ = stored.addCallback(lambda place: log.log(level, "%s%s", message, place))

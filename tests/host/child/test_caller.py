@@ -57,6 +57,28 @@ def test_an_event_that_ends_three_processes_is_set_aside(fragile, tmp_path):
     assert (len(daemon.agent._listeners), len(daemon.agent.watches.open)) == subscriptions
 
 
+def test_crashes_are_counted_and_logged_although_resync_members_repeats_the_event(serf_cluster):
+    joins = []
+
+    class Fragile:
+        @hookimpl
+        def member_join(self, members):
+            if members[0].name == "new":
+                joins.append(members[0].name)
+                if len(joins) <= 3:
+                    cluster._hosts["n1"].daemon.plugins[0].child.process.end()
+                    raise SystemExit
+
+    cluster = serf_cluster(1, resync_members=True)
+    cluster.load(Fragile, own_process=True)
+    with cluster.errors_allowed():
+        cluster.join("new")
+        cluster.run(60)
+    found = cluster.stats()
+    assert (found.state, found.restarts, found.set_aside, found.lost) == ("running", 3, 1, 0)
+    assert "its process has ended 3 times during member_join('new')" in cluster.log
+
+
 @pytest.mark.parametrize("place", [0, 1, 4, 11])
 def test_a_crash_amid_a_backlog_repeats_only_its_own_event(fragile, place):
     cluster, _, seen = fragile
