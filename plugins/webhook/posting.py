@@ -99,6 +99,8 @@ class Poster:
         """How many attempts to post have failed since the receiver last accepted one."""
         self._refusal: HttpReply | None = None
         """Why the last attempt to post or to connect has failed; None after a success."""
+        self._is_text_blamed = False
+        """Whether the last reply to a text as it was configured may have been due to that text."""
         self._round_failed_at = -math.inf
         """The reactor time of the last attempt if that was a failed post of problems or repeated
         alerts; minus infinity if it succeeded or was for an event."""
@@ -279,12 +281,13 @@ class Poster:
     ) -> HttpReply:
         """Post a report, in simpler words if the receiver refuses its text."""
         # A pause may be too long to wait for within one attempt, so the two texts take turns.
-        last = self._refusal
-        is_paced = last is not None and last.pause > 0 and self._blames_text(last, refusals)
+        # That also gets past a rate limit which each refused text uses up.
+        is_paced = self._is_text_blamed and self._refusal is not None and self._refusal.pause > 0
         is_bare_turn = is_paced and refusals.number > 0 and refusals.number % 2 == 0
         if is_bare_turn and (bare := self.format.bare_body(report)):
             return await self._attempt(bare, report.id, deadline)
         reply = await self._attempt(self.format.body(report), report.id, deadline)
+        self._is_text_blamed = self._blames_text(reply, refusals)
         if reply.status in TOO_LONG and (shorter := self.format.shorter_body(report)):
             reply = await self._attempt_after(reply, shorter, report.id, deadline)
         if self._blames_text(reply, refusals) and (bare := self.format.bare_body(report)):

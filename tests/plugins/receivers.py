@@ -79,8 +79,9 @@ class _Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["Content-Length"]))
         server = self.server
-        status, headers = server.refusal
-        if not server.refuses(json.loads(body)):
+        if server.refuses(json.loads(body)):
+            status, headers = server.refusal
+        else:
             server.requests.append(Request(self.path, self.headers, body))
             status, headers = server.answers.pop(0) if server.answers else server.answer
         self.send_response(status)

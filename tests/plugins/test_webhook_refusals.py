@@ -105,6 +105,27 @@ def test_a_refused_event_is_posted_without_markup_too(start, receiver, status):
     assert [text.partition(": ")[2] for text in texts(receiver)] == ["User event deploy: v2"]
 
 
+@pytest.mark.parametrize("events", [["problems"], ["user"]])
+@pytest.mark.parametrize("status", [400, 500])
+def test_a_rate_limit_does_not_keep_out_the_text_without_markup(start, receiver, status, events):
+    cluster, report = start(MARKDOWN, events)
+    read_at = []
+
+    def refuses(post):
+        if read_at and cluster.now < read_at[-1] + 1:
+            receiver.refusal = (429, {"Retry-After": "1"})
+            return True
+        read_at.append(cluster.now)
+        receiver.refusal = (status, {})
+        return "`" in post["text"]
+
+    receiver.refuses = refuses
+    report(outage("shop_db"))
+    cluster.user_event("shop_db", "v2")
+    cluster.run(30)
+    assert "shop＿db" in "".join(texts(receiver))
+
+
 @pytest.mark.slow
 def test_one_failure_of_the_receiver_costs_no_markup(start, receiver):
     cluster, report = start(MARKDOWN)
