@@ -21,7 +21,7 @@ from typing import Annotated, Final, Literal, Protocol
 import msgspec
 
 from serfd.hooks import Agent, Meta, Owners, Selection, StateFile, Struct, Timer
-from serfd.hooks._bundled import has_lost_mark, may_act, situation_of
+from serfd.hooks._bundled import answer_time, has_lost_mark, may_act, situation_of
 
 from ..jobs import Job
 from ..timing import CLOCK_CHECK, PUNCTUAL, SKEW_MAX, UNHEARD_MAX, UNSEEN_TIME
@@ -255,7 +255,7 @@ class OnceJob:
         if not lease.is_held and (not self._is_unfit or hears_another):
             self._times.unheard_since = None
         since = self._times.unheard_since
-        is_unfit = since is not None and agent.reactor.seconds() >= since + UNHEARD_MAX
+        is_unfit = since is not None and agent.reactor.seconds() >= since + self._wait(UNHEARD_MAX)
         if is_unfit is not self._is_unfit:
             self._is_unfit = is_unfit
             self.owners.set_fit(self._name, is_fit=not is_unfit)
@@ -280,7 +280,7 @@ class OnceJob:
         A holder that is cut off gets no confirmation, and so leaves the occurrence to the others.
         """
         times, reactor_time = self._times, self._agent.reactor.seconds()
-        if times.asked_at is None or reactor_time > times.asked_at + PUNCTUAL:
+        if times.asked_at is None or reactor_time > times.asked_at + self._wait(PUNCTUAL):
             times.asked_at = reactor_time
             self._lease.withdraw_announcement()  # the voters may hear a holder that hears nothing
         is_confirmed = self._lease.is_confirmed(times.asked_at)
@@ -289,6 +289,10 @@ class OnceJob:
         elif times.unheard_since is None:
             times.unheard_since = reactor_time
         return is_confirmed
+
+    def _wait(self, on_lan: float) -> float:
+        """Return the seconds to wait for votes, if a LAN would need `on_lan` seconds."""
+        return answer_time(self._agent, self._lease.view.voters, on_lan)
 
     def _known_since(self, now: float) -> float | None:
         """Return the date after which every run of the job is known; None if all runs are known.
