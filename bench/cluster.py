@@ -52,6 +52,12 @@ def tool(kind: str) -> str:
     return "serf" if kind == "serf" else str(_installations[-1] / "serfctl")
 
 
+def bundled_plugin(name: str) -> Path:
+    """Return the file of a plugin in the current installation; an editable one has this tree's."""
+    installed = _installations[-1].parent.glob(f"lib/*/*-packages/serfd/bundled_plugins/{name}.py")
+    return next(installed, Path(__file__).resolve().parents[1] / f"plugins/{name}.py")
+
+
 class Agent:
     """One agent of either kind, as a child process that ends when this process ends."""
 

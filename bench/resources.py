@@ -18,10 +18,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
-from cluster import Agent, row, say, until
+from cluster import Agent, bundled_plugin, row, say, until
 
 NAMES = ("n1", "n2", "n3")
-OWNER = Path(__file__).resolve().parents[1] / "plugins/owner.py"
 TABLE = """
 [plugins.{plugin}.things.r{number}]
 quorum = "majority of 3"
@@ -78,7 +77,7 @@ class Site:
         lines = [f'plugin_dirs = ["{self._folder}"]']
         for number in range(self._resources):
             plugin, file = f"owner{number // PLUGIN_SIZE}", f"{self._running}/{number}.{name}"
-            shutil.copy(OWNER, self._folder / f"{plugin}.py")
+            shutil.copy(bundled_plugin("owner"), self._folder / f"{plugin}.py")
             lines.append(TABLE.format(plugin=plugin, number=number, file=file))
         path = self._folder / f"{name}.toml"
         path.write_text("\n".join(lines))
