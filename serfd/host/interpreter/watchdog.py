@@ -98,6 +98,8 @@ class Step:
     excused = 0.0
     """Seconds that this plugin code had waited for a CPU before `reading` was taken. They do not
     count as blocking."""
+    own_before = 0.0
+    """The seconds before `reading` that do count as blocking."""
     next_report = 0.0
     report_level = logging.ERROR
     advice = "set own_process = true"
@@ -305,7 +307,8 @@ class Watchdog:
         # The thread may have waited for a CPU just before or after the run, which is not in `took`.
         whole = took - step.excused
         own = whole - self._off_cpu.seconds_since(step.reading)
-        return max(0.0, own, min(whole, self._off_cpu.computed_since(step.reading)))
+        at_least = step.own_before + self._off_cpu.computed_since(step.reading)
+        return max(0.0, own, min(whole, at_least))
 
     def _charged(self, step: Step, took: float) -> float:
         """Return how many of the `took` seconds of a run of plugin code to blame on the plugin.
@@ -350,7 +353,7 @@ class Watchdog:
         if took < self._blocking_max:
             wait = self._blocking_max - took
         elif not step.place and (own := self._own_time(step, took)) < self._blocking_max:
-            step.excused, wait = took - own, self._blocking_max - own
+            step.excused, step.own_before, wait = took - own, own, self._blocking_max - own
             self._take_reading(step, now)
         else:
             self._note_stall(step, took, frame)

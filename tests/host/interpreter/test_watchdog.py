@@ -15,7 +15,7 @@ from serfd.errors import UnavailableError
 from serfd.host.hook_calls import HookCall
 from serfd.host.host import PluginHost
 from serfd.host.interpreter.attribution import Authors
-from serfd.host.interpreter.off_cpu import OffCpu
+from serfd.host.interpreter.off_cpu import OffCpu, Reading
 from serfd.host.interpreter.watchdog import Watchdog
 from serfd.host.loader import load
 from tests.host.hosting import start, stats, turns
@@ -43,6 +43,19 @@ def test_a_step_that_takes_too_long_is_reported_with_its_place() -> None:
     spin_until(lambda: step.place)
     assert dog.end(step) >= 0.01
     assert "spin_until" in step.place
+
+
+def test_a_step_is_charged_all_its_cpu_time_however_often_it_was_preempted(monkeypatch):
+    now = on_cpu = preempted = 0.0
+    monkeypatch.setattr(OffCpu, "_read", lambda _: Reading(now + preempted, on_cpu, 0.0, 0, 0))
+    dog = Watchdog(Authors(), blocking_max=100)
+    monkeypatch.setattr(dog, "_seconds", lambda: now)
+    step = dog.begin("a", CALL, 600)
+    now, on_cpu = 100.0, 60.0
+    signal.raise_signal(signal.SIGALRM)
+    # The last wait for a CPU falls between the end of the step and the reading of the counters.
+    now, on_cpu, preempted = 150.0, 110.0, 100.0
+    assert (dog.end(step), dog.take_blocked_time()) == (150, 110)
 
 
 def test_a_place_has_the_lines_of_its_calls_and_leaves_no_source_file_in_memory() -> None:
