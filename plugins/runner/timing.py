@@ -32,7 +32,8 @@ PUNCTUAL: Final = 2.0
 """By how much a scheduled run of a job may start late even without `catch_up`."""
 UNHEARD_MAX: Final = 2 * PUNCTUAL
 """The time after which the holder of a job's lease leaves the job to another member if no voter
-answers. The holder repeats its request after `PUNCTUAL`, so it gives up after two attempts."""
+answers. The holder repeats its request after `PUNCTUAL`, so it gives up after two attempts.
+Over slow links, both waits grow with the round trip."""
 SKEW_MAX: Final = 300
 """By how much a job's watermark (the time up to which its scheduled runs are dealt with) may lie in
 the future. A later one comes from a wrong clock, and is discarded."""

@@ -71,7 +71,7 @@ def test_a_place_has_the_lines_of_its_calls_and_leaves_no_source_file_in_memory(
 def test_a_long_sleep_is_reported_and_not_cut_short() -> None:
     dog = Watchdog(Authors(), blocking_max=0.05)
     step = dog.begin("a", CALL, 60)
-    time.sleep(0.2)
+    time.sleep(0.2)  # the fault under test: a plugin that blocks in real time
     assert dog.end(step) >= 0.2
     assert "time.sleep(0.2)" in step.place
 
