@@ -17,6 +17,7 @@ COMMITS = {
     "0.6.0": "673aac37",
     "0.7.0": "bf87fccc",
     "0.8.0": "4f392a8e",
+    "0.9.0": "c5207f57",
 }
 LAST = list(COMMITS)[-1]
 """The version of the last release."""

@@ -315,7 +315,7 @@ class Cluster:
             until_is(f"the events that {node.name} handled", handled, self.events)
 
 
-@pytest.mark.parametrize("old", ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"])
+@pytest.mark.parametrize("old", ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"])
 def test_a_rolling_upgrade_with_a_rollback_of_one_node_loses_nothing(agents, tmp_path, old):
     cluster = Cluster(agents, tmp_path, old)
     n1, n2, _, _, n5 = cluster.nodes
