@@ -18,7 +18,7 @@ with (
     contextlib.redirect_stderr(io.StringIO()),  # a line for each module
     atheris.instrument_imports(include=["serfd", "plugins"]),
 ):
-    from tests.test_decoders import DECODERS
+    from tests.decoders import DECODERS
 
 KEPT = Path(__file__).parents[1] / "build/fuzz"
 INPUT_MAX = 4096

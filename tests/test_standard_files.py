@@ -1,19 +1,8 @@
 """Standard files that are closed, full, or without a reader."""
 
-import subprocess
-import sys
-
 import pytest
 
-READY = "import os, sys\nfrom serfd import standard_files\nstandard_files.open_closed()\n"
-
-
-def python(code: str, redirections: str, **more):
-    """Run `code` with these shell redirections."""
-    return subprocess.run(
-        ["sh", "-c", f'exec "$0" -c "$1" {redirections}', sys.executable, READY + code],
-        capture_output=True, timeout=60, **more,
-    )  # fmt: skip
+from tests.redirections import python
 
 
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-", "<&- >&- 2>&-"])

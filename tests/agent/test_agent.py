@@ -20,6 +20,7 @@ from serfd.net.driver import Driver
 from serfd.serf.node import Node
 from serfd.storage.tags_file import load_tags
 from serfd.wire.sealing import Keyring
+from tests.agent.outcomes import outcome
 from tests.plugins.agents import agent_in
 
 
@@ -64,13 +65,6 @@ def start_agent(**settings: Any) -> tuple[Agent, Reactor]:
     agent = Agent(config, node, driver, reactor, port=7946, shut_down=driver.stop)
     driver.start(Udp(), agent.publish, is_ipv6=False)  # type: ignore[arg-type]
     return agent, reactor
-
-
-def outcome(deferred: "Deferred[Any]") -> Any:
-    results: list[Any] = []
-    deferred.addBoth(results.append)
-    assert results, "the Deferred has not fired"
-    return getattr(results[0], "value", results[0])
 
 
 def test_a_join_without_an_answer_reports_real_agents_errors() -> None:

@@ -1,13 +1,12 @@
 """A problem that follows from another names it, and is listed beneath it."""
 
 import pytest
-from msgspec import to_builtins
 
 from serfd.agent.problem_feed.beacon import AgedProblem, digest_of
-from serfd.ctl.cluster_output import cluster_text, with_services
 from serfd.hooks import PASSING_TIME, NodeProblem
 from serfd.problems import Causes
-from tests.agent.test_problem_feed import Listener, Part, read
+from tests.agent.problem_plugins import Listener, Part, read
+from tests.agent.status_lines import status_lines
 
 DISK = NodeProblem("disk", "/var is full", "free it", subject="/var")
 
@@ -40,14 +39,6 @@ def test_the_digest_tells_a_new_cause_and_is_that_of_0_6_0_without_one():
         return digest_of([AgedProblem(problem(due_to=due_to), 0.0)])
 
     assert digest("") == "39d83bf8" != digest("disk /var")
-
-
-def status_lines(cluster, part):
-    results = []
-    part.agent._agent.overview.read().addCallback(results.append)
-    cluster.run(2)
-    text = cluster_text(with_services(to_builtins(results[0]), []))
-    return [" ".join(line.split()) for line in text.splitlines()[1:]]
 
 
 @pytest.mark.slow

@@ -13,7 +13,7 @@ from serfd.agent.history import FILE, MEMORY_MAX, READ_MAX, RETRY_GAP
 from serfd.problems import TEXT_MAX
 from serfd.storage.disk_deadline import HANGS, WRITE_TIME_MAX
 from serfd.storage.open_files import LOOK_INTERVAL
-from tests.agent.test_joining import Network
+from tests.agent.network import Network
 from tests.plugins.http_clients import ask, get
 
 

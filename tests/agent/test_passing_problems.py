@@ -4,7 +4,7 @@ import pytest
 
 from serfd.hooks import PASSING_TIME
 from serfd.host.hook_calls import START
-from tests.agent.test_problem_feed import Listener, Part, read
+from tests.agent.problem_plugins import Listener, Part, read
 
 pytestmark = pytest.mark.slow
 

@@ -3,35 +3,12 @@
 import pytest
 
 from serfd.agent.problem_feed.beacon import QUIET_SHARE
-from serfd.hooks import PASSING_TIME, MemberEvent, NodeProblem, hookimpl
+from serfd.hooks import PASSING_TIME, MemberEvent, NodeProblem
+from tests.agent.problem_plugins import Listener, Part, read
 
 pytestmark = pytest.mark.slow
 
 BACKUP = NodeProblem("job", "backup has failed", "run it", subject="backup", is_outage=True)
-
-
-class Listener:
-    def __init__(self, agent):
-        self.agent, self.calls, self.read = agent, 0, None
-
-    @hookimpl
-    def start(self):
-        self.agent.follow_problems(self.changed)
-
-    def changed(self):
-        self.calls += 1
-
-
-class Part:
-    def __init__(self, agent):
-        self.agent = agent
-
-
-def read(cluster, listener):
-    results = []
-    listener.agent.member_problems().addCallback(results.append)
-    cluster.run(2)
-    return results[0]
 
 
 def found(cluster, listener):

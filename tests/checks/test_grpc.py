@@ -8,7 +8,7 @@ import pytest
 from serfd.checks.verdict import Health
 from tests.certificates import Authority
 from tests.checks.grpc_server import LONG_NAME, real_server
-from tests.checks.test_check import OK, run, server
+from tests.checks.targets import OK, run, server
 
 pytest.importorskip("h2")
 

@@ -7,7 +7,7 @@ import pytest
 
 from serfd.client import CannotConnect, TlsFiles, aio
 from tests.certificates import Authority
-from tests.client.test_sessions import run
+from tests.client.event_loop import run
 from tests.fake_agent import FakeAgent, RecordedAgent
 
 

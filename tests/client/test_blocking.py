@@ -24,7 +24,7 @@ from serfd.client import (
     connect,
 )
 from tests.certificates import Authority
-from tests.client.test_sessions import LIMIT, run, until
+from tests.client.event_loop import LIMIT, run, until
 from tests.fake_agent import HELLO, FakeAgent, RecordedAgent, member, reply
 
 Beside = Callable[[FakeAgent], Awaitable[None]]

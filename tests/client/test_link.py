@@ -3,7 +3,7 @@
 from serfd.client.aio import _Driver
 from serfd.client.link import Inbox
 from serfd.client.values import Dropped
-from tests.client.test_sessions import run
+from tests.client.event_loop import run
 
 
 def test_the_oldest_records_are_dropped_and_counted_where_they_are_missing() -> None:

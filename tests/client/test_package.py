@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from serfd import client
-from tests.client.test_sessions import LIMIT
+from tests.client.event_loop import LIMIT
 
 ROOT = Path(__file__).parents[2]
 FOLDER = ROOT / "client"

@@ -7,7 +7,7 @@ import pytest
 
 from serfd import client
 from serfd.client import aio, connect
-from tests.client.test_sessions import run
+from tests.client.event_loop import run
 from tests.system.processes import LOCAL
 
 pytestmark = pytest.mark.daemon

@@ -1,10 +1,7 @@
 """Streams, views and reconnecting, with asyncio and an agent that fails at will."""
 
 import asyncio
-import gc
-import sys
-import warnings
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Coroutine, Generator
 from typing import Any
 
 import pytest
@@ -24,37 +21,8 @@ from serfd.client import (
     WrongToken,
     aio,
 )
+from tests.client.event_loop import run, until
 from tests.fake_agent import FakeAgent, member
-
-LIMIT = 60.0
-
-
-def run(
-    work: Coroutine[Any, Any, None],
-    new_loop: Callable[[], asyncio.AbstractEventLoop] = asyncio.new_event_loop,
-) -> None:
-    """Run `work` in asyncio's debug mode. Warnings and tasks that are left over are failures."""
-    unraisable: list[object] = []
-
-    async def watched() -> None:
-        await asyncio.wait_for(work, LIMIT)
-        assert asyncio.all_tasks() == {asyncio.current_task()}
-
-    gc.collect()  # what other tests have left is not our concern
-    with warnings.catch_warnings(), pytest.MonkeyPatch.context() as patched:
-        warnings.simplefilter("error")
-        patched.setattr(sys, "unraisablehook", unraisable.append)
-        with asyncio.Runner(debug=True, loop_factory=new_loop) as runner:
-            runner.run(watched())
-        gc.collect()
-    assert unraisable == []
-
-
-async def until(condition: Callable[[], object]) -> None:
-    """Turn the loop until `condition` is true."""
-    while not condition():
-        await asyncio.sleep(0.001)
-
 
 # Streams.
 

@@ -6,8 +6,8 @@ from random import Random
 import pytest
 
 from serfd.doctor.doctor import ROUTINE_INTERVAL, TROUBLE_INTERVAL
-from tests.agent.test_joining import Udp, Wire
-from tests.doctor.test_doctor import blamed, network
+from tests.agent.network import Udp, Wire
+from tests.doctor.faulty_network import blamed, network
 
 __all__ = ["network"]
 

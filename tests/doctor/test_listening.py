@@ -10,7 +10,7 @@ from twisted.python.failure import Failure
 
 from serfd.checks.check import Check
 from serfd.checks.verdict import Finding, Health
-from tests.doctor.test_doctor import network  # noqa: F401 - a fixture
+from tests.doctor.faulty_network import network  # noqa: F401 - a fixture
 
 LOCAL = {"http": "http://127.0.0.1:8080/health"}
 

@@ -9,8 +9,8 @@ import pytest
 
 from serfd.client import connect
 from tests.interop.dns_server import running
+from tests.interop.http_requests import get
 from tests.interop.load_balancers import Backends
-from tests.interop.test_prometheus import get
 from tests.system.processes import LIMIT, LOCAL, Agents, free_port, until, until_is
 
 pytestmark = [pytest.mark.interop, pytest.mark.daemon]

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.interop.http_requests import get
 from tests.programs import require
 from tests.system.processes import LIMIT, LOCAL, Agents, free_port, run, until_is
 
@@ -30,17 +31,6 @@ def block(title: str) -> str:
     found = re.search(rf"^```yaml\n(# {title}\n.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
     assert found is not None
     return found[1]
-
-
-def get(url: str) -> tuple[int, str]:
-    """Return status and body, or 0 and the error if there is no answer."""
-    try:
-        with urllib.request.urlopen(url, timeout=LIMIT) as response:
-            return response.status, response.read().decode()
-    except urllib.error.HTTPError as error:
-        return error.code, error.read().decode()
-    except OSError as error:
-        return 0, str(error)
 
 
 @contextmanager

@@ -1,36 +1,17 @@
 """One cluster of Serf, each release of serfd as git has it, and today's code."""
 
 import signal
-import sys
 
 import pytest
 
-from tests.releases.sources import code_of
+from tests.interop.released_nodes import serfctl, start_release
 from tests.system.processes import SERFCTL, all_see, all_see_exactly, run, until, until_is
+
+__all__ = ["start_release"]
 
 pytestmark = [pytest.mark.interop, pytest.mark.long]
 
 KEY = "-encrypt=" + "A" * 32
-
-
-@pytest.fixture
-def start_release(agents, tmp_path):
-    def start(version, name, *options, config=None):
-        source = code_of(version, tmp_path / version)
-        agent = agents.prepare(
-            "serfd", name, *options, config=config, env={"PYTHONPATH": str(source)},
-            command=[sys.executable, "-m", "serfd.daemon"],
-        )  # fmt: skip
-        agents.launch(agent)
-        assert version in agent.log()
-        return agent
-
-    return start
-
-
-def serfctl(agent, command):
-    name, *arguments = command.split()
-    return run(SERFCTL, name, f"-rpc-addr={agent.rpc_addr}", *arguments)
 
 
 def test_old_nodes_carry_services_and_events_and_accept_a_fast_verdict(agents, start_release):

@@ -23,7 +23,7 @@ import pytest
 
 from serfd.hooks import Backends
 from tests.interop.load_balancers import EXAMPLES, haproxy
-from tests.interop.test_service_templates import ACCEPT, KEY, host, written
+from tests.interop.service_templates import ACCEPT, KEY, host, written
 from tests.plugins.values import bundled, member
 from tests.programs import unavailable
 from tests.system.pages import blocks

@@ -7,8 +7,8 @@ import pytest
 
 from serfd.client import RpcError, connect
 from tests.interop.dns_server import running, words
+from tests.interop.http_requests import get
 from tests.interop.load_balancers import Backends, haproxy
-from tests.interop.test_prometheus import get
 from tests.programs import require
 from tests.system.processes import LOCAL, SERFCTL, free_port, run, until, until_is
 

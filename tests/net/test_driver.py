@@ -36,7 +36,7 @@ from serfd.wire.packet import PacketCodec
 from serfd.wire.sealing import Keyring
 from serfd.wire.serf_messages import QueryResponse
 from serfd.wire.swim_messages import Ack, Alive, IndirectPing, Message, Ping, Suspect, encode
-from tests.storage.test_snapshot_file import Threads
+from tests.storage.threads import Threads
 
 CONFIG = load([], flags={"profile": "local", "disable_coordinates": True})
 VERSIONS = b"\1\5\2\2\5\5"

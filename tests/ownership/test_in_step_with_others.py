@@ -2,11 +2,11 @@
 
 import pytest
 
-from tests.ownership.test_in_step import QUORUM, Outside
+from tests.ownership.outside import QUORUM, Outside
+from tests.plugins.container_site import ContainerSite
 from tests.plugins.containers.conftest import Host
 from tests.plugins.containers.mock_engine import MockEngine
-from tests.plugins.test_runner_container_deploys import ContainerSite
-from tests.plugins.test_runner_deploys import Site
+from tests.plugins.deploy_site import Site
 
 pytestmark = pytest.mark.slow
 

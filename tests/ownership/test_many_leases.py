@@ -1,45 +1,16 @@
 """Many leases on one node share packets, and take a short path while nothing happens."""
 
-from functools import partial
 from heapq import heappop
 
 import pytest
 from msgspec.structs import replace
 
-from serfd.hooks import Owners
 from serfd.ownership.lease import Lease
 from serfd.ownership.routine import Routine
 from serfd.sim.agenda import Agenda
+from tests.ownership.many_leases import Keys, with_keys
 
 pytestmark = pytest.mark.slow
-
-NAMES = ["n1", "n2", "n3"]
-
-
-class Keys:
-    """Notes when it gains and loses each of its leases."""
-
-    def __init__(self, agent):
-        self.agent, self.leases, self.changes = agent, {}, []
-        self._owners = Owners(agent, quorum="majority of 3", prefer=NAMES)
-
-    def add(self, key):
-        self.leases[key] = self._owners.lease(key, partial(self._changed, key))
-
-    def _changed(self, key):
-        self.changes.append((round(self.agent.uptime, 3), key, self.leases[key].is_held))
-
-
-def with_keys(cluster, count):
-    """The leases begin at different times within a second."""
-    plugins = cluster.load(Keys, on=NAMES)
-    for key in range(count):
-        for plugin in plugins:
-            plugin.add(str(key))
-        cluster.run(1 / count)
-    cluster.run(12)
-    assert all(lease.is_held for lease in plugins[0].leases.values())
-    return plugins
 
 
 @pytest.mark.parametrize("seconds", [2, 15], ids=["renewals", "surveys too"])

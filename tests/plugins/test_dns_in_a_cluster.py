@@ -32,6 +32,7 @@ from tests.plugins.dns_queries import (
     decode,
     query,
 )
+from tests.plugins.dns_streams import in_stream, replies
 
 __all__ = ["own_network"]
 
@@ -395,19 +396,6 @@ def test_invalid_queries_are_refused_or_dropped_and_not_logged(cluster):
     (answer,) = cluster.send_udp(LISTEN, query("a")[:15])
     assert decode(answer).code == FORMERR
     assert cluster.log == before
-
-
-def in_stream(*queries: bytes) -> bytes:
-    return b"".join(len(each).to_bytes(2, "big") + each for each in queries)
-
-
-def replies(data: bytes) -> list:
-    found = []
-    while data:
-        size = int.from_bytes(data[:2], "big")
-        found.append(decode(data[2 : 2 + size]))
-        data = data[2 + size :]
-    return found
 
 
 def test_a_tcp_client_may_send_many_queries_in_any_pieces(cluster):

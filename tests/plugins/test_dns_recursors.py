@@ -25,8 +25,8 @@ from tests.plugins.dns_queries import (
     decode,
     query,
 )
+from tests.plugins.dns_streams import in_stream, replies
 from tests.plugins.recursors import Recursor, Served, address, alias, name_in, reply_to, rr
-from tests.plugins.test_dns_in_a_cluster import in_stream, replies
 from tests.reactors import hand_turned
 
 __all__ = ["hand_turned"]

@@ -3,10 +3,10 @@
 import pytest
 
 from serfd.agent.outages.rules import STARTING_TIME
-from tests.agent.outages.test_expectations import configure
-from tests.plugins.test_runner_container_deploys import ContainerSite
-from tests.plugins.test_runner_records import Site
-from tests.plugins.test_webhook_alerts import Firing
+from tests.agent.outages.expectations import configure
+from tests.plugins.container_site import ContainerSite
+from tests.plugins.firing_alerts import Firing
+from tests.plugins.recording_site import Site
 
 pytestmark = pytest.mark.slow
 

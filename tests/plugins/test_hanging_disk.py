@@ -7,10 +7,10 @@ import pytest
 
 from serfd.ctl.commands.run import request
 from serfd.storage.disk_deadline import HANGS, WRITE_TIME_MAX
-from tests.agent.services.test_failing_disk import HangingDisk
+from tests.agent.services.hanging_disk import HangingDisk
 from tests.plugins.agents import agent_in
 from tests.plugins.http_clients import TOKENS, ask
-from tests.plugins.test_runner import JOB_TIME, SECRET, Runner, answers, signed
+from tests.plugins.jobs import JOB_TIME, SECRET, Runner, answers, signed
 
 
 @contextmanager

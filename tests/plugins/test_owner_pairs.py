@@ -4,7 +4,7 @@ import pytest
 
 from plugins.runner.jobs import Job
 from serfd.hooks import CommandError, OwnedSettings, Owners
-from tests.agent.resources.test_owner_commands import (
+from tests.agent.resources.lamps import (
     RUNNING,
     STARTS,
     Bystander,
@@ -17,7 +17,7 @@ from tests.agent.resources.test_owner_commands import (
     result,
     starts,
 )
-from tests.plugins.test_runner import Runner, as_release_0_2_0
+from tests.plugins.jobs import Runner, as_release_0_2_0
 
 __all__ = ["lamps"]
 pytestmark = pytest.mark.slow

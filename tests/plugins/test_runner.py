@@ -1,19 +1,17 @@
 """The bundled plugin `runner`: who may start a job, and what then runs."""
 
-import hmac
 import json
 import os
 import subprocess
 from contextlib import ExitStack
 from datetime import UTC, datetime
-from itertools import count, pairwise
+from itertools import pairwise
 from random import Random
 from zoneinfo import ZoneInfo, available_timezones
 
 import pytest
 from twisted.internet.defer import Deferred, succeed
 
-from plugins.runner import Plugin
 from plugins.runner.history import OUTPUT_MAX, RUNS_MAX, EndedRun, History
 from plugins.runner.jobs import Job, job_file
 from plugins.runner.messages import AGE_MAX, IDS_MAX, LATEST_KEPT, Refused
@@ -23,52 +21,11 @@ from serfd.hooks import ConfigError, ProcessResult, Seconds
 from serfd.subprocesses.pid_file import remember
 from serfd.testing.virtual_machine import VirtualAgent
 from tests.plugins.http_clients import TOKENS, ask, get
+from tests.plugins.jobs import JOB_TIME, SECRET, Runner, answers, as_release_0_2_0, signed
 
-SECRET = "correct horse battery"
-JOB_TIME = 10.0
 ENDED = ProcessResult(0, b"", b"", False, Seconds(0.0))
 OLD_OWNERS_JOB = "backup"
 """A job for which n2 ranks first."""
-_ids = count(1)
-
-
-def signed(job, secret=SECRET, **fields):
-    """Return a request as `serfctl run` makes it, at the virtual time `time`."""
-    body = json.dumps({"job": job, "id": f"{next(_ids):016x}", **fields}).encode()
-    return hmac.new(secret.encode(), body, "sha256").hexdigest().encode() + b" " + body
-
-
-class Runner(Plugin):
-    """The plugin with programs that take 10 s of virtual time, on a virtual wall clock."""
-
-    def __init__(self, agent, settings):
-        super().__init__(agent, settings, run=self._pretend, now=self._wall_clock)
-        self.clock_error = 0.0
-        self.spans = []
-        """The times at which programs started and ended."""
-        self.status = 0
-
-    def _wall_clock(self):
-        return self._agent.reactor.seconds() + self.clock_error
-
-    def end_now(self):
-        """Note that the last program ends now, because its machine fails."""
-        self.spans[-1][1] = self._agent.reactor.seconds()
-
-    def _pretend(self, argv, *, timeout, output_max):
-        clock = self._agent.reactor
-        began = clock.seconds()
-        span = [began, began + JOB_TIME]
-        self.spans.append(span)
-        result = ProcessResult(self.status, b"", b"", False, Seconds(JOB_TIME))
-        return self._agent.sleep(JOB_TIME).addCallback(lambda _: result)
-
-
-def answers(cluster, payload, **options):
-    return {
-        name: json.loads(answer)
-        for name, answer in cluster.query("run", payload, **options).items()
-    }
 
 
 def most_at_once(runners):
@@ -620,12 +577,6 @@ def test_a_member_that_never_ran_the_job_reports_what_was_missed(serf_cluster, m
     cluster.restart(standby)
     cluster.run(3)
     assert "occurrence of 1970-01-01T00:01:00Z" in cluster.log
-
-
-def as_release_0_2_0(cluster, name):
-    """Let a member answer ballots with a plain ack, as one that knows no leases does."""
-    memberlist = cluster.simulation.processes[name].node.memberlist
-    memberlist.votes.answer = memberlist._prober.answer_ping
 
 
 @pytest.mark.slow

@@ -7,31 +7,12 @@ import pytest
 from plugins.runner.deploys import records
 from plugins.runner.timing import AFTERMATH_INTERVAL, EXCHANGE_INTERVAL, HOLD_TIME
 from serfd.ctl.commands.deploys import deploys_text
-from serfd.ctl.job_secret import sealed
-from tests.plugins.test_runner_records import SECRET, Site
+from tests.plugins.deploy_brakes import last_deploy, run_until, site, stop
+from tests.plugins.recording_site import SECRET
+
+__all__ = ["site"]
 
 pytestmark = pytest.mark.slow
-
-
-@pytest.fixture
-def site(serf_cluster):
-    def site(webs=3, **job):
-        site = Site(serf_cluster(webs + 1), **job)
-        site.deploy(1, seconds=0)
-        run_until(site, lambda: site.served() == dict.fromkeys(site.webs, 1))
-        site.cluster.run(2 + int(job.get("stable_for", "0s")[:-1]))
-        return site
-
-    return site
-
-
-def run_until(site, condition, limit=90):
-    with site.cluster.errors_allowed():
-        for _ in range(4 * limit):
-            if condition():
-                return
-            site.cluster.run(0.25)
-    raise AssertionError(site.runs)
 
 
 def fewest_serving(site, seconds):
@@ -129,16 +110,6 @@ def test_after_a_reboot_the_hold_releases_no_instance_before_its_check_passes(si
 
 
 # Stopping
-
-
-def stop(site, request, secret=SECRET):
-    body = json.dumps({"stop": json.loads(request[65:])["id"], "author": "ada"}).encode()
-    answers = site.cluster.query("run-stop", sealed(body, secret), timeout=0.5)
-    return {name: json.loads(it) for name, it in answers.items()}
-
-
-def last_deploy(site):
-    return site.listing().services[0].deploys[0]
 
 
 @pytest.mark.parametrize(("running", "later"), [("n2", ["n3", "n4"]), ("n4", [])])

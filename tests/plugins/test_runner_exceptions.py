@@ -6,9 +6,9 @@ import pytest
 
 from plugins.runner.timing import AFTERMATH_INTERVAL, RETRY_PAUSE_MAX
 from serfd.ctl.commands.run import excepting, request
+from tests.plugins.deploy_brakes import last_deploy, run_until, site, stop
 from tests.plugins.http_clients import TOKENS, ask
-from tests.plugins.test_runner_brakes import last_deploy, run_until, site, stop
-from tests.plugins.test_runner_records import PASSWORD, SECRET, Site
+from tests.plugins.recording_site import PASSWORD, SECRET, Site
 
 __all__ = ["site"]
 

@@ -6,7 +6,7 @@ import pytest
 
 from plugins.runner.deploys import records
 from plugins.runner.timing import SLOW_STEP_TIME
-from tests.plugins.test_runner_deploys import site
+from tests.plugins.deploy_site import site
 
 __all__ = ["site"]
 

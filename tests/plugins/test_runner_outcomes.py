@@ -5,7 +5,7 @@ import pytest
 from plugins.runner.timing import SUCCESS_INTERVAL
 from serfd.ctl.commands.run import request
 from serfd.testing.virtual_machine import VirtualAgent
-from tests.plugins.test_runner import JOB_TIME, Runner
+from tests.plugins.jobs import JOB_TIME, Runner
 
 JOB = {"command": ["backup", "--password=swordfish"], "every": "100s", "unsigned": True}
 NOT_EXCUSED = {"excused": "no"}

@@ -9,8 +9,8 @@ from twisted.internet.defer import succeed
 
 from plugins.runner.timing import HOLD_TIME, RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX
 from serfd.hooks import Agent, ProcessResult, Seconds
-from tests.plugins.test_runner_brakes import last_deploy, run_until, site, stop
-from tests.plugins.test_runner_records import Site
+from tests.plugins.deploy_brakes import last_deploy, run_until, site, stop
+from tests.plugins.recording_site import Site
 
 __all__ = ["site"]
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.plugins.test_runner import Runner
+from tests.plugins.jobs import Runner
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from serfd.events import Instance, MemberEventKind, Service, ServiceChange, ServiceEvent
-from tests.plugins.test_script import Running, member
+from tests.plugins.script_host import Running, member
 
 LEAVE, FAILED, UPDATE = MemberEventKind.LEAVE, MemberEventKind.FAILED, MemberEventKind.UPDATE
 PAIR = "member-join=add", "member-leave,member-failed=remove"

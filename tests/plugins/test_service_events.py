@@ -6,9 +6,9 @@ from plugins.webhook.timing import LIFETIME
 from serfd.agent.outages.rules import GRACE
 from serfd.hooks import ConfigError, Status
 from tests.plugins.agents import agent_in
+from tests.plugins.chat_messages import sections
+from tests.plugins.firing_alerts import Firing
 from tests.plugins.http_clients import follow
-from tests.plugins.test_webhook_alerts import Firing
-from tests.plugins.test_webhook_formats import sections
 
 pytestmark = pytest.mark.slow
 

@@ -14,10 +14,9 @@ from serfd.events import Instance, Member, Status
 from serfd.hooks import RenderError, Service
 from serfd.package_files import bundled_plugins
 from tests.plugins.agents import built
-from tests.plugins.values import bundled, member
+from tests.plugins.template_host import ME, Running, template
+from tests.plugins.values import member
 
-template = bundled("template")
-ME = member("me", 1, {"role": "lb"})
 TEMPLATES = Path(__file__).parents[2] / "conf/templates"
 EXAMPLES = [TEMPLATES / "haproxy.cfg.j2", TEMPLATES / "nginx.conf.j2"]
 
@@ -35,21 +34,6 @@ def render(tmp_path):
         return content.decode()
 
     return rendered
-
-
-class Running:
-    """The plugin on the first node of a cluster."""
-
-    def __init__(self, cluster, folder: Path, text: str, **settings) -> None:
-        self.cluster = cluster
-        self.path, self.target = folder / "t.j2", folder / "out"
-        self.path.write_text(text)
-        self.table = {"template": self.path, "target": self.target, **settings}
-        cluster.load("template", **self.table)
-
-    @property
-    def content(self) -> str | None:
-        return self.target.read_text() if self.target.exists() else None
 
 
 def test_a_template_can_use_the_members_and_this_node(render):

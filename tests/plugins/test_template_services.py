@@ -5,7 +5,7 @@ import pytest
 from serfd.errors import ConfigError
 from tests.agent.drain.conftest import site
 from tests.plugins.agents import built
-from tests.plugins.test_template import ME, Running, template
+from tests.plugins.template_host import ME, Running, template
 from tests.plugins.values import member
 
 __all__ = ["site"]

@@ -15,49 +15,14 @@ from twisted.internet.defer import Deferred
 
 from serfd.config.durations import Seconds
 from serfd.errors import ConfigError
-from serfd.events import Member, Status, UserEvent
+from serfd.events import Status
 from serfd.http import client as http_post
-from serfd.testing import SerfCluster
 from tests.certificates import Authority
-from tests.plugins.agents import agent_in, built
-from tests.plugins.values import bundled, member
+from tests.plugins.agents import built
+from tests.plugins.values import member
+from tests.plugins.webhook_host import PAGE, Hosted, webhook
 
-webhook = bundled("webhook")
 MEMBER_EVENTS = ("member-join", "member-leave", "member-failed", "member-update", "member-reap")
-PAGE = (Path(__file__).parents[2] / "docs/reference/webhook-events.md").read_text()
-
-
-class Hosted:
-    """The plugin with the agent of n1; the test calls its hooks with any events."""
-
-    def __init__(self, cluster: SerfCluster, url: str, **settings: Any) -> None:
-        self.cluster = cluster
-        self.agent = agent_in(cluster, "webhook")
-        self.plugin = webhook.Plugin(self.agent, webhook.Plugin.Settings(url=url, **settings))
-        self._began = cluster.now
-
-    @property
-    def seconds(self) -> float:
-        return self.cluster.now - self._began
-
-    def happens(self, event: str, *members: Member) -> "Deferred[None]":
-        """Call the hook of a change of members; the Deferred fires when it returns."""
-        return self._called(getattr(self.plugin, event.replace("-", "_"))(members))
-
-    def user(self, name: str, payload: bytes = b"", ltime: int = 7) -> "Deferred[None]":
-        return self._called(self.plugin.user_event(UserEvent(ltime, name, payload, coalesce=True)))
-
-    def _called(self, hook: Any) -> "Deferred[None]":
-        called = Deferred.fromCoroutine(hook)
-        self.cluster.run(0)
-        return called
-
-    def counters(self) -> dict[str, float]:
-        return {
-            name.removeprefix("plugins.webhook."): value
-            for name, value in self.cluster.metrics.counters.items()
-            if name.startswith("plugins.webhook.")
-        }
 
 
 @pytest.fixture

@@ -12,10 +12,10 @@ from plugins.webhook.problems.notification_log import NotificationLog
 from plugins.webhook.reports import Report
 from plugins.webhook.timing import END_DELAY, ROUND_INTERVAL
 from serfd.hooks import PASSING_TIME, NodeProblem
+from tests.plugins.chat_messages import headlines
+from tests.plugins.firing_alerts import Firing
+from tests.plugins.problem_source import BACKUP, Part
 from tests.plugins.receivers import Receiver
-from tests.plugins.test_webhook_alerts import Firing
-from tests.plugins.test_webhook_formats import sections
-from tests.plugins.test_webhook_problems import BACKUP, Part
 
 DB = {"db": {"gained": ["true"], "lost": ["true"], "quorum": "majority of 3"}}
 
@@ -23,11 +23,6 @@ DB = {"db": {"gained": ["true"], "lost": ["true"], "quorum": "majority of 3"}}
 @pytest.fixture
 def table(receiver):
     return {"url": f"http://{receiver.address}", "events": ["problems"], "once": True}
-
-
-def headlines(receiver):
-    """Return the lines of each message since the last call, without their remedies."""
-    return [[it.partition(". Remedy")[0] for it in sections(post)] for post in receiver.posts()]
 
 
 # One cause is one message

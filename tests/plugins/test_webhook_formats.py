@@ -15,8 +15,9 @@ from plugins.webhook.formats.template import Template
 from plugins.webhook.reports import Report
 from serfd.hooks import ConfigError, Service, Status, UserEvent
 from tests.plugins.agents import built
-from tests.plugins.test_webhook import PAGE, Hosted
+from tests.plugins.chat_messages import sections
 from tests.plugins.values import member
+from tests.plugins.webhook_host import PAGE, Hosted
 
 HOSTILE = '<!channel> *a* `@all`\n"}, <http://x.test|y> &lt; $node \\ \udcff\u202e'
 FAILED = member("n3", 9, {"role": "web", "a.b": "c"}, Status.FAILED)
@@ -26,12 +27,6 @@ FAILED = member("n3", 9, {"role": "web", "a.b": "c"}, Status.FAILED)
 def host(serf_cluster, receiver):
     url = f"http://{receiver.address}/sesame"
     return lambda **settings: Hosted(serf_cluster(1), url, events=("*",), **settings)
-
-
-def sections(post):
-    texts = [block["text"] for block in post["blocks"] if block["type"] == "section"]
-    assert all((each["type"], each["emoji"]) == ("plain_text", False) for each in texts)
-    return [each["text"] for each in texts]
 
 
 # Slack

@@ -12,28 +12,21 @@ from plugins.webhook.reports import Report
 from plugins.webhook.timing import END_DELAY, LIFETIME, REPEAT_INTERVAL, RETRY_INTERVAL
 from serfd.hooks import PASSING_TIME, ConfigError, MemberProblem, NodeProblem
 from tests.plugins.agents import Idle, agent_in
+from tests.plugins.chat_messages import sections
+from tests.plugins.firing_alerts import Firing
+from tests.plugins.problem_source import BACKUP, Part
 from tests.plugins.receivers import Receiver
-from tests.plugins.test_webhook_alerts import Firing
-from tests.plugins.test_webhook_formats import sections
 
 pytestmark = pytest.mark.slow
 
 SOON = 8
 """Seconds in which an outage is told."""
-BACKUP = NodeProblem("job", "backup has failed", "run it", subject="backup", is_outage=True)
 DISK = NodeProblem("file", "the disk is full", "free it", subject="disk")
 SHOP = {"alertname": "SerfInstanceCritical", "service": "shop", "member": "n4", "instance": "shop"}
 DOWN = {"alertname": "SerfServiceDown", "service": "shop"}
 FAILED = {"alertname": "SerfMemberFailed", "member": "n4"}
 CRITICAL = {"severity": "critical"}
 REPORTERS = ["n1", "n2", "n3"]
-
-
-class Part:
-    """Any plugin that reports problems."""
-
-    def __init__(self, agent):
-        self.report = agent.report_problem
 
 
 @pytest.fixture

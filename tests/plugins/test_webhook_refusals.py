@@ -12,7 +12,7 @@ from plugins.webhook.formats.template import Template
 from plugins.webhook.reports import Report
 from plugins.webhook.timing import END_DELAY, GATHER_TIME
 from serfd.hooks import NodeProblem
-from tests.plugins.test_webhook_problems import Part
+from tests.plugins.problem_source import Part
 
 MARKDOWN = {"body": '{"chat_id": "ops_1", "text": "*$node*: $markdown"}'}
 SLACK = {"format": "slack"}

@@ -4,7 +4,7 @@ import pytest
 
 from serfd.hooks import PASSING_TIME
 from tests.plugins.agents import Idle
-from tests.plugins.test_webhook_alerts import Firing
+from tests.plugins.firing_alerts import Firing
 
 OFF = "is switched off or unreachable during maintenance"
 

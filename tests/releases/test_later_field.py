@@ -9,7 +9,7 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from serfd.client import connect
-from tests.interop.test_released_nodes import start_release
+from tests.interop.released_nodes import start_release
 from tests.releases.sources import ROOT
 from tests.system.processes import SERFCTL, agents, free_port, run, until, until_is
 

@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.client import connect
-from tests.interop.test_released_nodes import serfctl, start_release
+from tests.interop.released_nodes import serfctl, start_release
 from tests.releases.sources import LAST
 from tests.system.processes import agents, until_is
 

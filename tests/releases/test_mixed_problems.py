@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.interop.test_released_nodes import serfctl, start_release
+from tests.interop.released_nodes import serfctl, start_release
 from tests.system.processes import LOCAL, SERFCTL, agents, run, until
 
 __all__ = ["agents", "start_release"]

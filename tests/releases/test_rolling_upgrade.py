@@ -17,6 +17,7 @@ import pytest
 
 import serfd
 from serfd import client
+from tests.releases.job_runs import runs_in
 from tests.releases.sources import ROOT, code_of
 from tests.system.processes import agents, all_see_exactly, free_port, until, until_is
 
@@ -96,11 +97,6 @@ def configuration(name, folder, http_port):
 
 def lines_of(path):
     return path.read_text().splitlines() if path.exists() else []
-
-
-def runs_in(log):
-    """Return the job and the id of each run. All members give the same id to the same turn."""
-    return re.findall(r"Running job '(\S+)' \((\w+)\)", log)
 
 
 class Node:

@@ -2,8 +2,8 @@
 
 import pytest
 
+from tests.releases.job_runs import runs_in
 from tests.releases.sources import ROOT, code_of
-from tests.releases.test_rolling_upgrade import runs_in
 from tests.system.processes import agents, until
 
 __all__ = ["agents"]

@@ -22,7 +22,7 @@ from serfd.rpc.records import (
     STREAMS_MAX,
 )
 from serfd.rpc.server import RpcFactory
-from tests.agent.test_joining import Network
+from tests.agent.network import Network
 from tests.rpc.client import OK, Client
 from tests.rpc.cluster import member, query, query_from_n2, user
 

@@ -11,16 +11,9 @@ from serfd.wire.serf_messages import LeaveIntent, QueryMessage, UserEventMessage
 from serfd.wire.swim_messages import Dead
 from tests.one_node import OneNode
 from tests.serf.messages import query, user_event
+from tests.serf.snapshot_lines import written
 
 # Writing.
-
-
-def written(one: OneNode) -> list[str]:
-    """The lines of the snapshot file after the effects since the last call."""
-    lines: list[str] = []
-    for effect in one.take_effects(WriteSnapshot):
-        lines = list(effect.lines) if effect.replace else [*lines, *effect.lines]
-    return lines
 
 
 def test_members_clocks_and_this_nodes_incarnation_are_written() -> None:

@@ -18,20 +18,7 @@ from serfd.wire.swim_messages import encode as encode_message
 from serfd.wire.watch_messages import Heartbeat, Offer, decode, encode
 from tests.one_node import OneNode
 from tests.sim.clusters import plain, seeds
-
-FAST = replace(plain(), fail_after=1.0, disable_coordinates=True)
-
-
-def keys(start, end):
-    return [f"n{number}" for number in range(start, end)]
-
-
-def fast_cluster(size, seed=1, *, remote=(), latency=0.01):
-    cluster = Cluster(size, seed, config=FAST, joined=False)
-    cluster.network.second_site(remote, latency)
-    cluster.join_all()
-    cluster.run(2)
-    return cluster
+from tests.sim.fast_clusters import FAST, fast_cluster, keys
 
 
 def watchers(cluster, key):

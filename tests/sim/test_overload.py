@@ -13,10 +13,10 @@ from serfd.gossip.lifeguard import HOLD_MAX
 from serfd.wire.swim_messages import IndirectPing, Ping
 from serfd.wire.watch_messages import Heartbeat, Inquiry, encode
 from tests.one_node import OneNode, address
-from tests.ownership.test_many_leases import with_keys
+from tests.ownership.many_leases import with_keys
 from tests.sim.clusters import make, seeds
-from tests.sim.test_correlated_failure import fast_cluster, keys
-from tests.sim.test_fail_after import just_after_a_heartbeat, until_failed, watched
+from tests.sim.fast_clusters import fast_cluster, keys
+from tests.sim.watched_member import just_after_a_heartbeat, until_failed, watched
 
 IDLE_WORK = 26
 """The inputs and sent packets of an idle member with `fail_after = "1s"` in one second."""

@@ -7,7 +7,7 @@ from serfd.events import Query, Status, UserEvent
 from serfd.serf.handled import DIGESTS_MAX, Handled, digest_of
 from tests.one_node import OneNode
 from tests.serf.messages import query, user_event
-from tests.serf.test_snapshot_writer import written
+from tests.serf.snapshot_lines import written
 from tests.sim.clusters import make, seeds
 
 

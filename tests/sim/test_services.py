@@ -8,38 +8,19 @@ from msgspec.structs import replace
 from serfd.agent.problem_list import ProblemList
 from serfd.config.settings import Config
 from serfd.errors import CommandError
-from serfd.events import HEALTHS, SERVICES_TAG, MemberEvent, Service, Status, Trust
+from serfd.events import HEALTHS, SERVICES_TAG, MemberEvent, Status, Trust
 from serfd.serf import service_fetches, service_store
 from serfd.serf.services import WAIT_MAX
 from serfd.sim.cluster import Cluster
 from serfd.wire import service_messages as wire
 from serfd.wire.swim_messages import Ack, encode
 from tests.sim.clusters import make
-
-WEB = Service(id="web", name="web", port=80, tags=("a", "é"), meta={"v": "1"}, checks=("c",))
-API = Service(id="api-2", name="api", port=9002, address="api.example", weight=7)
+from tests.sim.services import API, WEB, publish, seen, spread
 
 
 @pytest.fixture(autouse=True)
 def silent_nodes():
     """These tests read the log."""
-
-
-def publish(cluster, key, *services):
-    process = cluster.processes[key]
-    issued = cluster.issue(process, process.node.publish_services(cluster.now, services))
-    cluster.pass_time(0)
-    return issued
-
-
-def seen(cluster, name, by):
-    return cluster.processes[by].node.member(name).services
-
-
-def spread(cluster, key, *services, limit=1.0):
-    publish(cluster, key, *services)
-    keys = [each.key for each in cluster.running]
-    cluster.run_until(lambda: all(seen(cluster, key, by) == services for by in keys), limit)
 
 
 def served(cluster):

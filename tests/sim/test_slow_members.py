@@ -10,7 +10,7 @@ from serfd.serf.services import WAIT_MAX
 from serfd.wire.swim_messages import Suspect
 from tests.one_node import OneNode
 from tests.sim.clusters import make, seeds
-from tests.sim.test_services import API, WEB, publish, seen, spread
+from tests.sim.services import API, WEB, publish, seen, spread
 
 STARTING = replace(API, health="critical")
 

@@ -22,7 +22,7 @@ from serfd.storage.keyring_file import RETRY_AFTER, KeyringFile, load_keyring
 from serfd.storage.snapshot_file import FLUSH_WITHIN, SnapshotFile
 from serfd.storage.tags_file import encode_tags_file, load_tags
 from tests.disk import Crash, Disk, recorded
-from tests.storage.test_snapshot_file import Threads
+from tests.storage.threads import Threads
 
 STATES = 3
 """How many contents are written one after the other; the first is 1, and 0 is no file."""

@@ -6,7 +6,7 @@ from twisted.internet.task import Clock
 
 from serfd.storage.disk_deadline import HANGS, WRITE_TIME_MAX, DiskDeadline
 from serfd.storage.state_file import StateFile
-from tests.agent.test_agent import outcome
+from tests.agent.outcomes import outcome
 
 
 @pytest.fixture

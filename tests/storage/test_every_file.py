@@ -36,7 +36,7 @@ from serfd.storage.outdated_files import set_aside_after_older_release
 from serfd.subprocesses.pid_file import PidFiles, Program
 from serfd.testing import SerfCluster
 from serfd.wire.sealing import Keyring
-from tests.agent.outages.test_expectations import configure
+from tests.agent.outages.expectations import configure
 from tests.plugins.containers.mock_engine import SOCKET, MockEngine
 from tests.system.processes import free_port
 

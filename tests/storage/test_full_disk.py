@@ -11,8 +11,8 @@ from msgspec import to_builtins
 
 from serfd.storage import state_file
 from serfd.storage.full_disk import unwritten, with_full_disk, write_failure
-from tests.agent.test_causes import status_lines
-from tests.agent.test_problem_feed import Part
+from tests.agent.problem_plugins import Part
+from tests.agent.status_lines import status_lines
 
 
 def full_database():

@@ -10,8 +10,8 @@ import pytest
 
 from serfd.storage.patience import SHARE_MAX, WAIT_MAX, Patience
 from serfd.storage.queued_output import QUEUE_MAX, Losses, OutputQueue
+from tests.redirections import READY, python
 from tests.system.processes import until
-from tests.test_standard_files import READY, python
 
 INSTALL = "from serfd.storage import queued_output\nqueued_output.install()\n"
 

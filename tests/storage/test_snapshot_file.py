@@ -11,14 +11,13 @@ import subprocess
 import sys
 import textwrap
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from random import Random
 from typing import Any
 
 import pytest
-from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.task import Clock
 
 from serfd.errors import ConfigError
@@ -28,34 +27,11 @@ from serfd.serf.snapshot import Snapshot, replay
 from serfd.storage.line_file import SIZE_MAX, LineFile
 from serfd.storage.snapshot_file import FLUSH_WITHIN, RETRY_AFTER, SnapshotFile
 from serfd.storage.writer import WRITE_TIME_MAX
+from tests.storage.threads import Threads
 from tests.system.processes import free_port
 
 LIMIT = 30.0
 """Seconds to wait for another process."""
-SLOW = ("write_copy", "sync_directory")
-
-
-class Threads:
-    """Keeps the writing of copies until the test runs it, and with `hang` all other work too."""
-
-    def __init__(self) -> None:
-        self.waiting: list[tuple[Callable[[], Any], Deferred[Any]]] = []
-        self.hang = False
-
-    def defer(self, function: Callable[[], Any]) -> "Deferred[Any]":
-        if not self.hang and getattr(function, "func", function).__name__ not in SLOW:
-            return maybeDeferred(function)
-        result: Deferred[Any] = Deferred()
-        self.waiting.append((function, result))
-        return result
-
-    def run_one(self) -> None:
-        function, result = self.waiting.pop(0)
-        maybeDeferred(function).chainDeferred(result)
-
-    def run(self) -> None:
-        while self.waiting:
-            self.run_one()
 
 
 class Disk:

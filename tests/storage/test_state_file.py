@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 from serfd.errors import NotStored
 from serfd.storage.state_file import RETRY, StateFile
 from serfd.storage.writer import WRITE_TIME_MAX
-from tests.agent.test_agent import outcome
+from tests.agent.outcomes import outcome
 
 
 class Disk:

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from tests.system.processes import SERFCTL, AgentProcess, Agents, until
+from tests.system.user_events import send_events
 
 pytestmark = pytest.mark.daemon
 
@@ -102,12 +103,6 @@ def plugins(agent: AgentProcess) -> dict[str, dict[str, Any]]:
         check=True, capture_output=True, text=True,
     )  # fmt: skip
     return {each["name"]: each for each in json.loads(done.stdout)["plugins"]}
-
-
-def send_events(agent: AgentProcess, *names: str) -> None:
-    with agent.client() as client:
-        for name in names:
-            client.event(name, coalesce=False)
 
 
 def test_a_plugin_receives_events_sends_queries_and_is_listed(

@@ -13,7 +13,7 @@ from serfd import __version__
 from tests.releases.sources import code_of
 from tests.system.hosts import Host, Watch, switch
 from tests.system.processes import LIMIT, until
-from tests.system.test_vip import ADDRESS, ADDRESS_6, Node, holders, launch, nodes, start
+from tests.system.vip_nodes import ADDRESS, ADDRESS_6, Node, holders, launch, nodes, start
 
 pytestmark = [pytest.mark.daemon, pytest.mark.long, pytest.mark.interop("nft", "ss")]
 __all__ = ["nodes", "switch"]

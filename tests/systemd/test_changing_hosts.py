@@ -1,11 +1,15 @@
 """docs/operate/hosts.md on machines with systemd: autoscaling, and a balancer's replacement."""
 
-from tests.systemd import test_guides
-from tests.systemd.test_guides import Hosts, follow, hosts
-from tests.systemd.test_plugins import documented
+import pytest
+
+from tests.systemd.guides import Hosts, follow, hosts
+from tests.systemd.machines import PROGRAMS
+from tests.systemd.units import documented
 
 __all__ = ["hosts"]
-pytestmark = test_guides.pytestmark
+pytestmark = pytest.mark.interop(
+    *PROGRAMS, "curl", "dig", "haproxy", "nginx", "prometheus-alertmanager"
+)
 
 PAGE = "operate/hosts.md"
 WATCHED = """

@@ -13,10 +13,10 @@ from tests.programs import require
 from tests.system.pages import COMMAND, DOCS, blocks
 from tests.system.podman import image_archive
 from tests.system.processes import until_is
-from tests.systemd import test_plugins
+from tests.systemd import units
 from tests.systemd.conftest import installation
+from tests.systemd.guides import lines, share_the_job_secret, shown
 from tests.systemd.machines import PROGRAMS, SOURCE, Machine, booted
-from tests.systemd.test_guides import lines, share_the_job_secret, shown
 from tests.systemd.whole_site import DEPLOY_LIMIT
 
 pytestmark = [
@@ -83,7 +83,7 @@ def hosts(machines: list[Machine]) -> Iterator[list[Machine]]:
 
 def documented(page: str, language: str, containing: str) -> str:
     """Return a code block of a page, with the addresses of these machines."""
-    text = test_plugins.documented(page, language, containing)
+    text = units.documented(page, language, containing)
     return text.replace("10.0.0.7", "10.9.0.1").replace("10.0.0.", "10.9.0.")
 
 

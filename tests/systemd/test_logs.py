@@ -6,14 +6,15 @@ from pathlib import Path
 import pytest
 
 from tests.system.podman import image_archive
-from tests.systemd import test_guides
 from tests.systemd.conftest import installation
-from tests.systemd.machines import booted
-from tests.systemd.test_guides import Hosts, follow, hosts, share_the_job_secret
-from tests.systemd.test_plugins import documented
+from tests.systemd.guides import Hosts, follow, hosts, share_the_job_secret
+from tests.systemd.machines import PROGRAMS, booted
+from tests.systemd.units import documented
 
 __all__ = ["hosts"]
-pytestmark = test_guides.pytestmark
+pytestmark = pytest.mark.interop(
+    *PROGRAMS, "curl", "dig", "haproxy", "nginx", "prometheus-alertmanager"
+)
 
 PAGE = "operate/logs.md"
 LINE = "GET /cart failed: no database"

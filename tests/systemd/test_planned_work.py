@@ -8,7 +8,7 @@ import pytest
 
 from tests.system import http_load
 from tests.systemd.machines import PROGRAMS, Machine
-from tests.systemd.test_plugins import add_units, documented
+from tests.systemd.units import add_units, documented
 
 pytestmark = pytest.mark.interop(*PROGRAMS, "haproxy")
 

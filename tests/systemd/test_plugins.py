@@ -4,7 +4,8 @@ import re
 
 import pytest
 
-from tests.systemd.machines import PROGRAMS, SOURCE, Machine
+from tests.systemd.machines import PROGRAMS, Machine
+from tests.systemd.units import add_units, documented
 
 pytestmark = pytest.mark.interop(*PROGRAMS, "dig", "haproxy")
 
@@ -20,20 +21,6 @@ from serfd.hooks import hookimpl
 def user_event(event, agent):
     (agent.state_dir / "last").write_text(event.name)
 """
-
-
-def documented(page: str, kind: str, containing: str) -> str:
-    """Return the code block of this kind that contains some text in a page of docs/."""
-    text = (SOURCE / "docs" / page).read_text(encoding="utf-8")
-    blocks: list[str] = re.findall(rf"^```{kind}\n(.*?)^```$", text, re.DOTALL | re.MULTILINE)
-    [block] = [block for block in blocks if containing in block]
-    return block
-
-
-def add_units(machine: Machine, units: dict[str, str]) -> None:
-    """Write units; serfd's configuration, which comes next, makes systemd read them."""
-    for name, text in units.items():
-        machine.write(f"/etc/systemd/system/{name}", text)
 
 
 def test_a_unit_runs_on_its_owner_and_moves_when_serfd_stops_there(

@@ -5,7 +5,7 @@ from itertools import pairwise
 import pytest
 
 from tests.systemd.machines import PROGRAMS, Machine
-from tests.systemd.test_plugins import add_units
+from tests.systemd.units import add_units
 
 pytestmark = pytest.mark.interop(*PROGRAMS, "busybox")
 

@@ -5,113 +5,21 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from serfd.config.durations import Seconds
-from serfd.hooks import FileSettings, GeneratedFile, RenderError
+from serfd.hooks import FileSettings, RenderError
 from serfd.logs.formats import details_of
 from serfd.storage.disk_deadline import HANGS, WRITE_TIME_MAX
-from serfd.subprocesses.process import ProcessResult
-from serfd.testing import SerfCluster
 from serfd.toolkit.generated_file import RENDER_TIME_MAX, RETRY, _beside
 from tests.disk import recorded
-from tests.plugins.agents import agent_in
+from tests.toolkit.generated_files import Generated, exited, names
 
 CHECK = ("check", "{}")
 RELOAD = ("reload", "now")
-
-
-def names(members, me, old) -> bytes:
-    return "".join(f"{each.name}\n" for each in members).encode()
-
-
-def exited(status: int = 0, output: bytes = b"", *, timed_out: bool = False) -> ProcessResult:
-    return ProcessResult(status, output, b"", timed_out, Seconds(0.1))
-
-
-class Started(NamedTuple):
-    argv: list[str]
-    timeout: float
-    done: Deferred[ProcessResult]
-
-
-class Programs:
-    """Stands in for checks and reloads, so that a test decides when and how each of them ends."""
-
-    def __init__(self) -> None:
-        self.started: list[Started] = []
-        self.result: ProcessResult | None = None
-        """The result of every program; if None, the test fires the Deferred of each."""
-
-    def run(self, argv, *, timeout):
-        if self.result is not None:
-            return succeed(self.result)
-        self.started.append(Started(list(argv), timeout, Deferred()))
-        return self.started[-1].done
-
-    def all(self) -> list[Started]:
-        """Return the programs started since the last call."""
-        started, self.started = self.started, []
-        return started
-
-    def one(self) -> Started:
-        """Return the only program started since the last call."""
-        (one,) = self.all()
-        return one
-
-
-class Generated:
-    """A file on n1, with the names of the members and then the lines that the test adds."""
-
-    def __init__(
-        self, cluster: SerfCluster, folder: Path, render=names, plugin="web", **settings
-    ) -> None:
-        self.target = folder / "file.conf"
-        self.cluster = cluster
-        self.programs = Programs()
-        self.agent = agent_in(cluster, plugin)
-        self.agent.run = self.programs.run
-        self.renders = 0
-        self.render = render
-        self.lines: list[str] = []
-        self.settings = {"target": str(self.target), **settings}
-        self.file = self.another()
-
-    def another(self) -> GeneratedFile:
-        return GeneratedFile(self.agent, self.new_settings(), self._render)
-
-    def _render(self, members, me, old) -> bytes:
-        self.renders += 1
-        content: bytes = self.render(members, me, old)
-        return content + "".join(f"{line}\n" for line in self.lines).encode()
-
-    def new_settings(self, **changed) -> FileSettings:
-        return FileSettings(**{**self.settings, **changed})
-
-    def start(self) -> None:
-        self.file.start()
-        self.cluster.run(0)
-
-    def change(self, *lines: str) -> None:
-        self.lines += lines
-        self.file.changed()
-
-    def settle(self, *lines: str) -> None:
-        self.change(*lines)
-        self.cluster.run(0.5)
-
-    @property
-    def content(self) -> str | None:
-        return self.target.read_text() if self.target.exists() else None
-
-    @property
-    def others(self) -> set[str]:
-        """The names of all other files in the directory."""
-        return {path.name for path in self.target.parent.iterdir()} - {self.target.name}
 
 
 @pytest.fixture
@@ -741,7 +649,7 @@ IN_A_READ_ONLY_DIRECTORY = (
 )
 CHILD = """
 import os, sys, pathlib
-from tests.toolkit.test_generated_file import Generated, SerfCluster, exited
+from tests.toolkit.generated_files import Generated, SerfCluster, exited
 settings = {"check": "true {}"} if sys.argv[2] == "checked" else {}
 one = Generated(SerfCluster(1), pathlib.Path(sys.argv[1]) / "etc", **settings)
 inode = one.target.stat().st_ino

@@ -4,7 +4,7 @@ import pytest
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import deferLater
 
-from tests.toolkit.test_generated_file import Generated, exited
+from tests.toolkit.generated_files import Generated, exited
 
 
 class Files:

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from serfd.config.redaction import remember_secrets
 from serfd.hooks import FileSettings, ProcessResult, Seconds
 from serfd.toolkit.file_digest import BLANK, digests_in
-from tests.toolkit.test_generated_file import Generated, exited, names
+from tests.toolkit.generated_files import Generated, exited, names
 
 RELOAD, VERIFY = ("reload",), ("verify",)
 

@@ -10,9 +10,7 @@ from hypothesis import strategies as st
 
 from serfd.events import Service
 from serfd.wire import service_messages as wire
-
-ROW = ["w1", "web", 80, "::1", ["t"], {"a": "1", "b": "2"}, 3, ["c"]]
-DEFINITIONS = msgpack.packb([ROW, ["d", "db", 0, "", [], {}, 1, []]])
+from tests.wire.service_samples import DEFINITIONS, ROW
 
 
 def test_definitions_and_tag_are_as_specified():

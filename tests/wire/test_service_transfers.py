@@ -19,6 +19,7 @@ from serfd.wire.service_transfers import (
     encode_answer,
     encode_request,
 )
+from tests.wire.transfer_samples import difference
 
 
 def row(number, size=300, meta=None):
@@ -27,14 +28,6 @@ def row(number, size=300, meta=None):
 
 def by_digest(*definitions):
     return {digest_of(each): each for each in definitions}
-
-
-def difference(*pieces, base=NO_BASE):
-    return [base, zlib.compress(msgpack.packb(pieces))]
-
-
-DIFFERENCE = msgpack.packb([difference(0, 2, 1)])
-"""An answer from which fuzzing starts."""
 
 
 def test_a_request_names_its_bases_so_that_an_older_node_finds_none():

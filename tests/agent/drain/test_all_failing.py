@@ -3,7 +3,7 @@
 import pytest
 
 from tests.agent.drain.conftest import Operator
-from tests.plugins.test_one_catalog import Outputs
+from tests.plugins.catalog_outputs import Outputs
 
 pytestmark = pytest.mark.slow
 

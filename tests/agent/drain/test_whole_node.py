@@ -5,7 +5,7 @@ import pytest
 from serfd.hooks import DrainIncomplete
 from serfd.ownership.elected_keys import TAGS_SPARED
 from tests.agent.drain.conftest import Operator, Site
-from tests.agent.resources.test_owner_commands import (
+from tests.agent.resources.lamps import (
     FAILING,
     MAJORITY,
     RUNNING,

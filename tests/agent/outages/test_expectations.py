@@ -1,31 +1,15 @@
 """`expected_instances`: too few instances are a problem, and none is an outage."""
 
 import pytest
-from msgspec.structs import replace
 
 from serfd.agent.outages.expectations import RELOAD_TIME
-from serfd.agent.outages.presence import RESTART_TIME
 from serfd.agent.outages.rules import STARTING_TIME
 from serfd.config.load import load
 from serfd.hooks import ConfigError
 from serfd.hooks._bundled import expect_service
+from tests.agent.outages.expectations import SETTLED, SHOP, configure, slow, unmet
 from tests.plugins.agents import agent_in
 from tests.plugins.http_clients import get
-
-SHOP = ("service", "", "shop", "")
-SETTLED = RESTART_TIME + 2
-slow = pytest.mark.slow
-
-
-def configure(cluster, name, **counts):
-    """Change the setting of one node, and reload."""
-    node = cluster._hosts[name]
-    node._config = replace(node._config, expected_instances=counts)
-    node._reload(node._tables)
-
-
-def unmet(shop, on="n1"):
-    return [each.cause for each in shop.agent(on).problems() if each.kind == "expected"]
 
 
 @pytest.fixture

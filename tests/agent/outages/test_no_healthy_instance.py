@@ -10,8 +10,8 @@ from serfd.agent.outages.values import DOWN_TAG
 from serfd.agent.view.catalog import Catalog
 from serfd.events import Member, Service, Status
 from serfd.serf.missing import Missing
-from tests.agent.outages.test_expectations import SETTLED, SHOP, configure, slow, unmet
-from tests.agent.outages.test_presence import LIMIT, NODE
+from tests.agent.outages.expectations import SETTLED, SHOP, configure, slow, unmet
+from tests.agent.outages.presence import LIMIT, NODE
 
 STEP = RESTART_TIME + 5
 

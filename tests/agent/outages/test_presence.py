@@ -7,16 +7,9 @@ from serfd.agent.outages.rules import Expected, OutageRules
 from serfd.agent.view.catalog import Catalog
 from serfd.events import Member, Service, Status
 from serfd.serf.missing import Missing
+from tests.agent.outages.presence import LIMIT, NODE
 
-LIMIT = 600.0
-"""The setting `return_timeout`."""
 LATER, FOR_EVER = RESTART_TIME, 100 * LIMIT
-NODE = {
-    "": ({}, ""),
-    "taken-out": ({"health": "maint"}, ""),
-    "rebooting": ({"health": "maint"}, "expected"),
-    "overdue": ({"health": "maint"}, "overdue"),
-}
 
 
 def member(words, status=Status.ALIVE):

@@ -1,14 +1,14 @@
 """No failure to store holds back a withdrawal, and each such failure is one of the problems."""
 
 import pytest
-from twisted.internet.defer import Deferred
 
 from serfd.errors import CommandError, NotStored
 from serfd.hooks import Owners
 from serfd.storage.state_file import RETRY
 from serfd.storage.tags_file import load_tags
 from serfd.storage.writer import WRITE_TIME_MAX
-from tests.agent.test_agent import outcome
+from tests.agent.outcomes import outcome
+from tests.agent.services.hanging_disk import HangingDisk
 from tests.plugins.agents import agent_in
 
 TTL = {"ttl": "1h"}
@@ -28,26 +28,6 @@ class FullDisk:
     def recover(self):
         for each in self._obstacles:
             each.rmdir()
-
-
-class HangingDisk:
-    """Lets the threads that write the daemon's files wait."""
-
-    def __init__(self, folder):
-        self._waiting = []
-
-    def fail(self, agent):
-        self._threads = agent._agent.threads
-        self._threads.run = self._wait
-
-    def recover(self):
-        del self._threads.run
-        for each in self._waiting:
-            each.callback(None)
-
-    def _wait(self, *args):
-        self._waiting.append(Deferred().addCallback(lambda _: self._threads.run(*args)))
-        return self._waiting[-1]
 
 
 @pytest.fixture(params=[FullDisk, HangingDisk])

@@ -10,7 +10,7 @@ from urllib.request import urlopen
 import pytest
 
 from tests.system.processes import SERFCTL, SERFD, free_port, run, toml, until
-from tests.system.test_plugins import send_events
+from tests.system.user_events import send_events
 
 pytestmark = pytest.mark.daemon
 

@@ -6,12 +6,12 @@ from twisted.internet.defer import execute
 from serfd.config.durations import Seconds
 from serfd.host.delivery.journal import SqliteJournal
 from serfd.host.host import PluginHost
+from tests.host.delivery.journals import QUICK
 from tests.host.hosting import outcome, start, stats, turns
 
 pytestmark = pytest.mark.usefixtures("both_modes")
 
 SLOW = "@hookimpl\nasync def user_event(self): await Deferred()"
-QUICK = "@hookimpl\ndef user_event(self, event): self.agent.seen.append(event.name)"
 NAMES = ["e1", "e2", "e3"]
 
 

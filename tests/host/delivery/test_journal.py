@@ -22,6 +22,7 @@ from serfd.host.delivery.journal import RETRY, SqliteJournal
 from serfd.host.delivery.journal_file import decode, encode
 from serfd.storage.open_files import LOOK_INTERVAL
 from serfd.storage.writer import WRITE_TIME_MAX, eagerly
+from tests.host.delivery.journals import SlowDisk, kept_in
 from tests.system.processes import until
 
 EVENTS: list[Pending] = [
@@ -246,13 +247,6 @@ def full_disk(room: int = 0) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_FSIZE, before)
 
 
-def kept_in(path: Path) -> list[Pending]:
-    journal = SqliteJournal(path, Clock(), execute)
-    kept = list(journal.load().values())
-    journal.close()
-    return kept
-
-
 def test_on_a_full_disk_events_are_kept_in_memory_and_written_when_there_is_room(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -416,21 +410,6 @@ def test_a_deleted_file_comes_back_with_the_events_that_wait(tmp_path: Path, los
     assert clock.getDelayedCalls() == []
     with closing(SqliteJournal(after_a_crash / path.name, clock, execute)) as successor:
         assert successor.load() == waiting
-
-
-class SlowDisk:
-    """Keeps the work of threads until the test lets it end."""
-
-    def __init__(self):
-        self.waiting = []
-
-    def in_thread(self, function, *args):
-        self.waiting.append(Deferred().addCallback(lambda _: function(*args)))
-        return self.waiting[-1]
-
-    def catch_up(self):
-        while self.waiting:
-            self.waiting.pop(0).callback(None)
 
 
 @pytest.mark.parametrize("then_fails", [False, True])

@@ -1,0 +1,23 @@
+"""Publish services in a simulated cluster, and see how they spread."""
+
+from serfd.events import Service
+
+WEB = Service(id="web", name="web", port=80, tags=("a", "é"), meta={"v": "1"}, checks=("c",))
+API = Service(id="api-2", name="api", port=9002, address="api.example", weight=7)
+
+
+def publish(cluster, key, *services):
+    process = cluster.processes[key]
+    issued = cluster.issue(process, process.node.publish_services(cluster.now, services))
+    cluster.pass_time(0)
+    return issued
+
+
+def seen(cluster, name, by):
+    return cluster.processes[by].node.member(name).services
+
+
+def spread(cluster, key, *services, limit=1.0):
+    publish(cluster, key, *services)
+    keys = [each.key for each in cluster.running]
+    cluster.run_until(lambda: all(seen(cluster, key, by) == services for by in keys), limit)

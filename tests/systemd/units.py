@@ -1,0 +1,19 @@
+"""Take examples from the manual, and install units on a booted machine."""
+
+import re
+
+from tests.systemd.machines import SOURCE, Machine
+
+
+def documented(page: str, kind: str, containing: str) -> str:
+    """Return the code block of this kind that contains some text in a page of docs/."""
+    text = (SOURCE / "docs" / page).read_text(encoding="utf-8")
+    blocks: list[str] = re.findall(rf"^```{kind}\n(.*?)^```$", text, re.DOTALL | re.MULTILINE)
+    [block] = [block for block in blocks if containing in block]
+    return block
+
+
+def add_units(machine: Machine, units: dict[str, str]) -> None:
+    """Write units; serfd's configuration, which comes next, makes systemd read them."""
+    for name, text in units.items():
+        machine.write(f"/etc/systemd/system/{name}", text)
