@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from textwrap import dedent
 
+from scripts import settings_tables
 from serfd.ctl.command_table import AGENT_OPTIONS, COMMANDS, ENVIRONMENT
 from serfd.daemon.main import OPTIONS
 from serfd.errors import EXIT_CANNOT, EXIT_CONFIG, EXIT_DONE, EXIT_NOT_LEFT
@@ -19,6 +20,8 @@ _SETTING = re.compile(r"#?([a-z0-9_]+ = .*)")
 _GROUP = re.compile(r"# --- (.*) ---")
 _CODE = re.compile(r"(`[^`]*`)")
 _LANGUAGES = {".py": "python", ".service": "ini", ".j2": "jinja"}
+_OTHER_TABLES = ("docs/concepts/services.md", "docs/guides/plugins.md")
+"""Pages whose tables of settings are not generated."""
 
 _SERFD = f"""\
 # serfd: the daemon
@@ -47,7 +50,8 @@ stdout as Serf does.
 ## Signals
 
 SIGHUP
-: Read the configuration again. If anything in it is invalid, nothing changes.
+: Read the configuration again. An invalid configuration changes nothing, but a broken drop-in
+  affects only that plugin.
   During the start, serfd remembers the signal, and reloads as soon as it is up.
 
 SIGINT
@@ -125,7 +129,8 @@ _SETTINGS = """\
 ## Description
 
 `serfd --config FILE` reads this file, and `serfd --example-config` prints one with all settings.
-Here they are with their defaults."""
+Here they are with their defaults. [Configuration](/docs/operate/configuration.md) explains how
+files are merged, checked and reloaded."""
 
 
 def serfd() -> str:
@@ -146,6 +151,7 @@ def serfctl() -> str:
 def settings(example: str) -> str:
     """Return the page about all settings, from the text and comments of conf/serfd.toml."""
     parts = [_SETTINGS]
+    level = "###"
     for paragraph in example.partition("\n#\n")[2].split("\n\n"):
         lines = paragraph.strip().splitlines()
         comment = "\n".join(line[2:] for line in lines if re.match(r"#( |$)", line))
@@ -153,11 +159,23 @@ def settings(example: str) -> str:
             parts.append(f"## {group[1].partition(':')[0]}")
         elif lines[-1].startswith("["):
             parts.append(f"### {lines[-1]}\n\n{prose(comment)}")
-        elif keys := [f"`{key[1]}`" for line in lines if (key := _SETTING.fullmatch(line))]:
-            parts.append(_definitions([(" or ".join(keys), prose(comment))]))
+            level = "####"
+        elif keys := [key[1] for line in lines if (key := _SETTING.fullmatch(line))]:
+            # The site's search ranks a heading above any mention in a text.
+            parts.append(f"{level} {keys[0].partition(' ')[0]}")
+            term = " or ".join(f"`{key}`" for key in keys)
+            parts.append(_definitions([(term, prose(comment))]))
         else:
             parts.append(prose(comment))
-    return "\n\n".join(parts)
+    return "\n\n".join([*parts, "## Settings of services and plugins", _other_settings()])
+
+
+def _other_settings() -> str:
+    """Return a list of links to the pages that have tables of settings."""
+    root = Path(__file__).parents[1]
+    pages = {*settings_tables.pages_with_tables(), *(root / name for name in _OTHER_TABLES)}
+    # A link without a text shows the title of its page.
+    return "\n".join(f"- [](/{page.relative_to(root)})" for page in sorted(pages))
 
 
 def source(path: Path, text: str) -> str:

@@ -421,8 +421,9 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     hook_timeout: Seconds = Seconds(30.0)
     """Cancel a plugin's hook that has not finished after this long."""
     load_timeout: Seconds = Seconds(0.0)
-    """Fail the start or reload if a plugin's import, `__init__` or `first_tags` takes this long.
-    0: no limit, except with own_process: 30s, or hook_timeout if that is longer."""
+    """Give up loading a plugin if its import, `__init__` or `first_tags` takes this long.
+    0: no limit, except with own_process, and for drop-ins outside of `--check`: these get 30s, or
+    hook_timeout if that is longer."""
     own_process: Reloadable[bool] = False
     """Give each plugin that is not bundled its own process, unless its table says otherwise."""
     resync_members: Reloadable[bool] = False
