@@ -7,6 +7,7 @@ import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
 
+from serfd.permissions.restricted_programs import ASK_SYSTEMD, restriction_of
 from serfd.permissions.shell_words import line_for_shell, split_line, unwrapped
 from serfd.permissions.values import STATE_DIR, Obstacle, Pattern, UnitVerb, Unknown
 
@@ -89,6 +90,8 @@ def _of_program(
             yield Obstacle(f"{program} gets no rule: write `systemctl {verb} {unit}` instead")
         case "nginx", _ if "-s" in words:
             yield Obstacle("only root may signal nginx: write `systemctl reload nginx` instead")
+        case "kill" | "pkill" | "killall", _ if "-0" in words:
+            yield Obstacle(f"{name} -0 fails for another user's process: {ASK_SYSTEMD}")
         case "kill" | "pkill" | "killall", _:
             yield Obstacle(
                 f"{name} cannot signal another user's process: "
@@ -99,6 +102,8 @@ def _of_program(
                 f"{name} needs the engine's socket, which amounts to root: "
                 "let a unit run the command, and start that unit with systemctl"
             )
+        case _ if advice := restriction_of(program):
+            yield Obstacle(advice)
         case _, [script, *_] if _INTERPRETER.fullmatch(name) and os.path.isabs(script):
             yield from (Unknown(program), Unknown(script))
         case _ if name not in _NEED_NOTHING or any(map(_SUBSTITUTION.search, words)):

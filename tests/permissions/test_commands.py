@@ -41,6 +41,11 @@ def test_a_command_needs_the_verbs_and_units_that_it_names(command, expected):
         ("/etc/init.d/haproxy restart", "write `systemctl restart haproxy`"),
         ("/usr/sbin/nginx -s reload", "write `systemctl reload nginx`"),
         ("pkill -HUP dnsmasq", "cannot signal another user's process"),
+        ("killall -0 haproxy", "write `systemctl is-active UNIT`"),
+        ("pidof haproxy || exit 2", "ProtectProc=default"),
+        (("/usr/lib/nagios/plugins/check_procs", "-C", "haproxy"), "ProtectProc=default"),
+        ("timeout 2 /bin/ping -c 1 gateway", "AmbientCapabilities=CAP_NET_RAW"),
+        ("fuser 80/tcp", "`ss` for a port"),
         ("docker kill -s HUP haproxy", "needs the engine's socket"),
     ],
 )
@@ -54,6 +59,7 @@ def test_what_no_rule_can_allow_is_named(command, advice):
     ("command", "unknown"),
     [
         ("/usr/local/bin/promote --now", ["/usr/local/bin/promote"]),
+        ("/home/ada/bin/ping", ["/home/ada/bin/ping"]),
         ("sh -e reload.sh; nginx -t && systemctl reload nginx", ["reload.sh", "nginx"]),
         ("echo 1 > /proc/sys/net/ipv4/ip_forward", ["> /proc/sys/net/ipv4/ip_forward"]),
         ('echo "$(promote)"', ["echo"]),
