@@ -113,9 +113,14 @@ def test_taking_out_and_removing_hosts(reader: Reader) -> None:
     reader.follow(
         "operate/hosts.md",
         here={"serfctl maint": f"{on_web2} maint", "serfctl leave": f"{on_web2} leave"}
-        | {"systemctl": ":"},
+        | {"systemctl": ":", "/var/lib/serfd": "web2"},
         skipped=dict.fromkeys(
-            ("[Unit]", "systemctl enable --now serfd-retire", "serfctl owner -move"),
+            (
+                "[Unit]",
+                "systemctl enable --now serfd-retire",
+                "systemctl stop serfd-retire",
+                "serfctl owner -move",
+            ),
             "systemd/test_changing_hosts.py",
         ),
     )
