@@ -97,6 +97,19 @@ def test_moving_from_consul(reader: Reader) -> None:
     reader.see(answers.replace("7353", "8600").replace("7380", "8500"))
 
 
+def test_configuration(reader: Reader) -> None:
+    (reader.folder / "serfd.toml").write_text(first("operate/configuration.md"))
+    here = {"/etc/serfd": ".", "serfd --": "command serfd --"}  # these do not stay
+    reader.follow("operate/configuration.md", here=here, skipped={})
+
+
+def test_members_tags_and_events(reader: Reader) -> None:
+    handler = first("concepts/members.md")
+    reader.start("web1", "10.0.0.7", f'{handler}tags = {{ role = "web" }}\n')
+    reader.start("db1", "10.0.0.8", f'{handler}tags = {{ role = "db" }}\n')
+    reader.follow("concepts/members.md", skipped={})
+
+
 def test_maintenance(reader: Reader) -> None:
     reader.type("python3 -m http.server 8080")
     reader.start("web1", "10.0.0.7", first("concepts/services.md"))
@@ -234,7 +247,7 @@ def test_production(reader: Reader) -> None:
     for command in ("link add v0 up type veth", "addr add 10.0.0.7/24 dev v0"):
         reader.host.ip(command)
     here = {"init\n": "init -dir a\n", "cluster.key": "a/cluster.key -dir b", "/etc/serfd": "a"}
-    here |= {"systemctl": ":", "serfd --": "command serfd --"}  # these do not stay
+    here |= {"systemctl": ":"}
     skipped = {"printf '[plugins.runner]": "needs the group serfd: systemd/test_guides.py"}
     reader.follow("start/production.md", here=here, skipped=skipped)
     reader.host.ip("addr add 10.0.0.8/24 dev v0")
