@@ -1,7 +1,7 @@
 """The conftest of a release's tests while they run against today's code; see `last_release.py`.
 
-It makes sure that today's code is tested, applies `left_out.toml`, and keeps an import of an
-internal name that has moved or gone from failing more than the tests that use the name.
+It makes sure that today's code is tested, applies `left_out.toml` and `moved.toml`, and keeps an
+import of an internal name that has gone from failing more than the tests that use the name.
 It cannot import from `tests`, which is the release's package here.
 """
 
@@ -11,7 +11,6 @@ import subprocess
 import sys
 import tomllib
 from functools import cache
-from importlib import import_module
 from operator import attrgetter
 from pathlib import Path
 from types import SimpleNamespace
@@ -29,24 +28,13 @@ HARM = re.compile(r"\bharm: \S")
 """Only a result that harmed a user counts as wrong. Users rely on all others."""
 SHOW_PRODUCT = "import serfd.package_files as it; print(it.__file__); print(it.bundled_plugins())"
 
-RENAMED = {
-    "plugins.runner.Plugin._ledger": "_store",
-    "plugins.runner.deploys.roll_call": "status_poll",
-    "plugins.runner.deploys.rolling.Deploys._roll_call": "_status_poll",
-    "plugins.webhook.notices.Notice": "Alert",
-    "plugins.webhook.problems.findings.Findings": "AlertRules",
-    "plugins.webhook.problems.told.Told": "NotificationLog",
-    "serfd.host.checking.HostKeys": "PluginOptions",
-    "serfd.host.resync.resync": "resync.resync",
-}
-"""Today's names of what is internal and was renamed, by the module and name in the release."""
-
 _import = builtins.__import__
 _setattr = pytest.MonkeyPatch.setattr
 
 
 def pytest_configure():
     check_product()
+    check_moves()
     pytest.MonkeyPatch.setattr = lenient_setattr
     keep_renamed_attributes()
 
@@ -140,7 +128,7 @@ class Gone:
 
     def _use(self, *arguments, **keywords):
         if Gone.is_strict:
-            pytest.fail(f"the test uses {self!r}: list it in left_out.toml")
+            pytest.fail(f"the test uses {self!r}: list it in moved.toml or left_out.toml")
         return self
 
     __call__ = __getitem__ = __or__ = __ror__ = __eq__ = _use
@@ -159,67 +147,63 @@ def pytest_collection_finish():
     Gone.is_strict = True
 
 
+@cache
+def moves():
+    """Return today's dotted names of internal modules and names, by those of the release."""
+    return tomllib.loads((TREE / "moved.toml").read_text())
+
+
+def todays_name(name):
+    """Apply the longest entry of `moved.toml` that a dotted name begins with."""
+    entries = [old for old in moves() if f"{name}.".startswith(f"{old}.")]
+    old = max(entries, key=len, default=None)
+    return moves()[old] + name.removeprefix(old) if old else name
+
+
+def is_attribute(name):
+    """Whether a dotted name is that of an attribute of a class."""
+    return name.split(".")[-2].lstrip("_")[0].isupper()
+
+
+def check_moves():
+    for old, new in moves().items():
+        if not is_attribute(old) and isinstance(find(old), Gone):
+            raise pytest.UsageError(f"moved.toml: today's code has no {new}")
+
+
 def keep_renamed_attributes():
-    """Let tests read each private attribute of a class in `RENAMED` by its old name."""
-    for old, new in RENAMED.items():
-        module, owner, attribute = old.rsplit(".", 2)
-        if owner[0].isupper():
-            setattr(find(module, owner), attribute, property(attrgetter(new)))
+    """Let tests read each private attribute in `moved.toml` by its old name."""
+    for old in filter(is_attribute, moves()):
+        owner, _, attribute = old.rpartition(".")
+        setattr(find(owner), attribute, property(attrgetter(moves()[old])))
 
 
 def lenient_import(module, globals=None, locals=None, fromlist=(), level=0):
-    """Import as usual, but let tests and their helpers find internal names wherever they are."""
+    """Import as usual, but give tests and their helpers the internal names that have moved."""
     importer = (globals or {}).get("__name__", "").partition(".")[0]
     is_internal = module.partition(".")[0] in ("serfd", "plugins") and module not in PUBLIC
     if importer in ("tests", "scripts") and is_internal and fromlist and not level:
-        return SimpleNamespace(**{name: find(module, name) for name in fromlist})
+        return SimpleNamespace(**{name: find(f"{module}.{name}") for name in fromlist})
     return _import(module, globals, locals, fromlist, level)
 
 
 def lenient_setattr(patch, target, *arguments, **keywords):
-    """Patch as usual, but follow a target such as "serfd.old.LIMIT" to a module that has moved."""
-    if isinstance(target, str) and target.partition(".")[0] in ("serfd", "plugins"):
-        module, _, name = target.rpartition(".")
-        package, _, last = module.rpartition(".")
-        if exists(package) and not exists(module):
-            return _setattr(patch, find(package, last), name, *arguments, **keywords)
+    """Patch as usual, but follow a target such as "serfd.old.LIMIT" that has moved."""
+    if isinstance(target, str):
+        target = todays_name(target)
     return _setattr(patch, target, *arguments, **keywords)
 
 
-def find(module, name):
-    """Return what `from module import name` gave in the release."""
-    name = RENAMED.get(f"{module}.{name}", name)
-    if exists(module):
-        found = _import(module, fromlist=[name])
-        if hasattr(found, name):
-            return getattr(found, name)
-    package, last = module.partition(".")[0], module.rpartition(".")[2]
-    definition = re.compile(rf"^(class |def |async def |(\w+, )*){name}(, \w+)* ?[(:=]", re.M)
-    homes = [each for each, text in sources(package).items() if definition.search(text)]
-    # Of several homes, those in the old module's package; then that with the old module's name.
-    homes = [each for each in homes if each.startswith(f"{module.rpartition('.')[0]}.")] or homes
-    if len(homes) > 1:
-        homes = [each for each in homes if last.endswith(each.rpartition(".")[2])]
-    if len(homes) == 1:
-        return getattr(import_module(homes[0]), name)
-    modules = [each for each in sources(package) if each.endswith(f".{name}")]
-    return import_module(modules[0]) if len(modules) == 1 else Gone(f"{module}.{name}")
+def find(released_name):
+    """Return the module, or the member of a module, that had this dotted name in the release."""
+    module, _, name = todays_name(released_name).rpartition(".")
+    home = _import(module, fromlist=[name]) if exists(module) else None
+    return getattr(home, name, Gone(released_name))
 
 
 def exists(module):
     path = TODAY / module.replace(".", "/")
     return path.with_suffix(".py").exists() or path.is_dir()
-
-
-@cache
-def sources(package):
-    """Return the text of each of a package's modules, by its name."""
-    return {
-        ".".join(path.relative_to(TODAY).with_suffix("").parts).removesuffix(".__init__"): (
-            path.read_text()
-        )
-        for path in sorted((TODAY / package).rglob("*.py"))
-    }
 
 
 # At once, because pytest imports the conftest of a file on its command line before any hook.

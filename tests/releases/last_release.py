@@ -17,8 +17,9 @@ from tempfile import TemporaryDirectory
 from tests.releases.sources import ROOT, extract
 
 PRODUCT = ["serfd", "plugins", "client", "conf", "packaging"]
-MENDED = ["tests/system/podman.py"]
-"""Helpers that made the release's tests fail at times. Today's replace them."""
+MENDED = []
+"""Helpers that made the release's tests fail at times. Today's replace them. Each release
+empties this list."""
 LISTINGS = {
     "docs/plugins/health.md": re.compile(r"^\| `\w+` .*", re.MULTILINE),
     "docs/reference/generated-files.md": re.compile(r"^\| `\w+` .*", re.MULTILINE),
@@ -42,7 +43,8 @@ def build_tree(commit, tree):
         (tree / name).write_text("\n".join([released, *added, ""]), encoding="utf-8")
     here = Path(__file__).absolute().parent
     (tree / "conftest.py").symlink_to(here / "borrowed_tests.py")
-    (tree / "left_out.toml").symlink_to(here / "left_out.toml")
+    for name in "left_out.toml", "moved.toml":
+        (tree / name).symlink_to(here / name)
 
 
 def main(commit, *arguments):

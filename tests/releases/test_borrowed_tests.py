@@ -11,7 +11,7 @@ from tests.releases.sources import ROOT
 pytestmark = pytest.mark.slow
 
 HELPER = """
-from serfd.agent.old_place import ANNOUNCEMENT_BURST, Mailbox, Vanished
+from serfd.agent.old_place import LIMIT, Mailbox, Vanished
 from serfd.old_package import stop_deadline
 
 class Derived(Vanished):
@@ -19,14 +19,21 @@ class Derived(Vanished):
 """
 TESTS = """
 import pytest
-from tests.helper import ANNOUNCEMENT_BURST, Derived, Mailbox, Vanished, stop_deadline
+from tests.helper import LIMIT, Derived, Mailbox, Vanished, stop_deadline
 
 def test_moved():
-    assert len(Mailbox()) == 0 < stop_deadline.EXIT_TIME * ANNOUNCEMENT_BURST
+    assert len(Mailbox()) == 0 < stop_deadline.EXIT_TIME * LIMIT
 
 def test_patched(monkeypatch):
     monkeypatch.setattr("serfd.stop_deadline.EXIT_TIME", 0)
     assert stop_deadline.EXIT_TIME == 0
+
+def test_attribute():
+    assert Mailbox()._old_size() == 0
+
+def test_namesake():
+    from serfd.agent.old_place import EXIT_TIME
+    assert EXIT_TIME > 0
 
 def test_gone():
     Vanished()
@@ -44,6 +51,13 @@ def test_listed(case):
 def test_listed_not():
     pass
 """
+MOVED = """
+"serfd.agent.old_place" = "serfd.agent.mailbox"
+"serfd.agent.old_place.LIMIT" = "serfd.daemon.stop_deadline.EXIT_TIME"
+"serfd.agent.old_place.Mailbox._old_size" = "__len__"
+"serfd.old_package" = "serfd.daemon"
+"serfd.stop_deadline" = "serfd.daemon.stop_deadline"
+"""
 LEFT_OUT = """
 [wrong_result]
 "tests/test_old.py::test_listed" = "expects 1; harm: requests fail"
@@ -57,6 +71,7 @@ LEFT_OUT = """
 def run(tmp_path):
     (tmp_path / "conftest.py").symlink_to(ROOT / "tests/releases/borrowed_tests.py")
     (tmp_path / "left_out.toml").write_text(LEFT_OUT)
+    (tmp_path / "moved.toml").write_text(MOVED)
     (tmp_path / "tests").mkdir()
     files = {"__init__": "", "helper": HELPER, "test_old": TESTS, "test_internals": "1 / 0"}
     for name, text in files.items():
@@ -78,7 +93,7 @@ def test_only_the_use_of_a_lost_name_fails_and_an_entry_that_matches_no_test(run
     assert {name.partition("::")[2]: result for result, name in results} == {
         "test_moved": "PASSED", "test_listed_not": "PASSED", "test_gone": "FAILED",
         "test_derived": "FAILED", "test_public": "FAILED", "left_out": "FAILED",
-        "test_patched": "PASSED",
+        "test_patched": "PASSED", "test_attribute": "PASSED", "test_namesake": "FAILED",
     }, output  # fmt: skip
     assert "nothing matches tests/test_old.py::test_typo\n" in output
 
@@ -86,6 +101,11 @@ def test_only_the_use_of_a_lost_name_fails_and_an_entry_that_matches_no_test(run
 def test_an_entry_that_matches_no_file_is_an_error(run, tmp_path):
     (tmp_path / "tests/test_internals.py").unlink()
     assert "ERROR: left_out.toml: nothing matches tests/test_internals.py" in run()
+
+
+def test_a_move_to_a_name_that_does_not_exist_is_an_error(run, tmp_path):
+    (tmp_path / "moved.toml").write_text('"serfd.old" = "serfd.agent.typo"')
+    assert "ERROR: moved.toml: today's code has no serfd.agent.typo" in run()
 
 
 def test_a_wrong_result_is_left_out_only_with_the_harm_that_it_did(run, tmp_path):
