@@ -90,7 +90,7 @@ check lowest lowest-rest newest newest-rest: export PYTHONHASHSEED = 1
 	sweep sweep-outages sweep-shop lease-search experiments mutants bench bench-release storm nemesis soak fuzz wheel deb test-deb test-container release ci clean \
 	test-all test-nightly compiled test-fast test-daemons test-slow test-regressions test-programs lowest-rest newest-rest \
 	test-seeds test-release test-release-compute test-release-series test-release-wait static formatted lint types \
-	newest-programs
+	newest-programs coverage coverage-report
 
 # Files that are built from the same commit are equal.
 deb release: export SOURCE_DATE_EPOCH ?= $(shell git log -1 --format=%ct 2>/dev/null || date +%s)
@@ -128,7 +128,7 @@ test-fast: .venv/dev
 	$(BIN)/pytest $(COMPUTE) $(FAST) $(BRIEF)
 
 test-daemons: .venv/dev
-	@$(BIN)/pytest $(WAIT) -m "daemon and not interop and not long and not series" $(BRIEF) $(call short,daemon)
+	@$(BIN)/pytest $(WAIT) -m "daemon and not interop and not long and not series" $(BRIEF) $(MEASURED) $(call short,daemon)
 
 test-slow: .venv/dev
 	$(BIN)/pytest $(COMPUTE) -m "slow and $(NO_PROGRAMS) and not series"
@@ -165,6 +165,20 @@ test-release-wait: .venv/dev
 
 test-systemd: .venv/dev  ## the tests of the service under a real systemd, in containers; needs root
 	SERFD_INTEROP=required $(BIN)/pytest $(REPORT) tests/systemd  # one process, which installs serfd once
+
+# The measurement slows the code, so a test of time or memory may fail. The report is written anyway.
+coverage coverage-report: export SERFD_ROOT = $(CURDIR)
+coverage coverage-report: export COVERAGE_RCFILE = $(CURDIR)/tests/coverage.toml
+coverage: .venv/dev  ## the branch coverage of test-fast, test-slow and test-daemons, including their daemons
+	rm -rf build/coverage
+	-COVERAGE_PROCESS_START="$$COVERAGE_RCFILE" MEASURED="-o pythonpath=. -p tests.measured_daemons" \
+		scripts/stages test-fast test-slow / test-daemons
+	@$(MAKE) --no-print-directory coverage-report
+
+# Also reports a run that was ended with Ctrl-C.
+coverage-report: .venv/dev
+	$(BIN)/coverage report
+	$(BIN)/coverage html
 
 lowest: .venv-lowest/dev  ## the tests that touch third-party packages, with their lowest allowed versions
 	.venv-lowest/bin/pytest $(REPORT) $(FEW_EXAMPLES) -m "$(NO_PROGRAMS) and not series" $(LIBRARY_TESTS)
