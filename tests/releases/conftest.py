@@ -2,7 +2,15 @@ from pathlib import Path
 
 import pytest
 
-RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/surface.json"))
+
+def version_of(release):
+    """Return the numbers of a release's folder; as text, 0.10.0 would come before 0.2.0."""
+    return tuple(map(int, release.name.split(".")))
+
+
+RELEASES = sorted(
+    (path.parent for path in Path(__file__).parent.glob("*/surface.json")), key=version_of
+)
 
 
 @pytest.fixture(params=RELEASES, ids=lambda path: path.name)

@@ -32,6 +32,7 @@ HAS_WITHDRAWALS = HAS_DRAINS and serfd.__version__ != "0.4.0"
 HAS_OUTAGES = HAS_WITHDRAWALS and serfd.__version__ != "0.5.0"
 HAS_BRAKES = HAS_OUTAGES and serfd.__version__ != "0.6.0"
 HAS_RESYNC = HAS_BRAKES and serfd.__version__ != "0.7.0"
+HAS_PATHS = HAS_RESYNC and serfd.__version__ != "0.8.0"
 KEYS = ["MDEyMzQ1Njc4OWFiY2RlZg==", "ZmVkY2JhOTg3NjU0MzIxMA=="]
 RUNNER = """
 [plugins.runner]
@@ -350,6 +351,41 @@ def record_outdated_file(folder):
         shutil.rmtree(other)
 
 
+class BusyListener(Listener):
+    @hookimpl
+    def member_update(self):
+        raise OSError("the pool is down")
+
+
+def record_incomplete_move(folder):
+    """n1 stops at second 100. Its plugin fails to follow n3, and a check has only a path."""
+    with SerfCluster(3, state_dir=str(folder)) as cluster, cluster.errors_allowed():
+        check = {"http": "/health", "interval": "1h"}
+        table = {"address": "127.0.0.1", "port": free_port(), "check": check}
+        cluster.load(Provider).agent.registry.register("api", table)
+        cluster.load(BusyListener, "listener", resync_members=True)
+        cluster.restart("n3", new_address=True)
+        cluster.run(100 - cluster.now)
+        cluster.stop()
+    for other in folder.glob("n[23]"):
+        shutil.rmtree(other)
+
+
+def record_deploy_with_exception(folder):
+    """n1 stops at second 100. It has installed version 7 in a deploy that left out n2."""
+    from serfd.ctl.commands.run import excepting, request
+
+    secret = "correct horse battery staple"
+    ship = {"command": ["true"], "version": "v7", "drain": "web", "healthy_for": "0s"}
+    with SerfCluster(2, state_dir=str(folder), services={"web": {"port": 80}}) as cluster:
+        cluster.load("runner", on=cluster.names, secret=secret, jobs={"ship": ship})
+        cluster.run(5)
+        cluster.user_event("run", excepting(request("ship", {}, secret), ["n2"], secret))
+        cluster.run(100 - cluster.now)
+        cluster.stop()
+    shutil.rmtree(folder / "n2")
+
+
 def record_crash(folder):
     """n1 stops at second 100. Of its two containers, one has crashed and one was stopped."""
     from tests.plugins.containers.mock_engine import SOCKET, MockEngine
@@ -508,4 +544,7 @@ if __name__ == "__main__":
         if HAS_RESYNC:
             record_resync(stored / "resync")
             record_outdated_file(stored / "outdated")
+        if HAS_PATHS:
+            record_incomplete_move(stored / "move")
+            record_deploy_with_exception(stored / "excepted")
         shutil.copytree(stored, HERE / "stored")

@@ -9,6 +9,7 @@ from collections import defaultdict
 from functools import cache
 from importlib import import_module
 from importlib.util import find_spec
+from itertools import pairwise
 from pathlib import Path
 from typing import Literal, get_args, get_origin
 
@@ -96,9 +97,17 @@ def attributes(kind):
         if base.__module__.startswith("serfd"):
             found.update(vars(base), inspect.get_annotations(base))
             if inspect.isfunction(base.__init__):
-                steps = dis.get_instructions(inspect.unwrap(base.__init__))
-                found.update(step.argval for step in steps if step.opname == "STORE_ATTR")
+                found.update(assigned_to_self(inspect.unwrap(base.__init__)))
     return {name for name in found if name[0] != "_" or PROTOCOLS.fullmatch(name)}
+
+
+def assigned_to_self(method):
+    steps = (step for step in dis.get_instructions(method) if step.opname != "EXTENDED_ARG")
+    for load, step in pairwise(steps):
+        # From Python 3.13 on, one instruction may load two variables.
+        loaded = load.argval if isinstance(load.argval, tuple) else (load.argval,)
+        if step.opname == "STORE_ATTR" and loaded[-1] == "self":
+            yield step.argval
 
 
 def arguments(function):

@@ -23,7 +23,7 @@ from serfd.hooks import (
     hookimpl,
 )
 from tests.host.conftest import both_modes
-from tests.releases.conftest import only, since
+from tests.releases.conftest import only, since, version_of
 
 __all__ = ["both_modes"]
 
@@ -60,7 +60,7 @@ def commands(monkeypatch):
 
 @pytest.mark.slow
 def test_the_tests_of_the_manual_pass(release, examples, example, tmp_path):
-    if release.name < "0.6.0":
+    if version_of(release) < (0, 6):
         example("notebook", "Write down")
     else:
         example("pool", "def put_pool")

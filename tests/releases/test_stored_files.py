@@ -522,3 +522,37 @@ def test_a_file_that_was_outdated_once_stays_in_use(restarted, stored, tmp_path)
     assert b64decode(missing["name"]) == b"n3"
     copy = (stored / "outdated/members.json.outdated").read_bytes()
     assert (tmp_path / "state/members.json.outdated").read_bytes() == copy
+
+
+@since("0.9.0")
+def test_a_member_that_was_moving_ends_at_both_addresses(restarted):
+    cluster = restarted("move", {Listener: {"resync_members": True}})
+    cluster.run(60)
+    assert [each for each in cluster.plugin().heard if each[0] == "n3"] == [
+        ("n3", "left", {}),
+        ("n3", "failed", {}),
+    ]
+
+
+@since("0.9.0")
+def test_a_check_keeps_its_path(restarted, tmp_path):
+    cluster = restarted("move", {Bystander: {}})
+    cluster.plugin().agent.registry.register("cache", {"port": 9003})  # so that the file is written
+    cluster.run(5)
+    assert "format" not in [each.kind for each in cluster.problems()]
+    cluster.stop()
+    assert (
+        read_state(tmp_path / "state/services.json")["checks"]["service:api"]["path"] == "/health"
+    )
+
+
+@since("0.9.0")
+def test_a_deploy_keeps_its_exceptions(restarted, tmp_path):
+    ship = {"command": ["false"], "version": "v7", "drain": "web"}
+    table = {"jobs": {"ship": ship}, "secret": "correct horse battery staple"}
+    cluster = restarted("excepted", {"runner": table}, services={"web": {"port": 80}})
+    cluster.run(5)
+    assert "format" not in [each.kind for each in cluster.problems()]
+    cluster.stop()
+    (record,) = read_state(tmp_path / "state/runner/deploys")["records"].values()
+    assert (record["result"], record["excepted"]) == ("succeeded", ["n2"])

@@ -15,6 +15,14 @@ CORRECTED = {
     "setting plugins.webhook: text_max=2000",  # it cut the posts of templates from before 0.6.0
 }
 """Facts of 0.6.0 that harmed users."""
+NEVER_EXISTED = {
+    "serfd.client.Client: .atexit",
+    "serfd.hooks.Owners: .minds_maintenance",
+    "serfd.hooks.InStep: .subject",
+    "serfd.hooks.InStep: .can_change",
+    "serfd.hooks.InStep: .is_unlisted",
+}
+"""The records before 0.9.0 have these, which the constructors assigned to other objects."""
 
 
 def breaks(released, current):
@@ -30,6 +38,7 @@ def breaks(released, current):
 @pytest.mark.slow
 def test_nothing_that_was_released_is_gone_or_changed(release):
     found = set(breaks(json.loads((release / "surface.json").read_text()), surface()))
+    found -= NEVER_EXISTED
     assert found == {"0.1.0": SUPERSEDED, "0.6.0": CORRECTED}.get(release.name, set())
 
 
