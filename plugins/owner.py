@@ -9,6 +9,7 @@ which holds its lease (`serfd.hooks.OwnedResource`).
 """
 
 import json
+import math
 import re
 from collections.abc import Mapping
 from functools import partial
@@ -33,6 +34,8 @@ THINGS_MAX = 64
 """Resources of one table."""
 ANSWER_MAX = 900
 """Bytes of the answer to a query; a node may send 1024, including its own name."""
+RESTART_GRACE = 30.0
+"""Seconds for which systemd may retry a unit's failed start before that is a problem."""
 
 _NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 _UNIT = re.compile(r"[\w:.\\@][\w:.\\@-]*\.(service|timer|target|socket|path|mount)", re.ASCII)
@@ -138,6 +141,7 @@ class Thing:
         self.settings = settings
         self._agent = agent
         self._name = name
+        self._pending: _PendingStart | None = None
         start_max = sum(settings.timeout for step in (settings.unit, settings.gained) if step)
         self.resource = OwnedResource(agent, name, settings, self._follow, start_max=start_max)
         self.owners = self.resource.owners
@@ -145,7 +149,10 @@ class Thing:
             name, take=self._take, release=self._release, changed=self._changed
         )
         self._tell_supervision = self.resource.supervise(
-            settings.check, take=self._take, failed_unit=self._failed_unit
+            settings.check,
+            take=self._take,
+            failed_unit=self._failed_unit,
+            has_started=lambda: self._pending is None or self._pending.counts_as_started,
         )
 
     async def settled(self) -> None:
@@ -171,9 +178,15 @@ class Thing:
             # A second attempt might run a backup again that has just ended.
             if await self._unit_state() != "activating":
                 raise
+            # `gained` and the followers start all the same: the unit may need their address.
+            self._pending = self._pending or _PendingStart()
+            await self._review_start(self._pending)
+        else:
+            self._pending = None
         await self.holder.run(self.settings.gained)
 
     async def _release(self) -> None:
+        self._pending = None
         # In reverse order; a command that fails must not keep the unit running.
         try:
             await self.holder.run(self.settings.lost)
@@ -186,11 +199,24 @@ class Thing:
 
     async def _failed_unit(self) -> str:
         unit = self.settings.unit
+        if self._pending is not None:
+            await self._review_start(self._pending)
+        if self._pending is not None and self._pending.counts_as_started is False:
+            return unit
         return unit if unit and await self._unit_state() == "failed" else ""
 
+    async def _review_start(self, pending: "_PendingStart") -> None:
+        shown = await self._ask_systemd("show", "--property=ActiveState,SubState,Result,NRestarts")
+        properties = dict(re.findall(r"^(\w+)=(.*)", shown, re.MULTILINE))
+        if not pending.goes_on(self._agent.reactor.seconds(), properties):
+            self._pending = None
+
     async def _unit_state(self) -> str:
-        """Return what `systemctl is-active` prints for the unit; empty if it cannot be run."""
-        argv = ("systemctl", "is-active", self.settings.unit)
+        return await self._ask_systemd("is-active")
+
+    async def _ask_systemd(self, *arguments: str) -> str:
+        """Return what `systemctl` prints about the unit; empty if it cannot be run."""
+        argv = ("systemctl", *arguments, self.settings.unit)
         try:
             result = await self._agent.run(argv, timeout=self.settings.timeout)
         except OSError:
@@ -201,3 +227,34 @@ class Thing:
         self._agent.metrics.gauge(f"held.{self._name}", float(self.holder.is_held is True))
         if self.settings.unit or self.settings.check:
             self._tell_supervision()
+
+
+class _PendingStart:
+    """A unit that systemd was still starting when `systemctl start` failed or timed out.
+
+    The start is either slow, or fails and is retried because of `Restart=`. A unit cannot start if
+    it still fails `RESTART_GRACE` seconds after its first failure. Time alone proves nothing: a
+    database may fail once for lack of its address, and then replay its log for ten minutes.
+    """
+
+    def __init__(self) -> None:
+        self.counts_as_started: bool | None = True
+        """True while the start is only slow, None after a failure, False if it keeps failing."""
+        self._first_failed_at = math.inf
+        self._restarts = 0
+
+    def goes_on(self, now: float, properties: Mapping[str, str]) -> bool:
+        """Judge the output of `systemctl show`; return False if the unit is up or has ended."""
+        state = properties.get("ActiveState")
+        is_pausing = "auto-restart" in properties.get("SubState", "")
+        has_ended = (is_pausing or state == "inactive") and properties.get("Result") == "success"
+        if has_ended or state in ("active", "reloading"):
+            return False
+        # The pause between two attempts lasts 0.1 s by default, so mostly only the count shows it.
+        restarts = int(properties.get("NRestarts") or self._restarts)
+        has_hit_start_limit = state == "failed" and not self.counts_as_started
+        if is_pausing or restarts > self._restarts or has_hit_start_limit:
+            self._first_failed_at = min(self._first_failed_at, now)
+            self.counts_as_started = None if now < self._first_failed_at + RESTART_GRACE else False
+        self._restarts = restarts
+        return True

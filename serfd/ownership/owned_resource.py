@@ -245,6 +245,7 @@ class OwnedResource:
         *,
         take: Callable[[], Awaitable[object]],
         failed_unit: Callable[[], Awaitable[str]],
+        has_started: Callable[[], bool | None] = lambda: True,
     ) -> Callable[[], None]:
         """Test the resource while its only holder has it, as `Supervision` describes.
 
@@ -258,6 +259,7 @@ class OwnedResource:
             timeout=self._settings.timeout,
             restart=partial(self._restart_when_granted, take),
             failed_unit=failed_unit,
+            has_started=has_started,
             changed=self._update,
         )
         return self._supervision.holder_changed

@@ -37,6 +37,7 @@ class Supervision:
         timeout: float,
         restart: Callable[[], Awaitable[object]],
         failed_unit: Callable[[], Awaitable[str]],
+        has_started: Callable[[], bool | None],
         changed: Callable[[], None],
     ) -> None:
         """Call `holder_changed` whenever `holder.is_held` has changed.
@@ -49,12 +50,15 @@ class Supervision:
             timeout: the seconds that `check` may take.
             restart: starts the resource again.
             failed_unit: returns the name of the resource's unit if that has failed; else empty.
+            has_started: returns False if systemd keeps failing to start that unit, and None while
+                that is not known yet. Each call of `failed_unit` may change the result.
             changed: is called when a test may have changed `is_working`.
         """
         self._agent, self._name, self._holder = agent, name, holder
         self._check, self._timeout = check, timeout
         self._restart, self._failed_unit, self._changed = restart, failed_unit, changed
-        self.is_working: bool | None = None if check else True
+        self._has_started = has_started
+        self._passes: bool | None = None if check else True
         """Whether `check` passes; None after a start, until it passes or has failed enough."""
         self._failures = 0
         """How many times in a row `check` has failed."""
@@ -66,6 +70,11 @@ class Supervision:
         self._problem = ProblemSlot(agent.report_problem)
         self._timer = Timer.in_plugin(agent, self._begin_round)
 
+    @property
+    def is_working(self) -> bool | None:
+        """Whether the unit has started and `check` passes; None while that is not known."""
+        return False if self._passes is False else self._has_started() and self._passes
+
     def holder_changed(self) -> None:
         """Forget all results, and test the resource from now on if it is held."""
         self._timer.cancel()
@@ -73,7 +82,7 @@ class Supervision:
             self._testing.cancel()
         self._failures = 0
         self._problem.set(None)
-        self.is_working = None if self._check else True
+        self._passes = None if self._check else True
         if self._holder.is_held:
             self._timer.set(INTERVAL)
 
@@ -90,8 +99,8 @@ class Supervision:
         self._failures = self._failures + 1 if error else 0
         self._report(error, unit)
         if not error or self._failures >= FAILURES:
-            self.is_working = not error
-            self._changed()
+            self._passes = not error
+        self._changed()
         pause = INTERVAL
         if self._failures < FAILURES:
             self._restarts = 0
@@ -126,6 +135,10 @@ class Supervision:
         if self._failures >= FAILURES:
             remedy = "remove the cause, which the log shows; serfd keeps starting it"
             cause = f"{subject} fails its check: {error}"
+            problem = NodeProblem("owner", cause, remedy, subject=subject)
+        elif self._has_started() is False:
+            remedy = f"remove the cause, which systemctl status {unit} shows, and start the unit"
+            cause = f"{subject} is held, but its unit {unit} cannot start"
             problem = NodeProblem("owner", cause, remedy, subject=subject)
         elif unit:
             remedy = f"see systemctl status {unit}, and start it; with `check`, serfd does that"

@@ -116,7 +116,8 @@ def test_a_unit_that_is_still_starting_is_not_started_again(serf_cluster, system
     cluster = serf_cluster(1)
     cluster.load("owner", things={"backup": {"unit": "backup.service", "settle": "0s"}})
     cluster.run(100)
-    calls = [it for it in systemctl.read_text().splitlines() if it != "is-active backup.service"]
+    reading = ("is-active ", "show ")
+    calls = [it for it in systemctl.read_text().splitlines() if not it.startswith(reading)]
     assert calls == ["--no-ask-password start backup.service"]
     assert "backup: taken" in cluster.log
 
