@@ -54,6 +54,7 @@ __all__ = [
     "is_due_to_absence",
     "is_outdated",
     "may_act",
+    "note_job",
     "note_template",
     "problem_id",
     "redacted",
@@ -92,6 +93,11 @@ def answer_time(
 def has_lost_mark(lease: "Lease") -> bool:
     """Whether a wrong clock has cost a voter its watermark, so that `lease.mark` may be too low."""
     return any(vote.has_lost_mark for vote in lease._known.votes.values())
+
+
+def note_job(lease: "Lease") -> None:
+    """Tell a lease that it is a job's, so that a long run during a handover is not a problem."""
+    lease._problems.is_job = True
 
 
 def situation_of(agent: PluginAgent) -> Situation:

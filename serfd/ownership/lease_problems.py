@@ -78,6 +78,8 @@ class LeaseProblems:
         """The leader of the resource's group, if it follows another one."""
         self.has_table = True
         """Whether the resource comes from a table of settings, and not from a plugin's code."""
+        self.is_job = False
+        """Whether the resource is a job, whose holder finishes a run before it hands over."""
 
     def update(self, now: float, state: LeaseState) -> float:
         """Look at the state; return when to do so again even if nothing happens."""
@@ -98,7 +100,8 @@ class LeaseProblems:
         self._last_candidates = state.known.view.order or self._last_candidates
         # A follower has no candidate while its leader has no holder, which the leader reports.
         is_waiting = bool(self.leader) and not state.known.view.order
-        if is_waiting or not (_lacks_holder(state) or self._is_held_by_stranger(state)):
+        is_unheld = _lacks_holder(state) and not (self.is_job and _is_handing_over(state))
+        if is_waiting or not (is_unheld or self._is_held_by_stranger(state)):
             self._unheld_since, self.outage = math.inf, ""
             self._set(self._outage, None)
             return math.inf
@@ -296,6 +299,17 @@ def _lacks_holder(state: LeaseState) -> bool:
     if state.phase is Phase.IDLE:  # its voters know more, if there are any
         return state.known.view.has_joined and not state.known.view.order
     return not state.unleased_holder
+
+
+def _is_handing_over(state: LeaseState) -> bool:
+    """Whether the last holder still keeps its request, and is in touch with the voters.
+
+    n2 runs a backup when n1, which ranks first, returns. n2 no longer counts as the holder, but
+    renews its request until the backup ends. If n2 falls silent, that request expires.
+    """
+    if state.phase is Phase.STOPPING:
+        return len(state.known.answering) >= state.known.terms.quorum
+    return bool(state.rivals)
 
 
 def _unwilling(state: LeaseState, *, is_drained: bool) -> list[str]:

@@ -21,7 +21,7 @@ from typing import Annotated, Final, Literal, Protocol
 import msgspec
 
 from serfd.hooks import Agent, Meta, Owners, Selection, StateFile, Struct, Timer
-from serfd.hooks._bundled import answer_time, has_lost_mark, may_act, situation_of
+from serfd.hooks._bundled import answer_time, has_lost_mark, may_act, note_job, situation_of
 
 from ..jobs import Job
 from ..timing import CLOCK_CHECK, PUNCTUAL, SKEW_MAX, UNHEARD_MAX, UNSEEN_TIME
@@ -120,6 +120,7 @@ class OnceJob:
             alone_after=job.alone_after,
         )  # fmt: skip
         self._lease = self.owners.lease(name, lambda: self._wake_in(0))
+        note_job(self._lease)
         # n1 begins an occurrence, its disk is full, and all members lose power. Only the files of
         # the others keep the occurrence from running again.
         self._lease.mark_heard = lambda: self._wake_in(0)
