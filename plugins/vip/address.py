@@ -12,11 +12,15 @@ from serfd.hooks import (
     Agent,
     Holder,
     HolderError,
+    NodeProblem,
     OwnedResource,
+    ProblemSlot,
     ResourceSettings,
     Seconds,
+    Selection,
     Timer,
 )
+from serfd.hooks._bundled import resource_subject
 
 from . import kernel
 from .linger import PROGRAM_TIME_MAX, Linger
@@ -33,6 +37,8 @@ ANNOUNCE_INTERVAL: Final = 60.0
 """Seconds between announcements when nothing changes."""
 CARRIER_INTERVAL: Final = 0.5
 """Seconds between two looks at the interface."""
+INTERFACE_GRACE: Final = 60.0
+"""Seconds for which a candidate may lack the interface, as during a boot, without a warning."""
 
 LIFETIME_MIN: Final = 2
 LIFETIME_MAX: Final = 3600
@@ -105,6 +111,10 @@ class VirtualAddress:
         self._announcements: list[Callable[[], None]] = []
         self._has_carrier = True
         self._no_carrier_at = -math.inf
+        self._candidates = Selection(tags=settings.tags)
+        self._missing_since = math.inf
+        """The reactor's time since which this node has been a candidate without the interface."""
+        self._missing_interface = ProblemSlot(agent.report_problem)
         linger = settings.linger + 2 * PROGRAM_TIME_MAX if settings.linger else 0.0
         self._resource = OwnedResource(
             agent, name, settings, self._follow,
@@ -148,6 +158,7 @@ class VirtualAddress:
 
     def _check_carrier(self) -> None:
         if self.owners.is_closed:
+            self._missing_interface.set(None)
             return
         self._agent.later(CARRIER_INTERVAL, self._check_carrier)
         interface, log = self.settings.interface, self._agent.logger
@@ -162,6 +173,29 @@ class VirtualAddress:
         # A link that flaps must not move the address to and fro.
         is_steady = _now() >= self._no_carrier_at + self.settings.settle
         self._resource.set_fit(is_fit=self._has_carrier and is_steady)
+        self._report_missing_interface()
+
+    def _report_missing_interface(self) -> None:
+        agent = self._agent
+        interface = self.settings.interface
+        if self._has_carrier or not self._needs_interface() or kernel.has_interface(interface):
+            self._missing_since = math.inf
+            self._missing_interface.set(None)
+            return
+        self._missing_since = min(self._missing_since, now := agent.reactor.seconds())
+        if now >= self._missing_since + INTERFACE_GRACE:
+            subject = resource_subject(agent.plugin, self._name)
+            cause = (
+                f"{subject}: {agent.name} cannot take it, because it has no interface {interface}"
+            )
+            remedy = "set `interface` to a name that `ip link` shows there, and reload"
+            self._missing_interface.set(NodeProblem("settings", cause, remedy, subject=subject))
+
+    def _needs_interface(self) -> bool:
+        """Whether this node must have the interface as a standby; a leader may create it later."""
+        if self.settings.follows or self._agent.name in self.settings.witnesses:
+            return False
+        return self._candidates.has_tags(self._agent.tags)
 
     def _changed(self) -> None:
         is_held = self._holder.is_held is True

@@ -100,6 +100,13 @@ def remove(address: IPInterface, interface: str) -> None:
             raise
 
 
+def has_interface(name: str) -> bool:
+    """Whether this host has a network interface of this name, even one that is down."""
+    with suppress(OSError):
+        return bool(socket.if_nametoindex(name))
+    return False
+
+
 def has_carrier(interface: str) -> bool:
     """Whether an interface exists, is up, and is connected."""
     with suppress(OSError):
