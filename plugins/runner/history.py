@@ -1,5 +1,6 @@
 """Stores the results and output of past runs of jobs, in one file for each run."""
 
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from threading import Lock
@@ -10,7 +11,7 @@ import msgspec
 from serfd.hooks import Agent, DiskDeadline, NodeProblem, ProblemSlot, Struct, write_atomically
 
 RUNS_MAX: Final = 100
-"""The most past runs whose result and output are kept on disk."""
+"""The most past runs whose result and output are kept, besides each job's latest failed run."""
 DAYS_MAX: Final = 7
 """Days for which the record of a run is kept."""
 OUTPUT_MAX: Final = 262_144
@@ -34,7 +35,11 @@ class EndedRun(Struct, frozen=True, kw_only=True, omit_defaults=True):
 class KeptRuns:
     """Writes and reads the records of runs in threads, and waits at most 5 s for the disk."""
 
-    def __init__(self, agent: Agent, directory: Path) -> None:
+    def __init__(
+        self, agent: Agent, directory: Path, listed: Callable[[Mapping[str, Path]], None]
+    ) -> None:
+        """`listed` gets the file of each job's latest failed run, whenever that may be new."""
+        self._listed = listed
         self._agent = agent
         self._directory = directory
         self._files = History(directory)
@@ -47,6 +52,16 @@ class KeptRuns:
             await self._disk.run(self._agent.in_thread, self._files.write, record)
         except OSError as error:
             self._agent.logger.error("The output of job %r is lost: %s", record.job, error)
+            failures = {job: it for job, it in self._files.failures.items() if job != record.job}
+            self._listed(failures)
+        else:
+            self._listed(self._files.failures)
+
+    async def list_failures(self) -> None:
+        """Look for the failed runs that were stored before the plugin's start."""
+        with suppress(OSError):
+            await self._disk.run(self._agent.in_thread, self._files.find_failures)
+            self._listed(self._files.failures)
 
     async def read(self, run: str) -> bytes | None:
         """Return the JSON of a run's record, or None if there is none. Raises OSError."""
@@ -67,6 +82,10 @@ class History:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._writing = Lock()
+        self._failed_jobs: dict[tuple[float, Path], str] = {}
+        """For each file and its date, the job that has failed in that run; empty if none has."""
+        self.failures: Mapping[str, Path] = {}
+        """The file of each job's latest failed run, as of the last `write` or `find_failures`."""
 
     def write(self, record: EndedRun) -> None:
         """Write a run's record to its file, and delete the oldest records beyond the limits.
@@ -78,6 +97,11 @@ class History:
             write_atomically(file := self.file_of(record.id), msgspec.json.encode(record))
             with suppress(FileNotFoundError):  # the plugin from before a reload deletes them too
                 self._delete_old(now=file.stat().st_mtime)
+
+    def find_failures(self) -> None:
+        """Update `failures` from the files. Raises OSError."""
+        with self._writing:
+            self._scan(now=self._directory.stat().st_mtime)
 
     def read(self, run: str) -> bytes | None:
         """Return the stored JSON record of the run with the valid id `run`, or None."""
@@ -91,9 +115,27 @@ class History:
         return self._directory / f"{run}.json"
 
     def _delete_old(self, now: float) -> None:
-        ages = [(now - file.stat().st_mtime, file) for file in self._directory.iterdir()]
-        # A file from the future was written before the clock was set back, so it is not the newest.
-        ages.sort(key=lambda each: (each[0] < 0, each))
-        for place, (age, file) in enumerate(ages):
-            if place >= RUNS_MAX or age > DAYS_MAX * 86_400:
+        for place, (date, file) in enumerate(self._scan(now)):
+            is_surplus = place >= RUNS_MAX and file not in self.failures.values()
+            if is_surplus or now - date > DAYS_MAX * 86_400:
                 file.unlink()
+                self.failures = {job: it for job, it in self.failures.items() if it != file}
+
+    def _scan(self, now: float) -> list[tuple[float, Path]]:
+        """Update `failures`, and return all files with their dates, newest first."""
+        dated = [(file.stat().st_mtime, file) for file in self._directory.iterdir()]
+        # A file from the future was written before the clock was set back, so it is not the newest.
+        dated.sort(key=lambda each: (each[0] > now, -each[0], each[1]))
+        known = self._failed_jobs
+        self._failed_jobs = {it: known[it] if it in known else _failed_job(it[1]) for it in dated}
+        self.failures = {job: file for (_, file), job in reversed(self._failed_jobs.items()) if job}
+        return dated
+
+
+def _failed_job(file: Path) -> str:
+    """Return the name of the job if the file is the record of a failed run; otherwise nothing."""
+    try:
+        record = msgspec.json.decode(file.read_bytes(), type=EndedRun)
+    except (OSError, ValueError, msgspec.MsgspecError):
+        return ""
+    return "" if record.exit == 0 else record.job

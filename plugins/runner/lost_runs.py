@@ -54,3 +54,5 @@ class LostRun:
                 stderr=f"serfd: {LOST}\n", is_lost=True,
             )  # fmt: skip
             await self._runs.keep(lost)
+        else:
+            await self._runs.list_failures()

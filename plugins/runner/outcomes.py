@@ -48,7 +48,7 @@ class Outcomes:
         """Read the file in the plugin's `directory`, and list the problems that still apply."""
         self._agent = agent
         self._jobs = jobs
-        self._directory = directory
+        self._outputs: Mapping[str, Path] = {}
         self._problems = ProblemSet(agent.report_problem)
         self._outcomes: dict[str, Outcome] = {}
         self._is_closed = False
@@ -144,6 +144,12 @@ class Outcomes:
         self._agent.record("deploy", cause)
         self._update(name, failure=cause if is_problem else "")
 
+    def set_outputs(self, files: Mapping[str, Path]) -> None:
+        """Let each job's remedy name the file that has the output of its latest failed run."""
+        self._outputs = files
+        for name in () if self._is_closed else self._outcomes:
+            self._list_problem(name)
+
     def close(self) -> None:
         """Ignore all further news: after a reload, the file belongs to the plugin's successor."""
         self._is_closed = True
@@ -178,7 +184,8 @@ class Outcomes:
             )
         until = "the next successful run ends this"
         if outcome.failure:
-            output = "its unit's journal" if job.unit else f"its output in {self._directory}/runs"
+            kept = f"its output in {self._outputs[name]}" if name in self._outputs else "the log"
+            output = "its unit's journal" if job.unit else kept
             remedy = f"read {output}, and correct the cause; {until}"
             return NodeProblem("job", outcome.failure, remedy, subject=name)
         if outcome.miss:

@@ -33,7 +33,9 @@ class Programs:
         """`start`, if given, replaces `agent.run`."""
         self._agent, self._jobs, self._outcomes = agent, jobs, outcomes
         self._start = start
-        self.kept = KeptRuns(agent, agent.state_dir / "runs")
+        self.kept = KeptRuns(agent, agent.state_dir / "runs", outcomes.set_outputs)
+        if any(outcomes[name].failure for name in jobs):
+            agent.later(0, self.kept.list_failures)
         self.earlier_ended: Callable[[], None] = lambda: None
         """Set it to a function that is to be called when a program from before this start of the
         plugin has ended."""
