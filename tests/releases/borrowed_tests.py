@@ -88,7 +88,8 @@ def pytest_ignore_collect(collection_path):
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config, items):
     """An entry that matches no test becomes a test that fails: workers can report nothing else."""
-    entries = [entry for entry in left_out() if "::" in entry]
+    ignored = config.getoption("ignore") or []
+    entries = [each for each in left_out() if "::" in each and each.split("::")[0] not in ignored]
     stale = []
     if config.args_source is not config.ArgsSource.ARGS:
         stale = [each for each in entries if not any(is_meant(each, it.nodeid) for it in items)]

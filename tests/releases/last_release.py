@@ -1,9 +1,10 @@
 """Run a release's tests of public behaviour against today's code: `make test-release`.
 
-    .venv/bin/python -m tests.releases.last_release COMMIT [arguments of pytest]
+    .venv/bin/python -m tests.releases.last_release COMMIT [--changed] [arguments of pytest]
 
 The release's tests, helpers, manual and examples come from git. Its product is replaced by links to
-today's, and `borrowed_tests.py` becomes the conftest of that tree.
+today's, and `borrowed_tests.py` becomes the conftest of that tree. With `--changed`, only the files
+that `changed_tests.py` chooses run.
 """
 
 import os
@@ -14,6 +15,7 @@ import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from tests.releases.changed_tests import changed_files
 from tests.releases.sources import ROOT, extract
 
 PRODUCT = ["serfd", "plugins", "client", "conf", "packaging"]
@@ -59,12 +61,22 @@ def run_tests(commit, tree, arguments):
         build_tree(commit, tree)
     except LookupError as error:
         return str(error)
+    if "--changed" in arguments:
+        arguments = [each for each in arguments if each != "--changed"] + ignore_unchanged(tree)
     # Some of the tests take the code of earlier releases from git.
     git = subprocess.check_output(["git", "rev-parse", "--absolute-git-dir"], cwd=ROOT, text=True)
     environment = os.environ | {"PYTHONHASHSEED": "1", "GIT_DIR": git.strip()}
     limit = ["-o", "faulthandler_timeout=1800", "-o", "faulthandler_exit_on_timeout=true"]
     pytest = [sys.executable, "-m", "pytest", "--hypothesis-profile", "fast", *limit, *arguments]
     return subprocess.run(pytest, cwd=tree, env=environment).returncode
+
+
+def ignore_unchanged(tree):
+    """Return the options with which pytest leaves out the files that today's tests repeat."""
+    files = {path.relative_to(tree) for path in tree.glob("tests/**/test_*.py")}
+    unchanged = files - changed_files(tree, ROOT).keys()
+    print(f"Today's tests repeat {len(unchanged)} of the release's {len(files)} files.", flush=True)
+    return [f"--ignore={path}" for path in sorted(unchanged)]
 
 
 if __name__ == "__main__":

@@ -77,9 +77,9 @@ def run(tmp_path):
     for name, text in files.items():
         (tmp_path / f"tests/{name}.py").write_text(text)
 
-    def run():
+    def run(*options):
         return subprocess.run(
-            [sys.executable, "-m", "pytest", "-rA", "--tb=line"],
+            [sys.executable, "-m", "pytest", "-rA", "--tb=line", *options],
             cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
             env=os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
         ).stdout  # fmt: skip
@@ -101,6 +101,11 @@ def test_only_the_use_of_a_lost_name_fails_and_an_entry_that_matches_no_test(run
 def test_an_entry_that_matches_no_file_is_an_error(run, tmp_path):
     (tmp_path / "tests/test_internals.py").unlink()
     assert "ERROR: left_out.toml: nothing matches tests/test_internals.py" in run()
+
+
+def test_the_entries_of_an_ignored_file_need_not_match(run, tmp_path):
+    (tmp_path / "tests/test_chosen.py").write_text("def test_chosen(): pass")
+    assert "= 1 passed in " in run("--ignore=tests/test_old.py")
 
 
 def test_a_move_to_a_name_that_does_not_exist_is_an_error(run, tmp_path):
