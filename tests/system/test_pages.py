@@ -22,7 +22,7 @@ ELSEWHERE = {
     "guides/containers.md": "systemd/test_containers.py; DNS: system/test_containers.py",
     "guides/testing-plugins.md": "test_writing_plugins, with the plugins of that guide",
     "guides/redis.md": "interop/test_redis.py",
-    "operate/resources.md": "system/test_owner_command.py, with other names",
+    "concepts/ownership.md": "system/test_owner_command.py, with other names",
     "upgrading.md": "systemd/test_guides.py, `make test-deb`",
     "plugins/containers.md": "plugins/containers, with a simulated engine and the same labels",
     "reference/rpc.md": "system/test_rpc_ways.py, systemd/test_plugins.py",
