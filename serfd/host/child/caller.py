@@ -65,6 +65,11 @@ class ChildCaller:
         """Whether a call is under way in the plugin's process, or a timer may have begun one."""
         return bool(self._under_way) or self._child_is_busy or self._is_unsure
 
+    @property
+    def was_blocked(self) -> bool:
+        """Whether serfd has killed the plugin's latest process for blocking."""
+        return self._child.was_blocked
+
     def begin(
         self,
         call: HookCall,

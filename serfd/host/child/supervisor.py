@@ -56,6 +56,8 @@ class Child:
         self.is_alive = False
         self.may_end = False
         """Whether serfd expects the plugin's process to end, so that its exit is no failure."""
+        self.was_blocked = False
+        """Whether serfd has killed the plugin's latest process for blocking."""
         self.setting_names: frozenset[str] = frozenset()
         self.block_max = load_max
         """Seconds for which a loaded plugin's process may leave a ping unanswered before it is
@@ -81,6 +83,7 @@ class Child:
         except OSError as error:
             raise UnavailableError(f"plugin {found.name!r}: no process: {error}") from None
         self.is_alive, self.may_end, self._silence = True, False, None
+        self.was_blocked = False
         self._look()
         file = found if isinstance(found, PluginFile) else None
         arguments = found.name, file, self.table, self.options, known_secrets()
@@ -161,6 +164,7 @@ class Child:
 
     def _kill_as_blocked(self) -> None:
         where = f" in {self._loading}; {LOAD_ADVICE}" if self._loading else ""
+        self.was_blocked = True
         self.kill(f"blocked for {self._limit:g} s{where}")
 
     def _look(self) -> None:

@@ -257,17 +257,20 @@ class Deliveries:
     def _make_up(self, event: MemberEvent) -> None:
         """Deliver an event that the plugin has missed or failed to handle.
 
-        It bypasses the mailbox, and `_resync` repeats it if need be. So a failure neither counts as
-        a lost event, nor makes the plugin rest.
+        It bypasses the mailbox, and `_resync` repeats it if need be. So a failure does not make the
+        plugin rest, and the event counts as lost only if it is set aside.
         """
 
         def ended(result: HookResult) -> None:
             self._policy.made_up_event_ended(call.hook, result, self._tally.last_error)
-            has_succeeded = result.outcome is Outcome.DONE
+            if is_set_aside := self._count_crash(result):
+                self._drop(event, has_crashed=True, is_followed=False)
+            has_succeeded = result.outcome is Outcome.DONE or is_set_aside
             self._resync.hook_ended(has_succeeded=has_succeeded, retry_in=result.retry_in)
             self.resume()
 
-        self._handling, call = event, call_for(self._resync.hook_begins(event, is_made_up=True))
+        self._handling = event = self._resync.hook_begins(event, is_made_up=True)
+        call = call_for(event)
         _ = self.call(call, self._hook_timeout).addCallback(ended)
 
     def _log_call(self, call: HookCall) -> None:
@@ -290,7 +293,6 @@ class Deliveries:
             self._succeeded(delivery.pending)
         else:
             self._failed(delivery, result)
-            self._resync.hook_ended(has_succeeded=False, retry_in=result.retry_in)
 
     def _take_back(self) -> None:
         while self.ahead:
@@ -306,6 +308,7 @@ class Deliveries:
     def _failed(self, delivery: Delivery, result: HookResult) -> None:
         hook, now = hook_of(delivery.pending), self._clock.seconds()
         is_repeated = self._policy.event_failed(hook, result, self._tally.last_error, now)
+        is_set_aside = self._count_crash(result) and not is_repeated and not self.has_given_up
         if self.has_given_up:  # `give_up` has put the event back already
             self.hold_up.ended()
         elif is_repeated:
@@ -314,18 +317,30 @@ class Deliveries:
             if result.retry_in is not None and not self._plugin.is_bundled:
                 self.hold_up.postponed(hook)
         else:
-            self._drop(delivery.pending, has_crashed=result.outcome is Outcome.CRASHED)
+            has_crashed = result.outcome is Outcome.CRASHED
+            is_followed = self._resync.follows(delivery.pending) and not is_set_aside
+            self._drop(delivery.pending, has_crashed=has_crashed, is_followed=is_followed)
             self.hold_up.ended()
             delivery.done()
+        self._resync.hook_ended(has_succeeded=is_set_aside, retry_in=result.retry_in)
 
-    def _drop(self, pending: Pending, *, has_crashed: bool) -> None:
-        """Count an event that has failed for the last time.
+    def _count_crash(self, result: HookResult) -> bool:
+        """Tell `_resync` if the hook has crashed; return whether it lets the event be set aside.
+
+        A kill for blocking does not count: a database that hangs is no fault of the event.
+        """
+        if result.outcome is not Outcome.CRASHED or isinstance(self._caller, HookCaller):
+            return False
+        return not self._caller.was_blocked and self._resync.hook_crashed()
+
+    def _drop(self, pending: Pending, *, has_crashed: bool, is_followed: bool) -> None:
+        """Count an event that has failed for the last time; `is_followed` if `_resync` repeats it.
 
         It is also set aside after crashes, or if the plugin's options show that events must not be
         lost. That includes one that `_resync` repeats, as it may cease to be true before a success.
         """
         call, retries = call_for(pending), self._plugin.options.event_retries
-        is_followed, level = self._resync.follows(pending), logging.WARNING
+        level = logging.WARNING
         if has_crashed:
             why, level = f"its process has ended {CRASHES_MAX} times during {call}", logging.ERROR
             why += ", which resync_members repeats while it is still true" if is_followed else ""

@@ -190,16 +190,17 @@ def test_a_failed_update_is_repeated_from_what_was_last_handled(cluster, pool, h
     assert (steps, cluster.stats().lost) == ([(None, "1"), ("1", "3")], 0)
 
 
-def test_the_update_after_a_failed_one_starts_from_what_was_last_handled(cluster, pool):
+def test_a_failed_move_is_made_up_for_after_a_later_update(cluster, pool):
     load(cluster, pool, *ALL)
     pool.refused = {"update"}
     with cluster.errors_allowed():
-        first, _ = move(cluster, "n3")
+        first, second = move(cluster, "n3")
         cluster.run(35)
     pool.refused = set()
     cluster.update_tags("n3", role="web")
     cluster.run(60)
-    assert [(was.ip, it.tags) for was, it in pool.updates] == [(first, {"role": "web"})]
+    updates = [(was.ip, it.tags) for was, it in pool.updates]
+    assert updates == [(second, {"role": "web"}), (first, {"role": "web"})]
     assert pool.addresses == live(cluster)
 
 

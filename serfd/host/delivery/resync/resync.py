@@ -13,6 +13,7 @@ from twisted.internet.defer import Deferred
 from serfd.agent.agent import Agent
 from serfd.agent.mailbox import Mailbox, Pending
 from serfd.events import Member, MemberEvent, MemberEventKind, Status
+from serfd.host.delivery.failure_policy import CRASHES_MAX
 from serfd.host.delivery.resync.call import Call
 from serfd.host.delivery.resync.record import Place, Record, place_of
 from serfd.host.delivery.resync.repeats import Repeats
@@ -63,7 +64,9 @@ class Resync:
         """The places that the plugin has yet to drop, and why: a leave, a failure, or a move, which
         is noted as `UPDATE`."""
         self._before: dict[str, Member] = {}
-        """By name, the `before` of an update that has not succeeded yet."""
+        """By name, the member as the plugin last handled it, while an update is outstanding."""
+        self._crashes: dict[str, int] = {}
+        """By name, how often the plugin's process has crashed during the outstanding update."""
         self._in_question: dict[str, None] = {}
         """The members about which the plugin may be wrong."""
         self._repeats = {kind: Repeats() for kind in FOLLOWED}
@@ -186,14 +189,16 @@ class Resync:
     def hook_begins(self, event: MemberEvent, *, is_made_up: bool) -> MemberEvent:
         """Note that the hook for an event is called; `is_made_up` unless it is from the mailbox.
 
-        Returns the event to deliver, whose `before` is what the plugin has last handled.
+        Returns the event to deliver. A real event is unchanged, and the `before` of a made-up
+        update is what the plugin has last handled.
         """
         if not self.follows(event):
             return event
         kind, keys = event.kind, [_key(event.kind, each) for each in event.members]
         if kind is UPDATE:
             before = tuple(map(self._last_handled, event.before or event.members))
-            event = MemberEvent(kind, event.members, before)
+            if is_made_up:
+                event = MemberEvent(kind, event.members, before)
             self._before |= {each.name: each for each in before}
         self._current = call = Call(event, keys, self._ended)
         if is_made_up:
@@ -209,6 +214,19 @@ class Resync:
             if not is_made_up or self._succeeded.get(key, (None,))[0] is not kind:
                 self._succeeded.pop(key, None)
         return event
+
+    def hook_crashed(self) -> bool:
+        """Before `hook_ended`: count a crash, and return whether the event may be set aside.
+
+        Only an update without a move may, since the plugin still ends up with the right addresses.
+        A call about several members is halved first, so that only the one at fault loses it.
+        """
+        if self._current is None or (event := self._current.event).kind is not UPDATE:
+            return False
+        for each in event.members:
+            self._crashes[each.name] = self._crashes.get(each.name, 0) + 1
+        places = set(map(place_of, (*event.before, *event.members)))
+        return len(places) == 1 and self._crashes[event.members[0].name] >= CRASHES_MAX
 
     def hook_ended(self, *, has_succeeded: bool, retry_in: float | None) -> None:
         """Note the outcome of the hook for an event; `retry_in` is that of a `RetryLater`."""
@@ -437,7 +455,8 @@ class Resync:
         if self._made_up.get(kind) is call:
             del self._made_up[kind]
         failed = []
-        for member, key in zip(call.event.members, call.keys, strict=True):
+        members = call.event.members
+        for old, member, key in zip(call.event.before or members, members, call.keys, strict=True):
             # A later call decides about the member, even if it has ended first.
             if self._under_way.get(key) is not call:
                 continue
@@ -447,7 +466,8 @@ class Resync:
                 failed.append(member)
             else:
                 self._repeats[kind].end(key)
-                self._handled(kind, member)
+                if kind is not UPDATE or self._leaves_no_gap(old, member):
+                    self._handled(kind, member)
                 if self._is_settled(member.name):
                     del self._in_question[member.name]
         if failed:
@@ -455,6 +475,14 @@ class Resync:
         if kind is not JOIN:
             self._restore_successors(call.event)
         self._may_have_event = True
+
+    def _leaves_no_gap(self, old: Member, new: Member) -> bool:
+        """Whether an update starts or ends at what the plugin has last handled.
+
+        For example, n2's change from role a to b fails, and that from b to c succeeds. The plugin
+        still has n2 in role a too, so it needs a made-up update from a to c.
+        """
+        return _state_of(self._last_handled(old)) in (_state_of(old), _state_of(new))
 
     def _handled(self, kind: MemberEventKind, member: Member) -> None:
         name, place = member.name, place_of(member)
@@ -469,6 +497,7 @@ class Resync:
             self._joined.add(name)
         else:
             self._succeeded.pop(name, None)
+            self._crashes.pop(name, None)
             old = place_of(self._before.pop(name, member))
             if old != place and old not in self._owed and not self._leaves_on_move:
                 self._forget(old)
@@ -555,6 +584,7 @@ class Resync:
     def _forget_update(self, name: str) -> None:
         self._record.forget_handled(name)
         self._before.pop(name, None)
+        self._crashes.pop(name, None)
         self._succeeded.pop(name, None)
         self._under_way.pop(name, None)
         self._repeats[UPDATE].end(name)
@@ -563,6 +593,11 @@ class Resync:
         for kind, repeats in self._repeats.items():
             if kind is not but:
                 repeats.end(place)
+
+
+def _state_of(member: Member) -> tuple[object, ...]:
+    """Return the parts of a member that an update can change."""
+    return place_of(member), member.tags, member.services, member.unattended
 
 
 def _key(kind: MemberEventKind, member: Member) -> Hashable:

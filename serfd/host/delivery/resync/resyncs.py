@@ -42,6 +42,10 @@ class NoResync:
         """Return the event as it is."""
         return event
 
+    def hook_crashed(self) -> bool:
+        """Return False, which leaves the event to the `FailurePolicy`."""
+        return False
+
     def hook_ended(self, *, has_succeeded: bool, retry_in: float | None) -> None:
         """Ignore the outcome of a hook."""
 

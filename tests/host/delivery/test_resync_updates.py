@@ -1,0 +1,159 @@
+"""With `resync_members`, real updates come unchanged, and one that crashes is set aside."""
+
+import json
+from types import SimpleNamespace
+
+import pytest
+
+from serfd.hooks import hookimpl
+
+
+@pytest.fixture
+def cluster(serf_cluster, tmp_path):
+    cluster = serf_cluster(3, resync_members=True, own_process=True, state_dir=tmp_path)
+    cluster.update_tags("n2", role="a")
+    return cluster
+
+
+@pytest.fixture
+def roles(cluster):
+    """Load a plugin that notes each update as `OLD>NEW`, after calling the fault for that."""
+    roles = SimpleNamespace(handled=[], faults={})
+
+    class Roles:
+        @hookimpl
+        def member_update(self, members, before):
+            changes = [
+                f"{old.tags.get('role', '')}>{new.tags.get('role', '')}"
+                for old, new in zip(before, members, strict=True)
+            ]
+            for change in changes:
+                if change in roles.faults:
+                    roles.faults[change](cluster._hosts["n1"].daemon.plugins[0].child)
+            roles.handled += changes
+
+    cluster.load(Roles)
+    with cluster.errors_allowed():
+        yield roles
+
+
+def refuse(child):
+    raise OSError("the database is down")
+
+
+def crash(child):
+    child.process.end()
+    raise SystemExit
+
+
+def block(child):
+    child._kill_as_blocked()
+    raise SystemExit
+
+
+def set_roles(cluster, *names):
+    for name in names:
+        cluster.update_tags("n2", role=name)
+        cluster.run(100)
+
+
+def test_an_update_that_always_raises_costs_no_later_one(cluster, roles):
+    roles.faults = dict.fromkeys(["a>b", "a>c", "a>d"], refuse)
+    set_roles(cluster, "b", "c")
+    cluster.restart("n1")
+    set_roles(cluster, "d")
+    assert roles.handled == ["b>c", "c>d"]
+
+
+def test_a_failed_change_is_made_up_for_at_once_after_a_later_success(cluster, roles):
+    roles.faults = {"a>b": refuse}
+    set_roles(cluster, "b")
+    cluster.update_tags("n2", role="c")
+    assert roles.handled == ["b>c", "a>c"]
+    set_roles(cluster, "d")
+    assert roles.handled[2:] == ["c>d"]
+
+
+def test_an_update_back_to_what_was_last_handled_needs_no_other(cluster, roles):
+    roles.faults = {"a>b": refuse}
+    set_roles(cluster, "b", "a")
+    assert roles.handled == ["b>a"]
+
+
+def test_a_later_update_does_not_stand_for_a_failed_change_of_services(cluster, roles):
+    roles.faults = {"a>a": refuse}
+    cluster.set_service("n2", "web", port=80)
+    set_roles(cluster, "b")
+    assert roles.handled == ["a>b", "a>b"]
+
+
+def test_a_tag_that_returns_just_after_a_restart_comes_as_a_change(serf_cluster, tmp_path):
+    changes = []
+
+    class Late:
+        @hookimpl
+        async def start(self, agent):
+            await agent.update_tags({"ready": "yes"})
+
+        @hookimpl
+        def member_update(self, members, before):
+            changes.append((before[0].tags.get("ready"), members[0].tags.get("ready")))
+
+    cluster = serf_cluster(1, resync_members=True, state_dir=tmp_path)
+    cluster.load(Late)
+    changes.clear()
+    cluster.restart("n1", tags={})
+    cluster.run(60)
+    assert changes == [(None, "yes")]
+
+
+@pytest.mark.parametrize("is_made_up", [False, True])
+def test_an_update_is_set_aside_after_three_crashes(cluster, roles, tmp_path, is_made_up):
+    roles.faults = {"a>b": crash}
+    if is_made_up:
+        cluster.stop("n1")
+    cluster.update_tags("n2", role="b")
+    if is_made_up:
+        cluster.restart("n1")
+    cluster.run(200)
+    found = cluster.stats()
+    assert (found.state, found.restarts, found.set_aside, found.lost) == ("running", 3, 1, 1)
+    assert "3 times during member_update('n2'); the event is set aside" in cluster.log
+    (path,) = tmp_path.rglob("set-aside.jsonl")
+    assert json.loads(path.read_text())["event"]["members"][0]["tags"] == {"role": "b"}
+    cluster.restart("n1")
+    set_roles(cluster, "c")
+    assert (roles.handled, cluster.stats().restarts) == (["b>c"], 0)
+
+
+def test_the_crashes_of_handled_updates_do_not_add_up(cluster, roles):
+    def crash_once(child):
+        roles.faults = {}
+        crash(child)
+
+    for change in ("a>b", "b>c", "c>d"):
+        roles.faults = {change: refuse}
+        set_roles(cluster, change[-1])
+        roles.faults = {change: crash_once}
+        cluster.run(100)
+    assert roles.handled == ["a>b", "b>c", "c>d"]
+
+
+def test_another_member_of_a_crashing_call_keeps_its_update(cluster, roles):
+    roles.faults = {"a>b": crash}
+    with cluster.hold():
+        cluster.update_tags("n2", role="b")
+        cluster.update_tags("n3", role="web")
+    cluster.run(300)
+    assert (roles.handled, cluster.stats().state, cluster.stats().lost) == ([">web"], "running", 1)
+
+
+@pytest.mark.parametrize("fault", [block, crash], ids=["a kill for blocking", "a move"])
+def test_what_is_repeated_however_often_the_process_ends(cluster, roles, fault):
+    roles.faults = {"a>b": fault}
+    cluster.restart("n2", new_address=fault is crash, tags={"role": "b"})
+    cluster.run(200)
+    assert cluster.stats().restarts > 6
+    roles.faults = {}
+    cluster.run(100)
+    assert (roles.handled, cluster.stats().lost) == (["a>b"], 0)
