@@ -41,7 +41,14 @@ from serfd.hooks import (
     is_litter,
     last_lines,
 )
-from serfd.hooks._bundled import FAILURES_MAX, follow_reloads, problem_id, redacted, resync_of
+from serfd.hooks._bundled import (
+    FAILURES_MAX,
+    follow_reloads,
+    problem_id,
+    program_of,
+    redacted,
+    resync_of,
+)
 
 SERVICE_CHANGED, SERVICE_UPDATED = _ONLY_BY_NAME = "service-changed", "service-updated"
 """The events about services. Serf lacks them, so a script runs for them only if its filter or its
@@ -214,11 +221,10 @@ class FailingScripts:
         self._due_to = problem_id("plugin", agent.plugin)
         follow_reloads(agent, self._forget_all)
 
-    def failed(self, run: Run, why: str) -> None:
-        """Count a failure of the run's script."""
+    def failed(self, run: Run, shown: str, why: str) -> None:
+        """Count a failure of the run's script, which a problem calls `shown`."""
         self._in_a_row[run.script] = count = self._in_a_row.get(run.script, 0) + 1
         if count >= FAILURES_MAX:
-            shown = redacted(run.script)
             cause = f"script '{shown}' keeps failing, last for {run.event}: {redacted(why)}"
             remedy = "correct the script and reload serfd; the log has its output"
             self._problems.set(
@@ -608,10 +614,22 @@ class Plugin:
     def _failed(self, run: Run, why: str, *, counts: bool = True) -> None:
         """Report a failed run; `counts` says whether it brings a warning in `status` nearer."""
         log.error("Error invoking script '%s': %s", run.script, why)
-        self._agent.failed(f"script '{run.script}': {why}")
+        shown = redacted(self._name_of(run))
+        self._agent.failed(f"script '{shown}': {why}")
         # The waiting runs of a handler that a reload has removed leave no warning behind.
         if counts and self._is_configured(run.script):
-            self._failing.failed(run, why)
+            self._failing.failed(run, shown, why)
+
+    def _name_of(self, run: Run) -> str:
+        """Return a script's name for problems, which reach chats: its program, without arguments.
+
+        Further handlers of the same program get a number, so that each has its own problem.
+        """
+        program = run.script if run.argv[0] == run.script else program_of(run.script)
+        scripts = dict.fromkeys([*(each.script for each in self._handlers), run.script])
+        alike = [each for each in scripts if program in (each, program_of(each))]
+        number = alike.index(run.script) + 1
+        return program if number == 1 else f"{program} #{number}"
 
     def _is_configured(self, script: str) -> bool:
         folder = self._settings.handlers_dir

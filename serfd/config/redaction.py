@@ -18,6 +18,11 @@ LENGTH_MIN = 8
 FORMER_MAX = 4096
 """The most secrets of earlier configurations that stay hidden after a reload."""
 
+_WORD = re.compile(
+    r"""(?:'[^']*'|"(?:\\.|[^"\\])*"|`[^`]*`|\$\((?:[^()]|\([^()]*\))*\)|\\.|[^\s;&|()<>])+"""
+)
+"""One word of a shell's command line. Unlike `shlex`, this keeps `$(a command)` together."""
+
 _secrets: dict[str, list[str]] = {}
 """By the node's name, since the testing kit runs several daemons in one process."""
 
@@ -33,6 +38,12 @@ def without_secrets(text: str) -> str:
     for secret in sorted(found, key=lambda each: (-len(each), each)):
         text = text.replace(secret, HIDDEN)
     return text
+
+
+def program_of(command: str) -> str:
+    """Return the first word of a command line that is no `NAME=value`; the others may be secret."""
+    words: list[str] = _WORD.findall(command)
+    return next((each.strip("\"'") for each in words if not re.match(r"\w+=", each)), HIDDEN)
 
 
 def remember_secrets(node: str, values: Iterable[str], *, is_reload: bool = False) -> None:

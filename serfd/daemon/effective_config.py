@@ -9,7 +9,7 @@ from msgspec import Struct, json
 from msgspec.structs import asdict
 
 from serfd.config.durations import Seconds
-from serfd.config.redaction import HIDDEN, URL, host_only
+from serfd.config.redaction import HIDDEN, URL, host_only, program_of
 from serfd.config.settings import SECRET_SETTINGS, Config
 from serfd.config.toml import key_text, value_text
 from serfd.host.loading.secret_names import SECRET_NAME
@@ -27,6 +27,8 @@ _COMMAND_LISTS = ("event_handlers", "handlers", "start_join", "retry_join")
 _SECRET_IN_TEXT = re.compile(
     rf"(?:{SECRET_NAME.pattern}|bearer)[\w-]{{,32}}[=: ]|\s(?:-u|--user)[ =]\S+:", re.IGNORECASE
 )
+_FILTER = re.compile(r"^(?:(?:\*|member-|service-|user|query)[^=]*)?=")
+"""The events for which a handler runs, in front of its command."""
 _PART = re.compile(r"""[^\s"'=&:@,;?#{}]+""")
 """A part of a value that an exception may quote alone, such as the token in `Bearer TOKEN`."""
 _NAME = re.compile(r"[$a-z_]*")
@@ -44,7 +46,8 @@ def hidden_values(config: Config) -> Iterator[str]:
     """Yield the values that `render` hides, and those parts of them that may be quoted alone.
 
     This leaves out what another setting shows to be no secret: a piece of a file's path, and a
-    command's argument that equals a whole shown value or a table's name.
+    command's argument that equals a whole shown value or a table's name. It also leaves out the
+    programs of event handlers, by which warnings name them.
     """
     public: set[str] = set()
     files: list[str] = []
@@ -54,6 +57,8 @@ def hidden_values(config: Config) -> Iterator[str]:
             public.update(path[-1:])
             continue
         texts = list(map(str, value if isinstance(value, list) else [value]))
+        if _has_handlers(path, config):
+            public.update(program_of(_FILTER.sub("", text)) for text in texts)
         if HIDDEN in (shown := str(_shown(path, value))):
             hidden += [(path, text, shown) for text in texts]
         else:
@@ -65,6 +70,12 @@ def hidden_values(config: Config) -> Iterator[str]:
             is_in_path = part in files or ("/" in part and any(part in file for file in files))
             if part not in shown and not is_in_path:
                 yield part
+
+
+def _has_handlers(path: tuple[str, ...], config: Config) -> bool:
+    if path[0] == "plugins" and path[2:] == ("handlers",):
+        return bool(config.plugins[path[1]].get("plugin", path[1]) == "script")
+    return path == ("event_handlers",)
 
 
 def _table(config: Config) -> dict[str, Any]:

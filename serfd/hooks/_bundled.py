@@ -17,7 +17,7 @@ from serfd.agent.outages.values import UNMET
 from serfd.agent.services.withdrawals import VERSION_UNKNOWN
 from serfd.agent.view import may_act
 from serfd.agent.view.may_act import Situation
-from serfd.config.redaction import redacted
+from serfd.config.redaction import program_of, redacted
 from serfd.gossip.pacing import LAN_ANSWER_TIME
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.host.hook_calls import FAILURES_MAX
@@ -57,6 +57,7 @@ __all__ = [
     "note_job",
     "note_template",
     "problem_id",
+    "program_of",
     "redacted",
     "resource_subject",
     "request",

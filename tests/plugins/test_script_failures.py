@@ -70,3 +70,47 @@ def test_the_warning_shows_no_secret_of_the_handler(serf_cluster, handler):
     cluster.load("script", handlers=[f"user={handler} https://chat.example/T0/s3cr3t-T0KEN"])
     assert len(causes_after(cluster, NOISY, NOISY, NOISY)) == 1
     assert "s3cr3t" not in repr(cluster.problems())
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "{} -a hunter2",
+        "'{}' hunter2",
+        "A=hunter2 B='x hunter2' {}",
+        'A="x\\" hunter2" B=x\\ hunter2 {}',
+        "A=$(echo $(echo x) hunter2) B=`echo hunter2` {}",
+        "A=hunter2; ({})&&hunter2",
+    ],
+)
+def test_the_warning_names_only_the_program(serf_cluster, handler, command):
+    cluster = serf_cluster(1)
+    cluster.load("script", handlers=[f"user:page={command.format(handler)}"])
+    (cause,) = causes_after(cluster, NOISY, NOISY, NOISY)
+    assert cause == f"script '{handler}' keeps failing, last for user: exit status 1"
+    assert "hunter2" not in repr(cluster.problems())
+
+
+def test_the_problem_of_a_repeated_event_names_only_the_program(serf_cluster):
+    cluster = serf_cluster(1)
+    with cluster.errors_allowed():
+        cluster.load("script", handlers=["member-join=/bin/false -a hunter2"], resync_members=True)
+        cluster.run(10)
+    (problem,) = cluster.problems()
+    assert problem.cause.endswith("keeps failing: script '/bin/false': exit status 1")
+
+
+def test_two_handlers_of_one_program_are_two_problems(serf_cluster, handler):
+    cluster = serf_cluster(1)
+    cluster.load("script", handlers=[f"user={handler} a", f"user={handler} b"])
+    assert len(set(causes_after(cluster, NOISY, NOISY, NOISY))) == 2
+    causes_after(cluster, 'test "$1" = a')
+    assert [each.subject for each in cluster.problems()] == [f"{handler} #2"]
+
+
+def test_a_file_in_handlers_dir_is_named_in_full(serf_cluster, handler, tmp_path):
+    (tmp_path / "user").mkdir()
+    path = handler.rename(tmp_path / "user/page the team")
+    cluster = serf_cluster(1)
+    cluster.load("script", handlers_dir=str(tmp_path))
+    assert f"script '{path}' keeps" in causes_after(cluster, NOISY, NOISY, NOISY)[0]
