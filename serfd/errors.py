@@ -43,6 +43,10 @@ class CommandError(SerfdError):
     """A command cannot be carried out. RPC clients get the message as the reply's error."""
 
 
+class NodeStopped(CommandError):
+    """The node has stopped before a command could finish."""
+
+
 class JoinFailed(CommandError):
     """None of the addresses to join answered. The message lists each one with the reason."""
 

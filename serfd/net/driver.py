@@ -32,7 +32,7 @@ from serfd.effects import (
     Write,
     WriteSnapshot,
 )
-from serfd.errors import CommandError
+from serfd.errors import CommandError, NodeStopped
 from serfd.events import Event
 from serfd.limits import LimitedLog
 from serfd.net.alarm import Alarm, Clock
@@ -194,7 +194,7 @@ class Driver:
         closed = succeed(None) if self._snapshot is None else self._snapshot.close()
         while self._waiting:
             deferred = self._waiting.pop(next(iter(self._waiting)))
-            deferred.errback(CommandError(self._stopped_because))
+            deferred.errback(NodeStopped(self._stopped_because))
         return closed
 
     def run(
@@ -217,7 +217,7 @@ class Driver:
 
         deferred: Deferred[T] = Deferred(forget)
         if self._state is _STOPPED:
-            deferred.errback(CommandError(self._stopped_because))
+            deferred.errback(NodeStopped(self._stopped_because))
             return deferred
         command = self._input(ask, *args, **kwargs)
         if command is None:

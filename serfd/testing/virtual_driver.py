@@ -6,7 +6,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 from twisted.internet.defer import Deferred, fail
 
 from serfd.effects import Command
-from serfd.errors import CommandError
+from serfd.errors import CommandError, NodeStopped
 from serfd.events import Event
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import IssuedCommand, Process
@@ -89,4 +89,4 @@ class VirtualDriver:
 
 
 def _gone() -> CommandError:
-    return CommandError("the agent is shutting down")
+    return NodeStopped("the agent is shutting down")

@@ -10,7 +10,7 @@ from serfd.agent.listeners import Listeners
 from serfd.agent.running_node import RunningNode
 from serfd.agent.services.check_owner import NodeCheckOwner
 from serfd.checks.verdict import Health
-from serfd.errors import CommandError, NotStored
+from serfd.errors import CommandError, NodeStopped, NotStored
 from serfd.events import Unattended, health_in
 from serfd.net.timer import Timer
 from serfd.problems import NodeProblem, ProblemSlot
@@ -240,6 +240,8 @@ class NodeHealth:
     def _not_written(self, failure: Failure) -> None:
         if failure.check(NotStored):
             return  # the tags are announced, and the file reports its own problem
+        if failure.check(NodeStopped):
+            return  # the stop has cut the gossip short
         why = failure.getErrorMessage()
         _log.error("cannot set the tag health: %s", why)
         for each in self._plugins.values():

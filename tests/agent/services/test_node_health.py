@@ -1,0 +1,31 @@
+"""Which failures to announce the node's health are errors."""
+
+import pytest
+from twisted.internet.defer import fail
+
+from serfd.errors import CommandError
+
+
+@pytest.fixture
+def cluster(serf_cluster):
+    return serf_cluster(3)
+
+
+def announce(agent):
+    agent.registry._health._write({"health": "critical"}, {})
+
+
+def test_a_stop_during_the_announcement_is_no_error(cluster, caplog):
+    agent = cluster._agent_of("n1")
+    announce(agent)
+    assert agent._driver._waiting
+    cluster.stop("n1")
+    assert "cannot set the tag" not in caplog.text
+
+
+def test_any_other_failure_is_an_error(cluster, caplog, monkeypatch):
+    agent = cluster._agent_of("n1")
+    monkeypatch.setattr(agent, "update_tags", lambda *_, **__: fail(CommandError("too long")))
+    with cluster.errors_allowed():
+        announce(agent)
+    assert "cannot set the tag health: too long" in caplog.text
