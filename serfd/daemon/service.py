@@ -393,9 +393,12 @@ class Service:
 
     def _stopped(self, _: object) -> None:
         _log.info("shutdown complete")
-        self._end_within(max(self._threads_until - self._reactor.seconds(), EXIT_TIME))
+        wait = max(self._threads_until - self._reactor.seconds(), EXIT_TIME)
+        self._end_within(wait)
         if self._reactor.running:
             self._reactor.stop()
+        if self._daemon.has_host:
+            self._daemon.host.cancel_left_timers(wait)
 
     # Reload.
 

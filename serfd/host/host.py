@@ -174,6 +174,11 @@ class PluginHost:
         """
         return Deferred.fromCoroutine(self._stop())
 
+    def cancel_left_timers(self, wait: float) -> None:
+        """Cancel the timers of removed or replaced plugins that are due after `wait` seconds."""
+        if self._leftovers is not None:
+            self._leftovers.cancel_timers(wait)
+
     def kept(self) -> list[LoadedPlugin]:
         """Return the plugins that a reload may keep. Those that have failed are built again."""
         return [runner.plugin for runner in self._runners.values() if not runner.has_failed]

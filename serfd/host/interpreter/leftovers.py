@@ -105,6 +105,17 @@ class Leftovers:
             log.warning("plugin %s: %s", plugin, warning)
         return [*((plugin, CANCELLED) for plugin in cancelled), *warnings]
 
+    def cancel_timers(self, wait: float) -> None:
+        """Cancel stopped plugins' timers that cannot fire in the `wait` seconds until serfd exits.
+
+        Each `threading.Timer` is a thread, for which the exit would wait in vain.
+        """
+        for timer in (each for each in threading.enumerate() if isinstance(each, threading.Timer)):
+            if (plugin := self._stopped_owner(timer)) and (due := origins.due_in(timer)) > wait:
+                timer.cancel()
+                text = "plugin %s: cancelling the timer %r of a stopped version, due in %.0f s"
+                log.warning(text, plugin, timer.name, due)
+
     def _look(self) -> None:
         remaining = self._remaining()
         self._problems.replace(

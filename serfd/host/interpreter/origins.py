@@ -8,6 +8,7 @@ The same wrapper sends a thread's traceback to the log, which hides secrets.
 import logging
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -22,6 +23,7 @@ from serfd.host.interpreter.plugin_code import Origin, PluginCode, callers, modu
 from serfd.net.threads import CURRENT_POOL
 
 _ATTRIBUTE = "_serfd_origin"
+_STARTED_AT = "_serfd_started_at"
 
 _LOADING: ContextVar[Origin | None] = ContextVar("loading", default=None)
 of_pools: dict[str, Origin] = {}
@@ -62,6 +64,14 @@ def origin_of(started: threading.Thread | LoopingCall) -> Origin | None:
     return getattr(started, _ATTRIBUTE, None)
 
 
+def due_in(timer: threading.Timer) -> float:
+    """Return the seconds until a timer that has an origin fires; negative if it has fired."""
+    elapsed: float = time.monotonic() - vars(timer)[_STARTED_AT]
+    if type(timer).run is not threading.Timer.run and timer.interval:  # it may repeat
+        elapsed %= timer.interval
+    return timer.interval - elapsed
+
+
 def _current() -> Origin | None:
     """Return on whose behalf the calling code runs. What serfd starts for a plugin is serfd's."""
     inherited = origin_of(threading.current_thread())
@@ -94,6 +104,7 @@ def _recording(original: Callable[..., object]) -> Callable[..., object]:
     @wraps(original)
     def start(self: Any, *args: object, **kwargs: object) -> object:
         setattr(self, _ATTRIBUTE, origin := _current())
+        setattr(self, _STARTED_AT, time.monotonic())
         if origin is not None and isinstance(self, LoopingCall):
             looping_calls.add(self)
         if hasattr(self, "_invoke_excepthook"):
