@@ -18,12 +18,12 @@ from serfd.agent.agent import Agent
 from serfd.config.redaction import remember_secrets
 from serfd.config.settings import Config
 from serfd.daemon.effective_config import hidden_values
-from serfd.daemon.misplaced_keys import keyring_as_tag, refuse_unprotected_start
+from serfd.daemon.misplaced_keys import keyring_as_tag, refuse_unprotected_start, withhold_keys
 from serfd.daemon.refused_drop_ins import RefusedDropIns
 from serfd.daemon.voter_file import VoterFile
 from serfd.errors import CommandError
 from serfd.host.loading.drop_ins import Refusal, concerns_plugins
-from serfd.problems import ProblemSlot
+from serfd.problems import ProblemSet, ProblemSlot
 from serfd.storage.writer import eagerly
 
 if TYPE_CHECKING:  # imported only by a daemon that has plugins
@@ -87,6 +87,7 @@ class Daemon:
         self._first_config = config
         self.refused_drop_ins = RefusedDropIns(agent.report_problem)
         self._keyring_tag = ProblemSlot(agent.report_problem)
+        self._keys_in_meta = ProblemSet(agent.report_problem)
         self._joining = joining
         self._in_thread = eagerly(agent.in_thread)
         self._surroundings = surroundings
@@ -146,7 +147,9 @@ class Daemon:
         self._joining.listen()
         self._voter_file.resume()
         agent.history.start(config.state_dir if self._surroundings.stores_history else "")
-        agent.registry.start(config.services, config.state_dir)
+        services, keys_in_meta = withhold_keys(config.services, config)
+        self._keys_in_meta.replace(keys_in_meta)
+        agent.registry.start(services, config.state_dir)
         agent.remember_members(config.state_dir)
         agent.expect_instances(config.expected_instances)
         if self.has_host:
@@ -173,7 +176,8 @@ class Daemon:
         changed = {key: value for key, value in config.tags.items() if old.tags.get(key) != value}
         removed = [key for key in old.tags if key not in config.tags]
         agent.check_tags(changed, delete=removed)
-        declare_services = agent.registry.prepare(config.services)
+        services, keys_in_meta = withhold_keys(config.services, self._first_config)
+        declare_services = agent.registry.prepare(services)
         # Last, because it builds the new plugins.
         refusals: list[Refusal] = []
         plugins = await self._load_again(config, refusals)
@@ -182,6 +186,7 @@ class Daemon:
             self.config, self.plugins = config, plugins
             self._keyring_tag.set(keyring_as_tag(config))
             self._note_refusals(refusals, is_start=False)
+            self._keys_in_meta.replace(keys_in_meta)
             declare_services()
             agent.watches.serves_when_all_fail = config.serve_when_all_fail
             agent.registry.return_timeout = config.return_timeout

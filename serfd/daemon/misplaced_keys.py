@@ -1,8 +1,12 @@
 """Finds a key or a token that was appended to a file, and so has landed in its last table."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
+from msgspec.structs import replace
+
+from serfd.config.services import ServiceSettings
 from serfd.config.settings import ABOVE_TABLES, Config
+from serfd.config.value_checks import decode_key
 from serfd.errors import ConfigError
 from serfd.host.loading.drop_ins import Refusal
 from serfd.problems import NodeProblem
@@ -33,3 +37,29 @@ def keyring_as_tag(config: Config) -> NodeProblem | None:
         subject="keyring_file",
         may_pass=False,
     )
+
+
+def withhold_keys(
+    services: Mapping[str, ServiceSettings], at_start: Config
+) -> tuple[Mapping[str, ServiceSettings], list[NodeProblem]]:
+    """Return the services as they may be announced, and a problem for each key that is withheld.
+
+    An unencrypted member withholds an `encrypt_key` in `meta` that has the form of a key. The
+    configuration `at_start` decides that, because a reload does not switch encryption on.
+    """
+    if at_start.encrypt_key or at_start.keyring_file:
+        return services, []
+    announced = dict(services)
+    problems = []
+    for name, service in services.items():
+        meta = dict(service.meta)
+        try:
+            decode_key(meta.pop("encrypt_key", ""), what="encrypt_key")
+        except ValueError:
+            continue
+        announced[name] = replace(service, meta=meta)
+        table = f"services.{name}.meta"
+        cause = f"encrypt_key is in [{table}], where it encrypts nothing and is not announced"
+        remedy = "move it above the first [table] of the file and restart serfd, or rename it"
+        problems.append(NodeProblem("key", cause, remedy, subject=table, may_pass=False))
+    return announced, problems

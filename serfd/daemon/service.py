@@ -26,7 +26,7 @@ from serfd.daemon.check_server import serve_checks
 from serfd.daemon.effective_config import hidden_values
 from serfd.daemon.exposure import exposed, is_only_serfs
 from serfd.daemon.freed_memory import FreedMemory
-from serfd.daemon.misplaced_keys import refuse_unprotected_start
+from serfd.daemon.misplaced_keys import refuse_unprotected_start, withhold_keys
 from serfd.daemon.open_access import open_access, unknown_rpc_users
 from serfd.daemon.outdated_packages import report_outdated_packages
 from serfd.daemon.pending_restart import PendingRestart
@@ -207,6 +207,9 @@ class Service:
         """Warn of settings that are probably mistakes."""
         config = self._config
         warn_of_settings(config)
+        _, problems = withhold_keys(config.services, config)
+        for each in problems:
+            _log.warning("%s: %s", each.cause, each.remedy)
         for warning in exposed(config, self._files, rpc_host=self._rpc_host):
             _log.warning("%s", warning)
 

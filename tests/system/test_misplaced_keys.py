@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.errors import EXIT_CONFIG, EXIT_DROP_INS
-from tests.system.processes import SERFCTL, SERFD, run
+from tests.system.processes import SERFCTL, SERFD, run, toml
 
 pytestmark = pytest.mark.daemon
 
@@ -73,3 +73,45 @@ def test_keyring_file_as_a_tag_is_a_problem_until_a_reload_finds_it_gone(agents,
     (tmp_path / "n1.toml").write_text("")
     assert run(SERFCTL, "reload", "-rpc-addr", agent.rpc_addr).returncode == 0
     assert "keyring_file" not in run(SERFCTL, "status", "-rpc-addr", agent.rpc_addr).stdout
+
+
+def with_meta(value, **settings):
+    meta = {"version": "v77", "encrypt_key": value}
+    return {**settings, "services": {"web": {"port": 80, "meta": meta}}}
+
+
+def ctl(agent, *arguments):
+    return run(SERFCTL, *arguments, "-rpc-addr", agent.rpc_addr).stdout
+
+
+@pytest.mark.slow
+def test_a_key_in_meta_is_withheld_while_the_member_runs_unencrypted(agents, tmp_path):
+    def announced_and_listed(value):
+        services = ctl(agent, "services", "-format=json")
+        assert "v77" in services
+        return value in services, "encrypt_key is in [services.web.meta]" in ctl(agent, "status")
+
+    def reload(config):
+        (tmp_path / "n1.toml").write_text(toml(config))
+        ctl(agent, "reload")
+
+    agent = agents.start("serfd", "n1", config=with_meta(KEY))
+    assert announced_and_listed(KEY) == (False, True)
+    reload(with_meta("in-the-vault"))
+    assert announced_and_listed("in-the-vault") == (True, False)
+    reload(with_meta(KEY, encrypt_key=KEY))  # which takes a restart
+    assert announced_and_listed(KEY) == (False, True)
+    assert KEY not in agent.log()
+
+
+@pytest.mark.slow
+def test_an_encrypted_member_announces_a_key_in_meta(agents):
+    agent = agents.start("serfd", "n1", config=with_meta(KEY, encrypt_key=KEY))
+    assert KEY in ctl(agent, "services", "-format=json")
+
+
+@pytest.mark.slow
+def test_the_check_warns_of_a_key_in_meta(serfd):
+    done = serfd(toml(with_meta(KEY)), "-check")
+    assert done.returncode == 0
+    assert "encrypt_key is in [services.web.meta]" in done.stderr
