@@ -42,7 +42,7 @@ def main():
     kind("--shop", const="shop", help="runs of the example site that judge whether it serves")
     add("--only", type=parse_numbers, metavar="N,N", help="with --seed: these steps, or `none`")
     add("--plan", metavar="FILE", help="play this plan; seeds then only decide chance in the run")
-    add("--regressions", action="store_true", help="play all stored plans")
+    add("--regressions", nargs="*", metavar="NAME", help="play these stored plans, or all")
     add("--save", metavar="FILE", help="with --seed: store the reduced plan, for --plan")
     add("--log", action="store_true", help="with --seed: show what the daemons log")
     add("--about", default="", metavar="WORD", help="only complaints that contain this word")
@@ -56,7 +56,7 @@ def main():
     sys.unraisablehook = lambda _: None
     gc.disable()
     gc.freeze()
-    if options.regressions:
+    if options.regressions is not None:
         return play_regressions(options)
     if options.plan and options.seed is None and options.seeds is None:
         options.seed = plan_files.read(options.plan).seed
@@ -95,7 +95,9 @@ def sweep(options):
 
 
 def play_regressions(options):
-    paths, failed = sorted(plan_files.REGRESSIONS.glob("*.toml")), 0
+    named = [plan_files.REGRESSIONS / f"{name}.toml" for name in options.regressions]
+    paths = named or sorted(plan_files.REGRESSIONS.glob("*.toml"))
+    failed = 0
     for path in paths:
         gc.collect(1)
         complaints = _by_kind(_played(plan_files.read(path)), options).values()

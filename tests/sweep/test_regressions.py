@@ -8,14 +8,17 @@ import pytest
 
 from tests.sweep.plan_files import REGRESSIONS
 
+PARTS = 10
+"""The number of tests among which the stored plans are divided, so that all workers share them."""
+
 
 @pytest.mark.series
-def test_the_runs_that_once_failed_pass():
-    sweep = [sys.executable, "-m", "tests.sweep", "--regressions"]
-    # This takes six minutes of CPU time, at a low priority in `make test-all`.
-    done = subprocess.run(sweep, capture_output=True, text=True, timeout=1700, check=False)
-    count = len(list(REGRESSIONS.glob("*.toml")))
-    assert done.stdout == f"{count} plans, 0 failed\n", done.stdout + done.stderr
+@pytest.mark.parametrize("part", range(PARTS))
+def test_the_runs_that_once_failed_pass(part):
+    names = sorted(path.stem for path in REGRESSIONS.glob("*.toml"))[part::PARTS]
+    sweep = [sys.executable, "-m", "tests.sweep", "--regressions", *names]
+    done = subprocess.run(sweep, capture_output=True, text=True, timeout=900, check=False)
+    assert done.stdout == f"{len(names)} plans, 0 failed\n", done.stdout + done.stderr
 
 
 @pytest.mark.series
