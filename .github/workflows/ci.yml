@@ -5,7 +5,7 @@ on:
     branches: [main]
   pull_request:
   schedule:
-    - cron: "17 2 * * *"  # each night, `make test-nightly` follows the usual run
+    - cron: "17 2 * * *"
 
 permissions:
   contents: read
@@ -16,6 +16,15 @@ concurrency:
 
 jobs:
   ci:
+    name: ${{ matrix.target }}
+    strategy:
+      fail-fast: false
+      matrix:
+        # A change gets `make ci`. Each night, the long targets run beside it.
+        target: >-
+          ${{ fromJSON(github.event_name == 'schedule'
+          && '["ci", "test-nightly", "test-system", "test-release", "wheel", "test-systemd", "test-site"]'
+          || '["ci"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ github.event_name == 'schedule' && 300 || 45 }}
     # .ci/run needs Debian and root. The tests create network namespaces, and leave orphans to init.
@@ -37,10 +46,4 @@ jobs:
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
-      - run: bash .ci/run
-      # .ci/run has installed the programs and built the environments. As there, the network has only loopback.
-      - name: Nightly tests
-        if: ${{ !cancelled() && github.event_name == 'schedule' }}
-        env:
-          SERFD_INTEROP: required
-        run: unshare --net sh -c 'ip link set lo up && exec make test-nightly PYTHON=/usr/bin/python3'
+      - run: bash .ci/run ${{ matrix.target }}
