@@ -261,8 +261,24 @@ def test_only_further_cases_of_a_test_are_left_out_of_ci() -> None:
     assert [each for each in names if not each.startswith(tuple(run_anyway))] == []
 
 
+def test_no_file_imports_from_a_test_file() -> None:
+    """What several files use belongs in a support module that is named for its subject."""
+    imports = re.compile(r"^ *(?:from|import) (?:tests\b|\.)[\w., ]*(?:\([^)]*)?", re.MULTILINE)
+    found = [
+        f"{path.relative_to(ROOT)}: {statement}"
+        for path in project_files()
+        if path.suffix == ".py"
+        for statement in imports.findall(path.read_text(encoding="utf-8"))
+        if re.search(r"\btest_", statement)
+    ]
+    assert found == []
+
+
 def test_no_file_names_a_path_of_a_developers_machine() -> None:
-    machine = re.compile(rb"/(?:work|farm|root|Users|home/[a-z]+)/|/tmp/(?:venv|h)/")
+    folders = [rb"/(?:root|Users|home/[\w.-]+)/"]
+    if len(ROOT.parents) > 1:  # examples use short paths such as /app, where a checkout may be too
+        folders.append(re.escape(bytes(ROOT)) + rb"\b")
+    machine = re.compile(b"|".join(folders))
     found = [
         f"{path.relative_to(ROOT)}: {hit[0].decode()}"
         for path in project_files()
