@@ -18,16 +18,18 @@ VERSION = $(shell sed -n 's/^__version__ = "\(.*\)"/\1/p' serfd/__init__.py)
 SPHINX = PYTHONPATH=. $(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs/site \
 	--doctree-dir build/doctrees
 
-# Tests that compute take both cores. Tests that wait for real programs have stages of their own, and come
-# first for the CPU, because a real failure detector takes a slow member for a dead one.
+# Tests that compute take all cores, up to eight. Tests that wait for real programs have stages of their own,
+# and come first for the CPU, because a real failure detector takes a slow member for a dead one.
 REPORT = --durations 5
-COMPUTE = $(REPORT) -n 2 --dist worksteal
+COMPUTE = $(REPORT) -n logical --maxprocesses 8 --dist worksteal
 WAIT = $(REPORT) -n 4 --dist loadfile
 NO_PROGRAMS = not daemon and not interop and not long
 FAST = -m "$(NO_PROGRAMS) and not slow and not series"
 FEW_EXAMPLES = --hypothesis-profile fast
 # `make check` and `make test` leave repetitions to `make ci`, which runs the same stages in full.
 check test: export BRIEF = --brief $(FEW_EXAMPLES)
+# `make test-all` leaves out the RELEASE's files that today's tests repeat. `make test-release` runs them too.
+test-all: export CHANGED = --changed
 # The files that use a mark. To collect all tests would take each of pytest's processes several seconds.
 marked = $(sort $(shell grep -rlw --include 'test_*.py' 'mark\.$(1)' tests))
 # Of those, the ones that are not marked `long` or `interop` as a whole.
@@ -35,13 +37,15 @@ short = $(shell grep -LE '^pytestmark = .*mark\.(long|interop)' $(call marked,$(
 
 # The stages, which scripts/stages runs in turn. Targets that are joined by + run at the same time, and so
 # do the lanes that a / separates. `wheel` and `test-site` share a lane, because both build in dist.
+# `newest` starts some real daemons, so it comes last in its lane, when the other lanes leave it the most CPU.
 TEST_STAGES = test-fast+static test-daemons
-CI_COMPUTING = test-fast+static test-slow test-regressions+lowest$(and $(NEWEST),+newest)
+CI_COMPUTING = test-fast+static test-slow test-regressions
+OTHER_VERSIONS = lowest$(and $(NEWEST),+newest)
 CI_WAITING = test-programs test-daemons
-CI_STAGES = $(CI_COMPUTING) / $(CI_WAITING)
-ALL_STAGES = $(CI_COMPUTING) test-release-compute test-seeds \
+CI_STAGES = $(CI_COMPUTING)+$(OTHER_VERSIONS) / $(CI_WAITING)
+ALL_STAGES = $(CI_COMPUTING) test-release-compute test-seeds $(OTHER_VERSIONS) \
 	/ $(CI_WAITING) test-system test-release-wait / wheel test-systemd test-site
-NIGHTLY_STAGES = test-series test-release-series sim+sweep sweep-outages sweep-shop \
+NIGHTLY_STAGES = test-series sim+sweep sweep-outages sweep-shop \
 	lowest-rest$(and $(NEWEST),+newest-rest) $(and $(NEWEST_PROGRAMS),newest-programs)
 
 # What `make ci` takes from the long tests. `make test-all` runs the others, or else `make test-nightly`.
@@ -95,8 +99,15 @@ check lowest lowest-rest newest newest-rest: export PYTHONHASHSEED = 1
 # Files that are built from the same commit are equal.
 deb release: export SOURCE_DATE_EPOCH ?= $(shell git log -1 --format=%ct 2>/dev/null || date +%s)
 
+EVERYDAY = run demo check format test ci test-all reference docs clean
+COMMANDS = $(shell sed -n 's/^\([a-z-]*\):.*  [\#][\#] .*/\1/p' Makefile)
+describe = for name in $(1); do sed -n "s/^$$name:.*\#\# /  make $$name\t/p" Makefile; done | expand -t 23
+
 help:  ## list these commands
-	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' Makefile | expand -t 23
+	@echo 'Everyday commands:'
+	@$(call describe,$(EVERYDAY))
+	@printf '\nFurther tests, measurements and packages:\n'
+	@$(call describe,$(filter-out help $(EVERYDAY),$(COMMANDS)))
 
 run: .venv/run  ## start a daemon from conf/serfd.toml, with the plugins in plugins.d; Ctrl-C leaves the cluster and ends it
 	@mkdir -p plugins.d
@@ -151,17 +162,17 @@ test-seeds:
 test-system: .venv/dev  ## the long system tests, and those beside other programs, that `make ci` leaves out
 	$(BIN)/pytest $(WAIT) -m "interop or long" $(PROGRAMS:%=--ignore %) --ignore tests/systemd
 
-test-release: .venv/dev  ## the RELEASE's tests of public behaviour against today's code
-	@scripts/stages test-release-compute test-release-series test-release-wait
+test-release: .venv/dev  ## all of the RELEASE's tests of public behaviour against today's code
+	@scripts/stages test-release-compute test-release-series / test-release-wait
 
 test-release-compute: .venv/dev
-	$(BIN)/python -m tests.releases.last_release $(RELEASE) $(COMPUTE) -m "$(NO_PROGRAMS) and not series"
+	$(BIN)/python -m tests.releases.last_release $(RELEASE) $(CHANGED) $(COMPUTE) -m "$(NO_PROGRAMS) and not series"
 
 test-release-series: .venv/dev
 	$(BIN)/python -m tests.releases.last_release $(RELEASE) $(COMPUTE) -m "$(NO_PROGRAMS) and series"
 
 test-release-wait: .venv/dev
-	$(BIN)/python -m tests.releases.last_release $(RELEASE) $(WAIT) -m "not ($(NO_PROGRAMS))"
+	$(BIN)/python -m tests.releases.last_release $(RELEASE) $(CHANGED) $(WAIT) -m "not ($(NO_PROGRAMS))"
 
 test-systemd: .venv/dev  ## the tests of the service under a real systemd, in containers; needs root
 	SERFD_INTEROP=required $(BIN)/pytest $(REPORT) tests/systemd  # one process, which installs serfd once

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.system import storm
+
 ROOT = Path(__file__).parents[1]
 PAGE = (ROOT / "docs/reference/limits.md").read_text(encoding="utf-8")
 ROWS = re.findall(r"^\| .+ \| ([\d,.]+)( \w+)? \| `([\w.]+)\.(\w+)` \|$", PAGE, re.MULTILINE)
@@ -25,11 +27,12 @@ def test_a_limit_is_the_codes(number: str, unit: str, module: str, name: str) ->
 
 
 def test_the_storms_own_limits_are_those_that_the_page_names() -> None:
-    storm = (ROOT / "tests" / "system" / "storm.py").read_text(encoding="utf-8")
-    for line in (
-        "RSS_MAX = 200 << 20",
-        "CPU_MAX = 0.75",
-        "LOG_MAX = 8_000",
-        "DETECTION_SLACK = 8.0",
+    page = (ROOT / "docs/internals/how-we-test.md").read_text(encoding="utf-8")
+    section = " ".join(page.partition("\n## The storm\n")[2].partition("\n## ")[0].split())
+    for limit in (
+        f" {storm.RSS_MAX / UNITS[' MiB']:g} MiB of memory",
+        f" {storm.CPU_MAX * 100:g} % of a core",
+        f" {storm.LOG_MAX:,} bytes of log a second",
+        f" {storm.DETECTION_SLACK:g} s later",
     ):
-        assert f"\n{line}\n" in storm
+        assert limit in section
