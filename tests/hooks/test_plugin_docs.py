@@ -319,9 +319,9 @@ def test_a_coalescing_event_is_not_queued_until_its_period_is_over(serf_cluster)
 
 
 def test_the_defaults_in_the_docs_are_correct():
-    shown = re.findall(
-        r"`(\w+)` \((\d+) s", GUIDE + (ROOT / "docs/reference/plugin-runtime.md").read_text()
-    )
+    delivery = (ROOT / "docs/concepts/event-delivery.md").read_text()
+    runtime = (ROOT / "docs/reference/plugin-runtime.md").read_text()
+    shown = re.findall(r"`(\w+)` \((\d+) s", GUIDE + delivery + runtime)
     assert len(shown) >= 3
     assert all(getattr(Config(), key) == int(seconds) for key, seconds in shown)
 
