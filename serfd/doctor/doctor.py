@@ -19,7 +19,7 @@ from serfd.agent.agent import Agent
 from serfd.agent.joining import ClusterJoin
 from serfd.agent.problem_list import loopback_problem, stream_problem
 from serfd.config.settings import GossipConfig
-from serfd.doctor.findings import Here, findings, untested
+from serfd.doctor.findings import Here, findings, unaccepted_address, untested
 from serfd.doctor.listening import checked_at_loopback, try_announced_address
 from serfd.doctor.visit import Visit
 from serfd.effects import Address
@@ -104,6 +104,8 @@ class Doctor:
         found = [problem for problems in results for problem in problems]
         causes = {each.cause for each in found}
         found += [each for each in agent.problems() if each.cause not in causes]
+        if not any(it.kind in ("address", "loopback") and agent.name in it.nodes for it in found):
+            found += unaccepted_address(self._here(), visits)
         gaps = [*untested(visits), *seeds.untested]
         if not visits:
             gaps.append(
@@ -204,9 +206,12 @@ class Doctor:
         self._small_sizes = {it.name: it.size for it in visits if it.size and it.size < size_max}
         if problems.on_loopback() or problems.on_shared_address():
             return []  # that explains whatever has failed
+        return list(findings(self._here(), visits))
+
+    def _here(self) -> Here:
+        problems = self._agent.problem_list
         name, port = self._agent.name, problems.bound.port
-        here = Here(name, problems.advertised, port, self._gossip, self._listens_at)
-        return list(findings(here, visits))
+        return Here(name, problems.advertised, port, self._gossip, self._listens_at)
 
     def _listens_at(self, address: Address) -> bool:
         """Whether this node listens at `address` by being bound to all its host's addresses."""

@@ -67,6 +67,26 @@ def findings(here: Here, visits: Sequence[Visit]) -> Iterator[NodeProblem]:
                 yield _placed(fault, name, *suspects)
 
 
+def unaccepted_address(here: Here, visits: Sequence[Visit]) -> Iterator[NodeProblem]:
+    """Yield a warning if all who answered decline to call back, and see this node at another IP.
+
+    A member calls back only the address that it lists, and keeps a known node's old address while
+    the node still answers there. A busy member declines too, and NAT changes the IP, so this is
+    no proof and does not belong in the node's list of problems.
+    """
+    seen_at = {visit.name: visit.facts.seen_at for visit in visits if visit.facts}
+    is_accepted = any(visit.has_promised_call or visit.udp_in for visit in visits)
+    if seen_at and not is_accepted and here.advertised.host not in seen_at.values():
+        host = min(seen_at.values())
+        yield NodeProblem(
+            "address",
+            f"{here.name} advertises {here.advertised}, but its connections come from {host}, and "
+            f"{', '.join(seen_at)} declined to call it back",
+            _readvertise(here, Address(host, here.bound_port)),
+            nodes=(here.name,),
+        )
+
+
 def untested(visits: Sequence[Visit]) -> Iterator[str]:
     """Yield what the visits to members could not show."""
     gaps: dict[str, list[str]] = {}
@@ -126,7 +146,7 @@ def _advertised(here: Here, visit: Visit) -> NodeProblem | bool:
     return NodeProblem(
         "address",
         f"{_THEM} cannot reach {here.name} at its advertised address {here.advertised}",
-        f"set advertise to {better} and restart, or forward UDP and TCP from {here.advertised}",
+        _readvertise(here, better),
         "error",
     )
 
@@ -222,6 +242,10 @@ def _settings(here: Here, visit: Visit) -> NodeProblem | bool:
     cause = f"the gossip settings of {here.name} differ from those of {_THEM}: "
     remedy = "use the same profile and [gossip] table on all members"
     return NodeProblem("settings", cause + ", ".join(different), remedy)
+
+
+def _readvertise(here: Here, better: Address | str) -> str:
+    return f"set advertise to {better} and restart, or forward UDP and TCP from {here.advertised}"
 
 
 def _shrink(size: int) -> str:

@@ -85,6 +85,11 @@ class Visit:
         """Whether a packet got there, and the answer back to its source."""
         return self.echoes > 0
 
+    @property
+    def has_promised_call(self) -> bool:
+        """Whether the peer has agreed at least once to call this node back."""
+        return self._calls > 0
+
     async def as_seed(self) -> None:
         """Test what a join needs."""
         connect = partial(self._connect, Way.TCP)

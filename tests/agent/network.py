@@ -38,8 +38,9 @@ class Network(Clock):
         # Only ClusterJoin may look for others.
         flags |= {"reconnect_interval": "24h", "gossip": {"push_pull_interval": "0s"}}
         config = load([], flags={**flags, **settings})
+        addr = bytes(map(int, (config.advertise or host).split(".")))
         node = Node(
-            config, name=name, addr=bytes(map(int, host.split("."))), port=PORT, keyring=Keyring(),
+            config, name=name, addr=addr, port=PORT, keyring=Keyring(),
             now=self.seconds(), rng=Random(host), nonce=lambda: bytes(12),
         )  # fmt: skip
         driver = Driver(node, self)

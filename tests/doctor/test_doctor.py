@@ -5,10 +5,10 @@ from random import Random
 import pytest
 from twisted.internet.defer import Deferred
 
-from serfd.doctor.doctor import ROUTINE_INTERVAL, RUNNING_MAX, SAMPLE, TROUBLE_INTERVAL
+from serfd.doctor.doctor import ROUTINE_INTERVAL, RUNNING_MAX, SAMPLE, TROUBLE_INTERVAL, Doctor
 from serfd.effects import Address, Connect, SendPacket
 from serfd.errors import CommandError
-from serfd.gossip.examiner import CALLS_BURST
+from serfd.gossip.examiner import CALLS_BURST, Examiner
 from serfd.telemetry.process_figures import measure_process
 from serfd.wire.swim_messages import Alive, Ping, Suspect, encode
 from tests.agent.network import PORT
@@ -226,3 +226,28 @@ def test_beside_members_that_work_it_is_only_a_finding_about_that_member(network
     network.run(30)
     assert blamed(network.examine(1, "former").findings) == {("address", "former")}
     assert network.agents[1].problems() == []
+
+
+def test_a_known_member_that_returns_with_an_unreachable_address_is_warned(network):
+    network.grow(3, reconnect_timeout="24h")
+    network.fail("10.0.0.3")
+    network.run(30)
+    agent, join = network.agent("n3", "10.0.0.3", advertise="10.0.0.103")
+    network.doctors[3] = Doctor(agent, agent._config.gossip, join, Random(3))
+    agent.join(["10.0.0.1"])
+    network.run(1)
+    [found] = (it for it in network.examine(3, within=30).findings if it.kind == "address")
+    assert (found.nodes, found.severity) == (("n3",), "warning")
+    assert found.cause.startswith("n3 advertises 10.0.0.103:7946, but its connections come from")
+    assert found.remedy.startswith("set advertise to 10.0.0.3:7946")
+    assert "address" not in {each.kind for each in agent.problems()}
+
+
+@pytest.mark.parametrize(("number", "is_busy"), [(1, False), (3, True)], ids=["NAT", "busy"])
+def test_neither_nat_nor_busy_members_alone_blame_the_address(
+    network, monkeypatch, number, is_busy
+):
+    network.grow(3)  # in this network, all connections seem to come from 10.0.0.3
+    if is_busy:
+        monkeypatch.setattr(Examiner, "_call_back", lambda *_: False)
+    assert network.examine(number, within=30).findings == []
