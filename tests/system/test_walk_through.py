@@ -24,12 +24,11 @@ def test_the_plugin_logs_a_leave_a_join_and_a_failure(reader: Reader, tmp_path: 
     make, *steps = takewhile(lambda it: "As root" not in it.before, blocks("../README.md"))
     # What `make run` leaves behind.
     assert make.text.startswith("make run ")
-    (tmp_path / "plugins.d").mkdir()
     (tmp_path / ".venv").symlink_to(BIN.parent)
     with closing(Shell([*reader.host.prefix, f"--wd={tmp_path}"], tmp_path / "screen")) as shell:
         for step in steps:
             shell.follow(step)
-        assert "hello: failed: ['web3']" in (tmp_path / "web1.log").read_text()
+        assert "hello: failed: web3 at 127.0.0.1:7948" in (tmp_path / "web1.log").read_text()
         assert shell.type("jobs -r") == ""
 
 

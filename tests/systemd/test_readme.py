@@ -69,6 +69,11 @@ def test_a_newcomer_gets_from_the_clone_to_a_service_and_can_remove_it(machine: 
     assert machine.run("systemctl is-enabled serfd") == "enabled\n"
     assert machine.run("stat -c %U /proc/$(systemctl show -P MainPID serfd)") == "serfd\n"
     machine.run("serfctl status -all -strict")
+    # The README says where a plugin may write.
+    in_service = "nsenter --mount --target $(systemctl show -P MainPID serfd)"
+    machine.run(f"{in_service} touch /var/lib/serfd/mine /tmp/mine")
+    machine.fails(f"{in_service} touch /srv/mine")
+    machine.fails("test -e /tmp/mine")
 
     machine.run(installing("systemctl disable") + installing("userdel"))
     assert machine.run("find /etc /opt /run /usr/bin /var/lib -name 'serf*'") == ""
