@@ -12,7 +12,7 @@ from serfd.text import nearest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
 _TRUE = ("1", "t", "T", "true", "True", "TRUE")
 _DIGITS_MAX = 20
@@ -117,13 +117,20 @@ class Parsed:
             raise _bad_value(name, text, "a duration like 500ms, 10s or 1m30s") from None
 
 
-def parse(argv: Sequence[str], options: Sequence[Option], *, options_first: bool = False) -> Parsed:
+def parse(
+    argv: Sequence[str],
+    options: Sequence[Option],
+    *,
+    options_first: bool = False,
+    hint_for: Callable[[str], str] | None = None,
+) -> Parsed:
     """Split `argv`, without the program's name, into options and arguments.
 
     Options are written as in Serf (spec/agent 1): `-name value`, `-name=value`, or with two dashes.
     They may come before, between and after the arguments; `--` ends them, and with `options_first`
     so does the first argument. The word after an option with a value is its value, whatever it
-    looks like. `-` and `-5` are arguments.
+    looks like. `-` and `-5` are arguments. `hint_for` returns the advice for the name of an unknown
+    option, with a leading newline; it replaces the nearest name.
 
     Raises:
         OptionError: in Go's words, with the nearest name for an unknown option.
@@ -147,6 +154,7 @@ def parse(argv: Sequence[str], options: Sequence[Option], *, options_first: bool
             if option is None:
                 near = nearest(name, known)
                 hint = f"\nDid you mean -{near}?" if near else ""
+                hint = hint_for(name) if hint_for else hint
                 raise OptionError(f"flag provided but not defined: -{name}{hint}")
             if option.flag:
                 values[name] = _bool(name, value) if equals else True

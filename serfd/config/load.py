@@ -40,6 +40,14 @@ _TABLES: Mapping[str, type[Struct]] = {
 }
 OWN_TABLES = (*_TABLES, "services", "tags")
 """The tables of a configuration besides those of plugins."""
+_FOR_TOP_LEVEL = ("agent", "node", "cluster", "serf", "serfd", "server", "general", "network")
+"""The tables in which people put the settings that belong in no table."""
+_FORMS = {
+    **dict.fromkeys(("bind", "advertise", "rpc_addr"), '. It takes "HOST:PORT"'),
+    "tags": '. Write a table, as in tags = { role = "web" }',
+    "plugins": ". Write a table [plugins.NAME] for each plugin, or set drop_in_dir to their folder",
+}
+"""The advice for a value of the wrong type, by its setting."""
 
 
 def load(
@@ -105,21 +113,24 @@ def _explain(error: msgspec.ValidationError, table: Mapping[str, Any], kind: typ
     if invalid.unknown_key:
         # The search does not see into a conversion that the settings make themselves.
         found = msgspec_errors.unknown_keys(table, kind) or [(invalid.unknown_key, place)]
-        return unknown_keys.all_of(found, lambda each: _explain_key(*each, kind))
+        return unknown_keys.all_of(found, lambda each: _explain_key(*each, table, kind))
     if not invalid.is_wrong_value:
         return invalid.what + (f" - at `{place}`" if place else "")
     shown = "" if _SECRETS.match(place) else f", found {invalid.found!r}"
     above, _, key = place.rpartition(".")
     is_astray = is_misplaced(key) if above == "tags" else above and key in SECRET_SETTINGS
-    hint = f". {ABOVE_TABLES}" if is_astray else ""
+    hint = f". {ABOVE_TABLES}" if is_astray else invalid.list_hint(is_secret=not shown)
+    if kind is Config and not hint:
+        hint = _FORMS.get("plugins" if above == "plugins" else place, "")
     return f"{invalid.what}{shown} - at `{place}`{hint}"
 
 
-def _explain_key(key: str, place: str, kind: type) -> str:
-    near = unknown_keys.meant(str(key), _keys_at(place, kind))
-    hint = f"; did you mean {near!r}?" if near else ""
+def _explain_key(key: str, place: str, table: Mapping[str, Any], kind: type) -> str:
+    hint = unknown_keys.hint(str(key), _keys_at(place, kind))
     if kind is Config:
         hint = _where_it_belongs(str(key), place) or hint
+        if not place and str(key).lower() in _FOR_TOP_LEVEL and isinstance(table.get(key), dict):
+            hint = f". Remove the line [{key}]. {ABOVE_TABLES}"
     return f"unknown key {key!r}" + (f" in [{place}]" if place else "") + hint
 
 

@@ -25,11 +25,21 @@ class Invalid(NamedTuple):
     """The value at that place."""
     unknown_key: str = ""
     missing_key: str = ""
+    takes_strings: bool = False
+    """Whether the value at that place should be a list of strings."""
 
     @property
     def is_wrong_value(self) -> bool:
         """Whether a value has the wrong type or is out of range."""
         return self.what.startswith("Expected")
+
+    def list_hint(self, *, is_secret: bool) -> str:
+        """Return a sentence with an example if a string stands for a list of them; otherwise ""."""
+        if not (self.takes_strings and self.what.endswith("got `str`")):
+            return ""
+        # A string with a space or a comma may be meant as one item or as several.
+        is_shown = not is_secret and re.fullmatch(r"[\w.:/=-]+", str(self.found))
+        return ". Write a list, as in " + (f'["{self.found}"]' if is_shown else '["...", "..."]')
 
 
 def parse(
@@ -66,12 +76,14 @@ def parse(
         what = f"{what.removeprefix('Invalid enum value ')} is unknown, expected one of {allowed}"
     unknown = re.fullmatch(r"Object contains unknown field `(.*)`", what)
     missing = re.fullmatch(r"Object missing required field `(.*)`", what)
+    items = _types_at(inspect.type_info(kind), [*steps, 0]) if "Expected `array" in what else []
     return Invalid(
         what,
         "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in steps)[1:],
         found,
         unknown_key=unknown[1] if unknown is not None else "",
         missing_key=missing[1] if missing is not None else "",
+        takes_strings=any(isinstance(it, inspect.StrType | inspect.LiteralType) for it in items),
     )
 
 
@@ -115,24 +127,27 @@ def _shortened(value: Any, steps: Sequence[Any], count: int) -> Any:
 
 def _allowed(kind: type, steps: Sequence[Any]) -> str:
     """List the values of the literal or enumeration that `steps` lead to."""
+    values: list[object] = []
+    for info in _types_at(inspect.type_info(kind), steps):
+        if isinstance(info, inspect.LiteralType):
+            values += info.values
+        elif isinstance(info, inspect.EnumType):
+            values += [member.value for member in info.cls]
+    return ", ".join(map(str, values))
 
-    def values(info: inspect.Type, steps: Sequence[Any]) -> list[object]:
-        match info, steps:
-            case inspect.Metadata(type=inner), _:
-                return values(inner, steps)
-            case inspect.UnionType(types=types), _:
-                return [value for each in types for value in values(each, steps)]
-            case inspect.LiteralType(values=literals), []:
-                return list(literals)
-            case inspect.EnumType(cls=members), []:
-                return [member.value for member in members]
-            case inspect.DictType(key_type=inner), []:
-                return values(inner, steps)
-            case inspect.DictType(value_type=inner) | inspect.CollectionType(item_type=inner), _:
-                return values(inner, steps[1:])
-            case inspect.StructType(fields=fields), [key, *rest]:
-                return [v for f in fields if f.encode_name == key for v in values(f.type, rest)]
-            case _:
-                return []
 
-    return ", ".join(map(str, values(inspect.type_info(kind), steps)))
+def _types_at(info: inspect.Type, steps: Sequence[Any]) -> list[inspect.Type]:
+    """Return the types that are allowed where `steps` lead; for a dictionary, those of its keys."""
+    match info, steps:
+        case inspect.Metadata(type=inner), _:
+            return _types_at(inner, steps)
+        case inspect.UnionType(types=types), _:
+            return [found for each in types for found in _types_at(each, steps)]
+        case inspect.DictType(key_type=inner), []:
+            return _types_at(inner, steps)
+        case inspect.DictType(value_type=inner) | inspect.CollectionType(item_type=inner), _:
+            return _types_at(inner, steps[1:])
+        case inspect.StructType(fields=fields), [key, *rest]:
+            return [it for f in fields if f.encode_name == key for it in _types_at(f.type, rest)]
+        case _:
+            return [] if steps else [info]

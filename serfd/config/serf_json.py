@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import re
 
-from serfd.config.unknown_keys import all_of, meant
+from serfd.config.unknown_keys import all_of, hint
 from serfd.user_files import syntax_hint
 
 TYPE_CHECKING = False
@@ -177,7 +177,8 @@ def _value(key: str, value: Any, kind: type) -> Any:
     if kind is int and found is float:
         return int(value)
     if found is not kind:
-        raise ValueError(f"{key}: found {_FOUND[found]}, expected {_WORDS[kind]}")
+        example = ', as in ["...", "..."]' if (found, kind) == (str, list) else ""
+        raise ValueError(f"{key}: found {_FOUND[found]}, expected {_WORDS[kind]}{example}")
     if key == "mdns":
         return _checked(value, _MDNS, "mdns.")
     if kind is dict:
@@ -196,9 +197,8 @@ def _text(key: str, value: Any) -> str:
 
 
 def _hint(name: str, known: Mapping[str, type]) -> str:
-    near = meant(_cut(name).lower(), known)
-    if near:
-        return f"; did you mean {near!r}?"
+    if advice := hint(name, known):
+        return advice
     return "; Serf has no such key, and settings that only serfd has belong in a .toml file"
 
 

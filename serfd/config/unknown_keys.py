@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from serfd.text import nearest
+from serfd.text import cut, nearest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -14,14 +14,58 @@ if TYPE_CHECKING:
 NAMED_MAX = 20
 """The most unknown keys that one error names; it counts the others."""
 
-_WORDS_FOR_JOIN = ("join", "seed", "seeds", "peers")
+_GUESSES = {
+    "node_name": "name|id|hostname|(node|member|agent)(name|id)?",
+    "bind": "(bind|listen|gossip)?(addr|address|host|ip)|listen|(bind|listen|gossip)?port",
+    "advertise": "(advertised?|public|external)(addr|address|host|ip|port)",
+    "rpc_addr": "rpc(address|bind|listen|host|port|socket)?|clientaddr",
+    "retry_join": "(join|seeds?|peers?)(addrs?|address(es)?|hosts|nodes)?|members|nodes|servers",
+    "log_level": "log|logging|debug|verbose|verbosity",
+    "enable_syslog": "syslog|logs?(file|path|dir|output)",
+    "drop_in_dir": "(plugin|hook|dropin)s?(d|dir|directory|folder|path)",
+    "state_dir": "data(dir|directory|path)",
+    "encrypt_key": "encrypt|encryption|secret|(encryption|secret|gossip|cluster)?key",
+}
+"""For a setting, a pattern of what people write in its place, in lower case and without `_`."""
+NO_LOG_FILE = "serfd writes no log file: redirect its output, or use"
+
+
+def hint(key: str, known: Collection[str]) -> str:
+    """Return the advice that follows "unknown key" in an error; empty if no known key is related.
+
+    The advice begins with its punctuation, as in `; did you mean 'bind'?`.
+    """
+    near = meant(key, known)
+    if near == "enable_syslog" and key.lower().startswith("log"):
+        return f". {NO_LOG_FILE} enable_syslog"
+    is_port = near in ("bind", "advertise", "rpc_addr") and key.endswith("port")
+    form = ' It takes "HOST:PORT"' if is_port and "retry_join" in known else ""
+    return f"; did you mean {near!r}?{form}" if near else ""
 
 
 def meant(key: str, known: Collection[str]) -> str:
     """Return the known key that the author of `key` has probably meant, or an empty string."""
-    if key in _WORDS_FOR_JOIN and "retry_join" in known:
-        return "retry_join"
-    return nearest(key, known)
+    import re  # only a mistake needs it
+
+    key = cut(key).lower().replace("-", "_")
+    if "retry_join" in known:  # these are serfd's own settings, and not those of a table
+        for setting, pattern in _GUESSES.items():
+            if re.fullmatch(pattern, key.replace("_", "")):
+                return setting if setting in known else ""
+    words = set(key.split("_"))
+    # `snapshot` is short for one setting, but `timeout` could be any of five.
+    partial = [it for it in known if words < {*it.split("_")} or words > {*it.split("_")}]
+    misspelled = [it for it in known if _is_misspelling(key, it)]
+    return nearest(key, misspelled or (partial if len(partial) == 1 else ()), cutoff=0.5)
+
+
+def _is_misspelling(key: str, known: str) -> bool:
+    """Whether two keys are similar apart from shared words, unlike `pid_file` and `tags_file`."""
+    written = "".join(word for word in key.split("_") if word not in known.split("_"))
+    right = "".join(word for word in known.split("_") if word not in key.split("_"))
+    # One wrong letter is a third of a word like `url`.
+    cutoff = 0.75 if len(written) > 3 else 0.6
+    return written == right or bool(nearest(written, [right.lower()], cutoff=cutoff))
 
 
 def all_of(keys: Sequence[T], explain: Callable[[T], str]) -> str:

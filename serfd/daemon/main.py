@@ -48,7 +48,7 @@ _GROUPS: dict[str, Sequence[Option]] = {
             many=True,
             into="config",
         ),
-        Option("check", "", "check the configuration and the plugins, and exit", flag=True),
+        Option("check", "", "check the given configuration and its plugins, and exit", flag=True),
         Option(
             "node", "NAME", "this node's name, unique in the cluster", default="the host's name"
         ),
@@ -179,6 +179,10 @@ HELP = options.usage(
     notes="serfd --example-config prints all settings; many have no option. SIGHUP reads the files "
     "again.",
 )
+_NO_FILE = (
+    "serfd: no file was read, so this checks only the defaults. "
+    "For the service's files, type: serfd --config-dir /etc/serfd --check"
+)
 _REPEAT_AFTER = 0.01
 """Seconds after which a signal is sent again whose exception Python has ignored."""
 
@@ -216,7 +220,9 @@ def _run(argv: Sequence[str], title: str) -> int:
     # In a unit with `serf agent -node=...`, replacing the name of the program is enough. Serf
     # ignores everything after the first argument that is not an option.
     as_serf = argv[:1] == ["agent"]
-    given = options.parse(argv[1:] if as_serf else argv, OPTIONS, options_first=as_serf)
+    given = options.parse(
+        argv[1:] if as_serf else argv, OPTIONS, options_first=as_serf, hint_for=_option_hint
+    )
     answer = _answer(given)
     if answer is not None:
         return _print(answer)
@@ -231,6 +237,8 @@ def _run(argv: Sequence[str], title: str) -> int:
     files = given.texts("config")
     if given.flag("check"):
         early_signals.release()
+        if given.values.keys() == {"check"}:
+            print(_NO_FILE, file=sys.stderr)
         return _check(read, files)
     early_signals.remember()
     if title:
@@ -250,6 +258,18 @@ def _run(argv: Sequence[str], title: str) -> int:
         config = _checked(tables, as_serf=as_serf)
         service = _import_service()(config, read, files=files)
         return service.run(rpc, ignored=given.arguments)
+
+
+def _option_hint(name: str) -> str:
+    """Return a line of advice for an unknown option, which may be a setting's key or a guess."""
+    from serfd.config.unknown_keys import NO_LOG_FILE, meant
+
+    by_name = {each.name.replace("-", "_"): each.name for each in OPTIONS if len(each.name) > 1}
+    known = by_name | {key: option for option, key in _KEYS.items()}
+    near = "config" if name in ("c", "f") else known.get(meant(name, known))
+    if near == "syslog" and name.startswith("log"):
+        return f"\n{NO_LOG_FILE} -syslog."
+    return f"\nDid you mean -{near}?" if near else ""
 
 
 def _unexpected(argument: str) -> str:

@@ -59,6 +59,9 @@ def test_settings_in_a_file_replace_the_defaults(tmp_path: Path, text: str, conf
     assert load([write(tmp_path / "serfd.toml", text)]) == config
 
 
+PLUGINS = "Write a table [plugins.NAME] for each plugin, or set drop_in_dir to their folder"
+
+
 @pytest.mark.parametrize(
     ("text", "error"),
     [
@@ -80,13 +83,19 @@ def test_settings_in_a_file_replace_the_defaults(tmp_path: Path, text: str, conf
         # Wrong types.
         ('protocol = "5"', "Expected `int`, got `str`, found '5' - at `protocol`"),
         ("protocol = true", "Expected `int`, got `bool`, found True - at `protocol`"),
-        ('start_join = "a"', "Expected `array`, got `str`, found 'a' - at `start_join`"),
+        (
+            'start_join = "a"',
+            "Expected `array`, got `str`, found 'a' - at `start_join`. Write a list, as in [\"a\"]",
+        ),
         ('start_join = ["a", 5]', "Expected `str`, got `int`, found 5 - at `start_join[1]`"),
         ("[tags]\nok = 'x'\nn = 5", "Expected `str`, got `int`, found 5 - at `tags.n`"),
         ("[tags.role]\na = 'b'", "Expected `str`, got `object`, found {'a': 'b'} - at `tags.role`"),
         ("gossip = 5", "Expected `object`, got `int`, found 5 - at `gossip`"),
-        ("[plugins.ok]\n[plugins]\nx = 5", "Expected `object`, got `int` - at `plugins.x`"),
-        ("plugins = 5", "Expected `object`, got `int` - at `plugins`"),
+        (
+            "[plugins.ok]\n[plugins]\nx = 5",
+            f"Expected `object`, got `int` - at `plugins.x`. {PLUGINS}",
+        ),
+        ("plugins = 5", f"Expected `object`, got `int` - at `plugins`. {PLUGINS}"),
         (
             "[gossip]\npacket_size_max = 1e3",
             "Expected `int`, got `float`, found 1000.0 - at `gossip.packet_size_max`",

@@ -31,7 +31,7 @@ def invalid(table: dict[str, Any]) -> Invalid:
 
 def test_an_unknown_key_has_its_place() -> None:
     assert invalid({"name": "a", "nam": 1}).unknown_key == "nam"
-    assert invalid({"name": "a", "inner": {"x": 1}})[1:] == ("inner", {"x": 1}, "x", "")
+    assert invalid({"name": "a", "inner": {"x": 1}})[1:5] == ("inner", {"x": 1}, "x", "")
 
 
 def test_a_missing_key_is_named() -> None:

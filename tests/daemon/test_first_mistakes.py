@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from serfd.config.load import load
-from serfd.config.unknown_keys import NAMED_MAX
+from serfd.config.settings import ABOVE_TABLES, Config
+from serfd.config.unknown_keys import NAMED_MAX, meant
 from serfd.daemon.main import HELP, OPTIONS, main
 from serfd.errors import ConfigError
 from serfd.package_files import example_config
@@ -52,10 +53,74 @@ def test_beyond_a_limit_unknown_keys_are_only_counted(tmp_path):
     assert error.endswith(f"Unknown key 'x{NAMED_MAX - 1}'. Further unknown keys: 5")
 
 
-@pytest.mark.parametrize("key", ["join", "seeds"])
-def test_other_words_for_the_join_list_lead_to_retry_join(tmp_path, key):
-    error = error_of(tmp_path / "my.toml", f"{key} = []")
-    assert error == f"unknown key {key!r}; did you mean 'retry_join'?"
+GUESSES = {
+    "node_name": "name hostname node_id NodeName",
+    "bind": "listen address bind_addr listen-address host",
+    "advertise": "advertise_addr public_ip",
+    "rpc_addr": "rpc rpc_address client_addr",
+    "retry_join": "join seeds peers seed_nodes members retry-join",
+    "log_level": "log debug loglevel",
+    "drop_in_dir": "plugin_dir plugins_dir plugin_path dropin_dir",
+    "state_dir": "data_dir",
+    "encrypt_key": "key encrypt secret_key",
+    "snapshot_path": "snapshot",
+    "enable_syslog": "syslog",
+}
+
+
+@pytest.mark.parametrize("setting", GUESSES)
+def test_what_people_write_leads_to_the_setting_and_is_no_alias(tmp_path, setting):
+    for key in GUESSES[setting].split():
+        error = error_of(tmp_path / "my.toml", f'{key} = "x"')
+        assert error == f"unknown key {key!r}; did you mean {setting!r}?"
+
+
+@pytest.mark.parametrize("key", ["pid_file", "pidfile", "http_addr", "timeout", "check_interval"])
+def test_a_shared_word_is_no_reason_to_suggest_a_key(tmp_path, key):
+    assert error_of(tmp_path / "my.toml", f"{key} = 1") == f"unknown key {key!r}"
+
+
+def test_each_setting_is_found_despite_a_missing_letter():
+    known = Config.__struct_fields__
+    typos = {key[:at] + key[at + 1 :]: key for key in known for at in range(len(key))}
+    assert [typo for typo, key in typos.items() if meant(typo, known) != key] == ["plugin_dir"]
+
+
+@pytest.mark.parametrize(
+    ("text", "ending"),
+    [
+        ("port = 1", "did you mean 'bind'? It takes \"HOST:PORT\""),
+        ("rpc_port = 1", "did you mean 'rpc_addr'? It takes \"HOST:PORT\""),
+        ("bind = 7946", 'It takes "HOST:PORT"'),
+        ("log_file = 'a'", "no log file: redirect its output, or use enable_syslog"),
+        ("[Agent]", f"Remove the line [Agent]. {ABOVE_TABLES}"),
+        ("[node]\nname = 'a'", f"Remove the line [node]. {ABOVE_TABLES}"),
+        ("[cluster]", f"Remove the line [cluster]. {ABOVE_TABLES}"),
+        ("tags = ['web']", 'as in tags = { role = "web" }'),
+        ("retry_join = '10.0.0.1:7946'", 'Write a list, as in ["10.0.0.1:7946"]'),
+        ("retry_join = 'a, b'", 'Write a list, as in ["...", "..."]'),
+        ("[services.a]\ntags = 'v1'", 'Write a list, as in ["v1"]'),
+        ("[services.a]\nchecks = 'x'", "at `services.a.checks`"),
+    ],
+)
+def test_a_setting_in_the_wrong_form_gets_the_right_one(tmp_path, text, ending):
+    assert error_of(tmp_path / "my.toml", text).endswith(ending)
+
+
+@pytest.mark.parametrize(
+    ("option", "hint"),
+    [
+        ("-c", ["Did you mean -config?"]),
+        ("--port", ["Did you mean -bind?"]),
+        ("--name", ["Did you mean -node?"]),
+        ("--start_join", ["Did you mean -join?"]),
+        ("--log-file", ["serfd writes no log file: redirect its output, or use -syslog."]),
+        ("--pid-file", []),
+    ],
+)
+def test_an_unknown_option_gets_the_advice_that_a_key_would(capsys, option, hint):
+    assert main([option, "x"]) == 78
+    assert capsys.readouterr().err.splitlines()[1:-1] == hint
 
 
 @pytest.mark.parametrize("key", ["encrypt_key", "rpc_auth"])

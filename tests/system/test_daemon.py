@@ -241,6 +241,14 @@ def test_a_machine_without_a_private_address_can_check_a_configuration_but_not_s
     assert "no private IP address" in started.stderr
 
 
+def test_only_a_check_without_other_options_says_that_it_has_read_no_file():
+    bare = run(SERFD, "--check")
+    assert (bare.returncode, bare.stdout) == (0, "The configuration is good. Plugins: none.\n")
+    assert "no file was read" in bare.stderr
+    assert "serfd --config-dir /etc/serfd --check\n" in bare.stderr
+    assert "no file" not in run(SERFD, "--check", "--bind=127.0.0.1").stderr
+
+
 def test_check_reports_a_good_configuration_and_binds_nothing(tmp_path):
     (tmp_path / "quiet.py").write_text("class Plugin:\n    def __init__(self, agent): ...\n")
     with socket.socket() as taken:
