@@ -1,6 +1,7 @@
 """How to add a Python package to this installation of serfd."""
 
 import os
+import re
 import shlex
 import sys
 from importlib.util import find_spec
@@ -32,6 +33,14 @@ def install_command(*packages: str) -> str:
     else:
         command = ["pip", "--python", python, "install"]
     return shlex.join([*command, *packages])
+
+
+def is_own_name(requirement: str) -> bool:
+    """Whether a requirement, such as `serfd[tls]`, would look up a name of this project on PyPI.
+
+    The project is not published there, so a package of that name would be a stranger's.
+    """
+    return bool(re.fullmatch(r"(?i)(serfd([-_]client)?|serfctl) *([\[<>=!~;][^@]*)?", requirement))
 
 
 def is_debian_package() -> bool:

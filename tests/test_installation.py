@@ -5,6 +5,8 @@ import sys
 import pytest
 
 from serfd import installation
+from serfd.ctl.commands.packages import change_packages
+from serfd.ctl.invocation import Failure
 
 
 @pytest.mark.parametrize(
@@ -26,3 +28,15 @@ def test_the_command(tmp_path, monkeypatch, file, text, has_pip, command):
     monkeypatch.setattr(installation, "_DEBIAN_PREFIX", str(prefix))
     monkeypatch.setattr(installation, "find_spec", lambda name: has_pip or None)
     assert installation.install_command("pyopenssl") == command
+
+
+@pytest.mark.parametrize("package", ["serfd[template]", "serfd-client", "Serfd_Client>=0.9"])
+def test_serfctl_advises_no_name_of_this_project(package):
+    with pytest.raises(Failure, match="not on PyPI"):
+        change_packages("install", ["httpx", package])
+
+
+@pytest.mark.parametrize("package", ["serfd-casualties", "./serfd", "serfd[tls] @ file:///serfd"])
+def test_other_packages_and_sources_get_their_command(package):
+    with pytest.raises(Failure, match="In this installation, use"):
+        change_packages("install", [package])

@@ -1,4 +1,4 @@
-"""A client for serfd and for Serf's agents, also published alone, as `serfd_client`.
+"""A client for serfd and for Serf's agents, also packaged alone, as `serfd_client`.
 
 This module has the blocking client; `aio` has the one for asyncio, and `tx` the one for Twisted.
 serfctl imports this package too, and must start fast. So the modules that it does not need are

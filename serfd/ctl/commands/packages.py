@@ -32,6 +32,11 @@ def change_packages(action: str, packages: Sequence[str]) -> str:
     if bool(packages) == (action == "rebuild"):
         raise Misuse("install and remove need a package, and rebuild takes none.")
     if not installation.is_debian_package():
+        if action == "install" and any(map(installation.is_own_name, packages)):
+            raise Failure(
+                "serfd and its client are not on PyPI: install them and their extras from a clone "
+                "of serfd's repository. A plugin can import serfd.client without that."
+            )
         how = installation.install_command(*packages) if action == "install" else "its pip"
         raise Failure(f"This command is for the Debian package. In this installation, use {how}")
     root = Path(installation.ADDED_PACKAGES)
@@ -89,7 +94,8 @@ def _activate_unless_worse(change: Change) -> str:
     try:
         after = _check()
         if before.starts and not (after.starts and after.refused <= before.refused):
-            raise Failure(f"With this change, serfd --check would fail:\n{after.output}")
+            check = f"serfd --config-dir {CONFIG_DIR} --check"
+            raise Failure(f"With this change, {check} would fail:\n{after.output}")
     except BaseException:
         change.activate(change.old)
         raise

@@ -2,7 +2,7 @@
 
 import inspect
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from types import ModuleType
 from typing import Any, TypeAlias, get_args
@@ -25,6 +25,8 @@ Definition: TypeAlias = type | ModuleType
 
 NEEDED_PERMISSIONS = "needed_permissions"
 """The hook that is called without an instance of the plugin."""
+IMPORT_HOOKIMPL = "`from serfd.hooks import hookimpl`"
+"""The line with which a plugin gets the marker for its hooks, as errors quote it."""
 
 
 class UnknownKeys(ConfigError):
@@ -50,6 +52,15 @@ def hook_options(attribute: object) -> Mapping[str, Any] | None:
     return options if isinstance(options, Mapping) else None
 
 
+def why_unmarked(function: object) -> str:
+    """Return why serfd does not take a function for a hook, as words that follow its name."""
+    for mark in dir(getattr(function, "__func__", function)):
+        if mark.endswith("_impl"):
+            marker = f"HookimplMarker({mark.removesuffix('_impl')!r})"
+            return f"is marked by {marker} (replace that with {IMPORT_HOOKIMPL})"
+    return "has the name of a hook but no @hookimpl"
+
+
 def check_hooks(name: str, definition: Definition) -> None:
     """Raise ConfigError if a plugin has hooks that could not be called."""
     implemented: dict[str, str] = {}
@@ -65,10 +76,9 @@ def check_hooks(name: str, definition: Definition) -> None:
         if hook not in HOOKS:
             if options["optionalhook"]:
                 continue
-            raise ConfigError(
-                f"{place}: there is no hook {hook!r}; the hooks are {', '.join(HOOKS)}"
-                f"{hint(hook, HOOKS)}"
-            )
+            near = hint(hook, HOOKS)
+            hooks = f"{near} The hooks" if near else "; the hooks"
+            raise ConfigError(f"{place}: there is no hook {hook!r}{hooks} are {', '.join(HOOKS)}")
         if hook in implemented:
             raise ConfigError(
                 f"{place}: {attribute} and {implemented[hook]} both implement {hook!r}"
@@ -239,7 +249,8 @@ def _explain(invalid: msgspec_errors.Invalid, section: str) -> str:
     # The path of a webhook's URL is a secret too.
     is_secret = SECRET_NAME.search(f"{key} {found!r}") or "://" in repr(found)
     shown = "a value that is not shown" if is_secret else repr(found)
-    return f"{where}: {what[0].lower()}{what[1:]}, found {shown}"
+    example = invalid.list_hint(is_secret=bool(is_secret))
+    return f"{where}: {what[0].lower()}{what[1:]}, found {shown}{example}"
 
 
 # Errors
@@ -261,9 +272,9 @@ def _settings_hint(definition: Definition) -> str:
     return f"; the class Settings is beside the class {name}: add `Settings = Settings` to {name}"
 
 
-def _key_hint(key: str, known: Iterable[str]) -> str:
-    """Return where a key belongs if it is one of serfd's own settings; otherwise a `hint`."""
-    return f". {ABOVE_TABLES}" if key in Config.__struct_fields__ else hint(key, known)
+def _key_hint(key: str, known: Collection[str]) -> str:
+    """Return where a key belongs if it is one of serfd's own settings; otherwise a related key."""
+    return f". {ABOVE_TABLES}" if key in Config.__struct_fields__ else unknown_keys.hint(key, known)
 
 
 def _place(function: Any) -> str:

@@ -8,7 +8,7 @@ from contextlib import suppress
 from types import ModuleType
 
 from serfd.host.api.specs import HOOKS
-from serfd.host.loading.checking import Definition, hook_options
+from serfd.host.loading.checking import Definition, hook_options, why_unmarked
 
 
 def dead_hooks(definition: Definition, module: ModuleType | None, content: bytes) -> list[str]:
@@ -40,7 +40,7 @@ def _unmarked(definition: Definition) -> Iterator[str]:
         function = inspect.getattr_static(definition, name, None)
         if not inspect.isroutine(function) or hook_options(function) is not None:
             continue
-        what = f"{name} has the name of a hook but no @hookimpl; it is never called"
+        what = f"{name} {why_unmarked(function)}; it is never called"
         if isinstance(definition, type):
             yield f"method {what}"
         elif _is_from(function, definition):  # an imported one may have that name by chance

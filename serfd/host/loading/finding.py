@@ -2,6 +2,7 @@
 
 import inspect
 import os
+import re
 import stat
 import sys
 import traceback
@@ -12,14 +13,15 @@ from types import ModuleType
 from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 from msgspec import Struct, structs
+from pluggy import HookimplMarker
 
 from serfd.config.load import OWN_TABLES
 from serfd.config.redaction import redacted
 from serfd.errors import ConfigError, UnavailableError
-from serfd.host.api.specs import HOOKS
+from serfd.host.api.specs import HOOKS, PROJECT
 from serfd.host.interpreter import own_writes
 from serfd.host.interpreter.plugin_modules import Source, offer_to_workers
-from serfd.host.loading.checking import Definition, hook_options
+from serfd.host.loading.checking import IMPORT_HOOKIMPL, Definition, hook_options, why_unmarked
 from serfd.host.loading.dead_hooks import classes_with_hooks
 from serfd.host.loading.drop_ins import INIT, PLUGIN_NAME, is_safe_name
 from serfd.host.loading.installed_packages import may_have_entry_points
@@ -32,7 +34,7 @@ from serfd.host.loading.plugin_folders import (
     stamps_of,
     version_of,
 )
-from serfd.installation import are_added_packages_outdated, install_command
+from serfd.installation import are_added_packages_outdated, install_command, is_own_name
 from serfd.text import nearest
 from serfd.user_files import is_litter, why_unreadable
 
@@ -56,6 +58,9 @@ _PACKAGE_OF = {
 }  # fmt: skip
 """The PyPI package of common modules whose package has another name, for hints on what to
 install."""
+
+_NO_MARKER = re.compile(r"'hookimpl'|'hook' from 'serfd|'serfd[.\w]*' has no attribute 'hook'")
+"""Matches Python's errors for a plugin that seeks `hookimpl` in the wrong place, or as `hook`."""
 
 _FILE = "__serfd_file__"
 """The attribute in which the module of a plugin's folder has its `PluginFile`."""
@@ -310,10 +315,21 @@ def run_plugin_code(call: Callable[[], T], what: str, path: Path | None) -> T:
 
 
 def _next_step(error: BaseException, path: Path | None) -> str:
-    """Return advice if `error` means that the plugin at `path` lacks a module; otherwise ""."""
-    if not isinstance(error, ModuleNotFoundError) or not error.name:
+    """Return advice if `error` means that the plugin at `path` lacks an import; otherwise ""."""
+    if isinstance(error, ImportError | NameError | AttributeError) and _NO_MARKER.search(
+        str(error)
+    ):
+        return f"; write {IMPORT_HOOKIMPL}, and mark each hook with @hookimpl"
+    if isinstance(error, ModuleNotFoundError) and error.name == "serfd_client":
+        return "; in a plugin, that module is serfd.client: `import serfd.client as serfd_client`"
+    if not isinstance(error, ImportError) or not error.name:
         return ""
     module = error.name
+    is_missing = isinstance(error, ModuleNotFoundError)
+    if is_own_name(module.partition(".")[0] if is_missing else module):
+        return f"; a plugin imports serfd's API from serfd.hooks, as in {IMPORT_HOOKIMPL}"
+    if not is_missing:
+        return ""
     if are_added_packages_outdated():
         return "; serfd or Python was upgraded: type serfctl plugin rebuild"
     if "." in module or module in sys.stdlib_module_names:
@@ -417,8 +433,11 @@ def _missing(module: ModuleType) -> str:
     }
     for name, value in own.items():
         if name in HOOKS and inspect.isroutine(value):
-            return f"; the function {name} has the name of a hook but no @hookimpl"
+            return f"; the function {name} {why_unmarked(value)}"
     for marked, _ in classes_with_hooks(module):
         return f"; the class {marked.__name__} must be named Plugin"
+    everything = vars(module).values()
+    if any(isinstance(it, HookimplMarker) and it.project_name != PROJECT for it in everything):
+        return f"; replace the HookimplMarker with {IMPORT_HOOKIMPL}"
     near = nearest("Plugin", [name for name, value in own.items() if isinstance(value, type)])
     return f"; the class {near} must be named Plugin" if near else ""

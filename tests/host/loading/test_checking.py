@@ -172,11 +172,11 @@ def test_an_error_raised_by_settings_is_reported_with_the_plugins_name(plugins, 
     ("method", "text"),
     [
         ("@hookimpl\ndef member_jion(self): ...",
-         f"there is no hook 'member_jion'; the hooks are {', '.join(HOOKS)}; did you mean "
-         "'member_join'?"),
+         "there is no hook 'member_jion'; did you mean 'member_join'? "
+         f"The hooks are {', '.join(HOOKS)}"),
         ("@hookimpl\ndef zzz(self): ...", "there is no hook 'zzz'; the hooks are first_tags,"),
         ("@hookimpl(specname='member_fail')\ndef zzz(self): ...",
-         "there is no hook 'member_fail'; the hooks are first_tags,"),
+         "there is no hook 'member_fail'; did you mean 'member_failed'? The hooks are"),
         ("@hookimpl\ndef member_join(self, member): ...",
          "hook 'member_join' gets no argument 'member'; serfd passes members, agent, settings; "
          "did you mean 'members'?"),

@@ -259,7 +259,7 @@ def test_timers_of_a_module_get_arguments_and_end_with_the_plugin(
          "nor a class named Plugin; the function member_join has the name of a hook but no "
          "@hookimpl"),
         ("@hookimpl\ndef member_jion(members): ...",
-         "plugin 'a': {path}:5: there is no hook 'member_jion'; the hooks are "),
+         "plugin 'a': {path}:5: there is no hook 'member_jion'; did you mean 'member_join'?"),
         ("@hookimpl\ndef member_join(self, members): ...",
          "plugin 'a': {path}:5: hook 'member_join' gets no argument 'self'; serfd passes members, "
          "agent, settings; only the methods of a class take self"),
