@@ -1,0 +1,15 @@
+// Ranks the results of the site's search. The weights are Sphinx's defaults.
+var Scorer = {
+  objNameMatch: 11,
+  objPartialMatch: 6,
+  objPrio: { 0: 15, 1: 5, 2: -5 },
+  objPrioDefault: 0,
+  title: 15,
+  partialTitle: 7,
+  term: 5,
+  partialTerm: 2,
+
+  // A setting's own entry comes before other pages that have its name in a heading.
+  score: ([page, heading, , , score]) =>
+    page === "conf/serfd" && / > [a-z0-9_]+$/.test(heading) ? score + 2 : score,
+};
