@@ -56,6 +56,10 @@ class Command:
         self.about = about
         """A sentence or two that the summary leaves out."""
 
+    def accepted(self) -> tuple[Option, ...]:
+        """Return the options, and the shorthand -json if -format is among them."""
+        return (*self.options, _JSON) if _FORMAT in self.options else self.options
+
     def run(self, given: Parsed) -> str:
         """Run the command; return what is still to be printed."""
         # Only the module of this command is imported.
@@ -84,7 +88,10 @@ AGENT_OPTIONS = (
     Option("rpc-tls-key", "FILE", "its key", default="in the certificate's file"),
     Option("rpc-timeout", "DURATION", "wait this long for an answer, 0: forever", default="30s"),
 )
-_FORMAT = Option("format", "text|json", "output format", default="text", choices=("text", "json"))
+_FORMAT = Option(
+    "format", "text|json", "output format; or just -json", default="text", choices=("text", "json")
+)
+_JSON = Option("json", flag=True)
 
 COMMANDS = {
     command.name: command
@@ -263,7 +270,8 @@ COMMANDS = {
             "leave",
             "agent.leave",
             "Makes the agent leave its cluster and stop",
-            about="The other members see that it left, not that it failed.",
+            about="The other members see that it left, not that it failed.\n"
+            "It refuses the name of another member: run it there, or see force-leave.",
             example="serfctl leave",
             options=(_FORMAT, *AGENT_OPTIONS),
             error_prefix="Error leaving: ",
@@ -555,11 +563,11 @@ COMMANDS = {
 
 
 TASKS = {
+    "Basics": ("members", "join", "leave", "status", "plugins", "reload"),
     "Set up": (AGENT_ITSELF, "init", "permissions", "keygen", "token", "plugin", "completion"),
-    "See the cluster": ("members", "services", "owner", "top", "inventory", "rtt"),
-    "Find a fault": ("status", "doctor", "history", "monitor", "plugins", "info", "reachability"),
-    "Change this node": ("reload", "tags", "join", "leave"),
-    "Act on the cluster": ("maint", "run", "deploys", "event", "query", "keys", "force-leave"),
+    "See the cluster": ("services", "owner", "top", "inventory", "rtt"),
+    "Find a fault": ("doctor", "history", "monitor", "info", "reachability"),
+    "Make changes": ("tags", "maint", "run", "deploys", "event", "query", "keys", "force-leave"),
 }
 """The commands by what they are for; the help lists any others last."""
 
@@ -588,9 +596,20 @@ _MEANT = {
     **dict.fromkeys(("leader", "lock", "failover"), "owner"),
     **dict.fromkeys(("deploy", "rollback"), "run or deploys"),
     "health": "status or services",
+    **dict.fromkeys(("list", "ls", "nodes", "peers"), "members"),
+    **dict.fromkeys(("stop", "remove", "rm"), "leave (this agent) or force-leave (a failed one)"),
+    **dict.fromkeys(("log", "logs"), "monitor or history"),
     "drain": "maint",
 }
 """The commands for words of the field. By its spelling, `leader` would lead to `leave`."""
+
+TIPS = {
+    "leave": "leave stops this agent; force-leave NAME is for a member that has failed",
+    "members": "to select members, pass -name, -status or -tag",
+    "plugins": "new, try, install and remove belong to serfctl plugin",
+    "status": "status describes this agent; -all asks every member",
+}
+"""What a person may be after who gives one of these commands a word or an option that it lacks."""
 
 
 def unknown_command(name: str) -> str:

@@ -21,6 +21,10 @@ if TYPE_CHECKING:
 _MEMBER = "NODE"
 """The placeholder for a member's name in arguments and option values."""
 
+_PATHS = ("FILE", "DIR")
+"""The placeholders for which the shell offers file names."""
+_BASH_FILES = "compopt -o default"
+
 _MEMBERS = (
     "serfctl members -rpc-timeout 2s 2>/dev/null </dev/null "
     "| cut -d ' ' -f 1 | grep -Ex '[A-Za-z0-9._:-]+'"
@@ -35,6 +39,7 @@ def bash(commands: Iterable[Command]) -> str:
     for command in commands:
         rows = [f"            -{option.name}) {_bash_words(option)} ;;"
                 for option in command.options if not option.flag]  # fmt: skip
+        rows += [f"            {verb}) {_BASH_FILES} ;;" for verb in _file_verbs(command)]
         options = " ".join([f"-{option.name}" for option in command.options])
         arguments = _arguments(command, commands)
         words = f"words='{' '.join(filter(None, (options, arguments)))}'"
@@ -92,11 +97,15 @@ def zsh(commands: Iterable[Command]) -> str:
                 choices = " ".join(option.choices)
                 offered = "_serfctl_members" if option.value == _MEMBER else ""
                 offered = f"({choices})" if choices else offered
+                offered = "_files" if option.value in _PATHS else offered
                 spec += f":{_zsh(option.value.lower())}:{offered}"
             specs.append(f"'{spec}'")
         arguments = _arguments(command, commands)
         offered = "_serfctl_members" if _takes_members(command) else ""
-        specs.append(f"'*:argument:{f'({arguments})' if arguments else offered}'")
+        if _file_verbs(command):
+            specs += [f"'1:action:({arguments})'", "'*:file:_files'"]
+        else:
+            specs.append(f"'*:argument:{f'({arguments})' if arguments else offered}'")
         joined = " \\\n                ".join(specs)
         cases.append(
             f"        {command.name})\n            _arguments \\\n                {joined} ;;"
@@ -151,7 +160,9 @@ def fish(commands: Iterable[Command]) -> str:
         seen = f"complete -c serfctl -n '__fish_seen_subcommand_from {command.name}'"
         for option in command.options:
             row = f"{seen} -o {option.name} -d {_fish(option.help)}"
-            if not option.flag:
+            if option.value in _PATHS:
+                row += " -rF"
+            elif not option.flag:
                 choices = " ".join(option.choices)
                 offered = "(__serfctl_members)" if option.value == _MEMBER else choices
                 row += " -x" + (f" -a '{offered}'" if offered else "")
@@ -161,6 +172,8 @@ def fish(commands: Iterable[Command]) -> str:
             arguments = "(__serfctl_members)"
         if arguments:
             rows.append(f"{seen} -a '{arguments}'")
+        for verb in _file_verbs(command):
+            rows.append(f"complete -c serfctl -n '__fish_seen_subcommand_from {verb}' -F")
     return "\n".join(rows) + "\n"
 
 
@@ -172,7 +185,12 @@ def _arguments(command: Command, commands: Iterable[Command]) -> str:
     """Return the fixed words that a command's arguments can be, separated by spaces."""
     if command.arguments == "[COMMAND]":
         return " ".join([other.name for other in commands])
-    return command.arguments.replace("|", " ") if "|" in command.arguments else ""
+    return " ".join(filter(str.islower, command.arguments.replace("|", " ").split()))
+
+
+def _file_verbs(command: Command) -> list[str]:
+    """Return the fixed words after which a command takes a file."""
+    return [form.split()[0] for form in command.arguments.split("|") if "FILE" in form]
 
 
 def _takes_members(command: Command) -> bool:
@@ -181,6 +199,8 @@ def _takes_members(command: Command) -> bool:
 
 
 def _bash_words(option: Option) -> str:
+    if option.value in _PATHS:
+        return _BASH_FILES
     if option.value == _MEMBER:
         return "words=$(_serfctl_members)"
     return f"words='{' '.join(option.choices)}'"

@@ -12,15 +12,14 @@ from serfd.address import RPC_ADDR
 from serfd.client.connection import Connection
 from serfd.client.errors import Refused, RpcError, SerfError, parsed
 from serfd.client.tls_files import TlsFiles
-from serfd.text import escape_lines
+from serfd.options import Parsed
+from serfd.text import escape_line, escape_lines
 from serfd.user_files import SIZE_MAX, decode, read_text, trimmed, why_unreadable
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from typing import TypeVar
-
-    from serfd.options import Parsed
 
     T = TypeVar("T")
 
@@ -29,6 +28,9 @@ RPC_TIMEOUT = 30.0
 
 CONNECT_TIME_MAX = 10.0
 """Seconds that serfctl waits for a connection."""
+
+NOTICE_TIMEOUT = "2s"
+"""How long serfctl waits for each answer that only a notice needs."""
 
 _OPTIONS = {
     "address": "-rpc-addr or SERF_RPC_ADDR",
@@ -71,6 +73,40 @@ def say(text: str) -> None:
     """Print a part of the output immediately."""
     sys.stdout.write(text)
     sys.stdout.flush()
+
+
+def is_at_terminal() -> bool:
+    """Whether both stdout and stderr are terminals."""
+    return sys.stdout.isatty() and sys.stderr.isatty()
+
+
+def wants_notices(given: Parsed) -> bool:
+    """Whether a person reads the output. Scripts get no notices."""
+    return is_at_terminal() and not wants_json(given)
+
+
+def find_notice(given: Parsed, function: str, *arguments: object) -> str:
+    """Return what a function of `serfd.ctl.notices` has to tell a person; empty if it fails.
+
+    The function gets a connection of its own, because Serf hangs up on a request that it lacks.
+    """
+    if not wants_notices(given):
+        return ""
+    from serfd.ctl import notices
+
+    try:
+        with connect(Parsed({**given.values, "rpc-timeout": NOTICE_TIMEOUT}, []), "") as client:
+            return escape_line(parsed(getattr(notices, function), client, *arguments))
+    except SerfError:
+        return ""
+
+
+def with_notice(output: str, notice: str) -> str:
+    """Print a command's output, then the notice, if any; return what is left to print: nothing."""
+    say(output)
+    if notice:
+        complain(f"Note: {notice}")
+    return ""
 
 
 def connect(given: Parsed, awaited: str = "the agent to answer") -> Connection:
@@ -151,11 +187,11 @@ render = parsed
 
 
 def wants_json(given: Parsed, error: str = 'Encoding error: Invalid output format "{}"') -> bool:
-    """Whether -format asks for JSON. Raises Failure, with `error`, for an unknown format."""
+    """Whether -format or -json asks for JSON. Raises Failure, with `error`, for a wrong format."""
     format = given.text("format", "text")
     if format not in ("text", "json"):
         raise Failure(f"{error.format(format)}\nExpected text or json.")
-    return format == "json"
+    return format == "json" or given.flag("json")
 
 
 def name_and_payload(given: Parsed, missing: str) -> tuple[str, bytes | None]:

@@ -9,8 +9,8 @@ import sys
 from io import TextIOWrapper
 
 from serfd.client.errors import CannotConnect, RpcError
-from serfd.ctl.command_table import COMMANDS, general_usage, unknown_command
-from serfd.ctl.invocation import Failure, Misuse, complain, explain
+from serfd.ctl.command_table import COMMANDS, TIPS, general_usage, unknown_command
+from serfd.ctl.invocation import Failure, Misuse, complain, explain, is_at_terminal
 from serfd.options import OptionError, Parsed, parse
 from serfd.standard_files import output_failed
 
@@ -77,7 +77,9 @@ def _leading_options(argv: list[str]) -> tuple[list[str], list[str]]:
 
     Only options of some command are known here; the rest starts with the first other word.
     """
-    options = [option for command in COMMANDS.values() for option in command.options]
+    if argv and argv[0][:1] != "-":  # the usual case, which need not pay for the table below
+        return [], argv
+    options = [option for command in COMMANDS.values() for option in command.accepted()]
     # `-install` is a flag of `permissions`, and takes a key for `keys`. Here it takes a value.
     known = {option.name: option for option in sorted(options, key=lambda each: not each.flag)}
     at = 0
@@ -92,13 +94,17 @@ def _leading_options(argv: list[str]) -> tuple[list[str], list[str]]:
 
 def _run(command: Command, argv: list[str]) -> int:
     try:
-        given = parse(argv, command.options, options_first=command.options_first)
+        given = parse(argv, command.accepted(), options_first=command.options_first)
         if given.arguments and not command.arguments:
-            complain(f"serfctl {command.name}: ignored: {' '.join(given.arguments)}")
+            from serfd.ctl.stray_words import ignore_or_refuse
+
+            ignore_or_refuse(command.name, given)
         sys.stdout.write(command.run(given))
         return 0
     except OptionError as error:
         found, _, hint = str(error).partition("\n")
+        if command.name in ("leave", "members") and is_at_terminal():
+            hint += f" Tip: {TIPS[command.name]}."
         return complain(f"{found}\n{hint} See: serfctl {command.name} --help".replace("\n ", "\n"))
     except Misuse as error:
         return complain(f"{error}\n\n{command.help()}")

@@ -308,6 +308,12 @@ def test_an_option_is_a_flag_in_every_command_or_in_none():
                 assert flags.setdefault(option.name, option.flag) is option.flag
 
 
+@pytest.mark.parametrize("command", COMMANDS.values(), ids=list(COMMANDS))
+def test_json_is_a_flag_of_each_command_that_has_a_format(run, command):
+    unknown = "-bogus" if "-format text|json" in command.help() else "-json"
+    assert f"not defined: {unknown}\n" in run(command.name, "-json", "-bogus")[2]
+
+
 def test_the_key_to_install_may_come_before_its_command(run):
     with RecordedAgent(HELLO + reply(2, "", {})) as agent:
         assert run("-install", "KEY", "keys", "-rpc-addr", agent.address)[0] == 0
@@ -323,7 +329,14 @@ def test_at_a_terminal_the_usage_lists_each_command_once_under_its_task(run, mon
         for heading, *rows in map(str.splitlines, (out + err).strip().split("\n\n"))
         if rows and rows[0].startswith("    ")
     }
-    assert groups["Find a fault:"][:2] == ["status", "doctor"]
+    assert next(iter(groups.values())) == [
+        "members",
+        "join",
+        "leave",
+        "status",
+        "plugins",
+        "reload",
+    ]
     assert groups["Other:"] == ["help", "version"]
     assert sorted(name for each in groups.values() for name in each) == ["agent", *COMMANDS]
 

@@ -42,6 +42,7 @@ def completed(tmp_path, beside):
     def completed(*words):
         code = (
             f"source {script}\n"
+            'compopt() { echo "$@"; }\n'  # the real one works only while bash completes a line
             'COMP_WORDS=("$@") COMP_CWORD=$(($# - 1))\n'
             '_serfctl\nprintf "%s\\n" "${COMPREPLY[@]}"'
         )
@@ -70,6 +71,10 @@ def completed(tmp_path, beside):
         (["help", "rt"], ["rtt"]),
         (["completion", ""], ["bash", "zsh", "fish"]),
         (["keygen", ""], ["-format"]),
+        (["plugin", ""], ["-dir", "-set", "-config", "new", "try", "install", "remove", "rebuild"]),
+        (["token", "n"], ["new"]),
+        (["plugin", "try", "he"], ["-o", "default"]),
+        (["init", "-key-file", ""], ["-o", "default"]),
         (["nonsense", ""], []),
         (["force-leave", ""], ["web1", "web2", "db-1.x"]),
         (["force-leave", "-pr"], ["-prune"]),
@@ -105,6 +110,13 @@ def test_fish_offers_members(line, tmp_path, beside):
     done = subprocess.run(argv, capture_output=True, text=True, check=True)
     found = {each.split("\t")[0] for each in done.stdout.splitlines()}
     assert {each for each in found if each[:1] != "-"} == {"web1", "web2", "db-1.x"}
+
+
+@pytest.mark.parametrize("line", ["plugin try", "init -key-file"])
+def test_fish_offers_files(line, tmp_path):
+    (tmp_path / "script").write_text(SHELLS["fish"])
+    argv = [require("fish"), "--no-config", "-c", f"source script; complete -C 'serfctl {line} sc'"]
+    assert subprocess.check_output(argv, text=True, cwd=tmp_path).split()[0] == "script"
 
 
 def test_zsh_offers_members(tmp_path, beside):

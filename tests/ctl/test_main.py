@@ -292,10 +292,7 @@ def test_an_unknown_option_before_the_command_is_named_even_after_a_known_one(ru
 
 
 def test_extra_arguments_are_ignored_with_a_warning(run):
-    with recorded("go-leave") as agent:
-        code, out, err = run("leave", "n3", "-rpc-addr", agent.address)
-    assert (code, out) == (0, "Graceful leave complete\n")
-    assert err == "serfctl leave: ignored: n3\n"
+    assert run("version", "n3") == (0, run("version")[1], "serfctl version: ignored: n3\n")
 
 
 # Help, version, keygen.

@@ -15,7 +15,18 @@ from serfd.ctl.agent_output import (
     status_of,
     status_text,
 )
-from serfd.ctl.invocation import Failure, Misuse, connect, parse_tags, render, say, wants_json
+from serfd.ctl.invocation import (
+    Failure,
+    Misuse,
+    connect,
+    find_notice,
+    parse_tags,
+    render,
+    say,
+    wants_json,
+    wants_notices,
+    with_notice,
+)
 from serfd.ctl.output import json_text
 from serfd.ctl.service_output import instances_of
 from serfd.options import Parsed
@@ -57,7 +68,7 @@ def plugins(given: Parsed) -> str:
     # Not in the table, in which scripts look for words such as "fail".
     if sys.stderr.isatty():
         sys.stderr.write(render(hooks_text, found))
-    return ""
+    return with_notice("", find_notice(given, "unloaded_plugins", found))
 
 
 def reload(given: Parsed) -> str:
@@ -147,7 +158,7 @@ def status(given: Parsed) -> str:
         found.update(status_of(*answers))
         return json_text(found) if as_json else status_text(found, at_terminal=sys.stdout.isatty())
 
-    say(render(write, (stats, members, report, instances)))
+    say(_fitted(given, render(write, (stats, members, report, instances))))
     if found["problems"]:
         raise Failure(f"serfctl status: {len(found['problems'])} problem(s)")
     return ""
@@ -160,10 +171,19 @@ def _cluster_status(given: Parsed, *, as_json: bool) -> str:
         reply = client.call("cluster-status")
         instances = render(lambda stats: instances_of(client, stats), client.stats())
     found = render(lambda body: with_services(body["Status"], instances), reply)
-    say(render(json_text if as_json else cluster_text, found))
+    say(_fitted(given, render(json_text if as_json else cluster_text, found)))
     if faults := render(strict_faults if given.flag("strict") else cluster_faults, found):
         raise Failure(f"serfctl status: {', '.join(faults)}")
     return ""
+
+
+def _fitted(given: Parsed, text: str) -> str:
+    """Wrap a status for a person; a script gets each row in one line."""
+    if not wants_notices(given):
+        return text
+    from serfd.ctl.wrapping import wrapped
+
+    return wrapped(text)
 
 
 def tags(given: Parsed) -> str:
@@ -172,11 +192,13 @@ def tags(given: Parsed) -> str:
     if not given.values.keys() & {"set", "delete"}:
         raise Misuse("At least one -set or -delete must be specified.")
     changed = parse_tags(given.texts("set"))
+    deleted = given.texts("delete")
+    notice = find_notice(given, "absent_tag", deleted) if deleted else ""
     with connect(given, "the agent to spread the news (at most 5 s)") as client:
-        client.tags(changed, delete=given.texts("delete"))
+        client.tags(changed, delete=deleted)
     if as_json:
-        return json_text({"set": changed, "deleted": given.texts("delete")})
-    return "Successfully updated agent tags\n"
+        return json_text({"set": changed, "deleted": deleted})
+    return with_notice("Successfully updated agent tags\n", notice)
 
 
 def _snake_case(fields: Mapping[str, Any]) -> dict[str, Any]:

@@ -6,7 +6,16 @@ import sys
 from time import gmtime, localtime, strftime
 
 from serfd.ctl.agent_output import problem_rows
-from serfd.ctl.invocation import Failure, Misuse, connect, render, say, wants_json
+from serfd.ctl.invocation import (
+    Failure,
+    Misuse,
+    connect,
+    find_notice,
+    render,
+    say,
+    wants_json,
+    with_notice,
+)
 from serfd.ctl.output import columns, json_text
 from serfd.text import escape_line
 
@@ -56,7 +65,8 @@ def history(given: Parsed) -> str:
     say(render(_history_json if as_json else _history_text, entries))
     if len(entries) == limit and "limit" not in given.values:
         print(f"These are the latest {limit} entries; -limit shows more.", file=sys.stderr)
-    return ""
+    notice = find_notice(given, "unknown_member", member) if member and not entries else ""
+    return with_notice("", notice)
 
 
 def _member(given: Parsed) -> str:

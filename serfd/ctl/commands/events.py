@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from serfd.client.errors import ConnectionClosed
+from serfd.ctl.command_table import COMMANDS
 from serfd.ctl.invocation import (
     Failure,
     complain,
     connect,
+    find_notice,
     name_and_payload,
     parse_tags,
     render,
     say,
     wants_json,
+    wants_notices,
+    with_notice,
 )
 from serfd.ctl.output import answer_text, json_text, payload_text
 from serfd.text import escape_line
@@ -32,7 +36,8 @@ def event(given: Parsed) -> str:
         client.event(name, payload, coalesce=coalesce)
     if as_json:
         return json_text({"event": name, "coalesce": coalesce})
-    return f"Event '{escape_line(name)}' dispatched! Coalescing enabled: {str(coalesce).lower()}\n"
+    text = f"Event '{escape_line(name)}' dispatched! Coalescing enabled: {str(coalesce).lower()}\n"
+    return with_notice(text, _option_as_payload(given, "event"))
 
 
 def query(given: Parsed) -> str:
@@ -74,4 +79,18 @@ def query(given: Parsed) -> str:
     if as_json:
         return json_text({"Acks": acks or None, "Responses": dict(sorted(responses.items()))})
     totals = f"Total Acks: {len(acks)}\n" if want_ack else ""
-    return f"{totals}Total Responses: {len(responses)}\n"
+    unheard = [node for node in given.texts("node") if node not in acks and node not in responses]
+    notice = find_notice(given, "absent_member", unheard) if unheard else ""
+    if tags and want_ack and not (notice or acks or responses) and wants_notices(given):
+        notice = "the query has reached nobody; compare -tag with the tags in serfctl members"
+    text = f"{totals}Total Responses: {len(responses)}\n"
+    return with_notice(text, notice or _option_as_payload(given, "query"))
+
+
+def _option_as_payload(given: Parsed, command: str) -> str:
+    """Return a notice if the payload is one of the command's options."""
+    word = "".join(given.arguments[1:]).partition("=")[0]
+    options = [each.name for each in COMMANDS[command].accepted()]
+    if word[:1] == "-" and word.lstrip("-") in options and wants_notices(given):
+        return f"{word} was sent as the payload; options come before the name"
+    return ""

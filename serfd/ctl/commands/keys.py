@@ -11,9 +11,11 @@ from serfd.ctl.invocation import (
     complain,
     connect,
     explain,
+    find_notice,
     render,
     say,
     wants_json,
+    with_notice,
 )
 from serfd.ctl.output import failures_text, json_text, keys_text
 from serfd.user_files import trimmed
@@ -87,6 +89,8 @@ def keys(given: Parsed) -> str:
     (action,) = chosen
     start, end, error_prefix = _ACTIONS[action]
     failure = None
+    removed = trimmed(given.text("remove"))
+    notice = find_notice(given, "absent_key", removed) if removed else ""
     with connect(given, "the members to answer") as client:
         if not as_json:
             say(f"==> {start}\n")
@@ -108,7 +112,8 @@ def keys(given: Parsed) -> str:
         complain(messages.rstrip().replace("failed:", "warning:"))
     if as_json:
         return ""
-    return f"==> {end}\n" + ("\n" + render(keys_text, answer) if action == "list" else "")
+    listed = "\n" + render(keys_text, answer) if action == "list" else ""
+    return with_notice(f"==> {end}\n{listed}", notice)
 
 
 def _keys_json(answer: Mapping[str, Any]) -> str:

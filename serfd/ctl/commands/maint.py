@@ -7,7 +7,17 @@ import sys
 
 from serfd.client import commands
 from serfd.client.errors import ConnectionClosed
-from serfd.ctl.invocation import Failure, Misuse, complain, connect, render, say, wants_json
+from serfd.ctl.invocation import (
+    Failure,
+    Misuse,
+    complain,
+    connect,
+    find_notice,
+    render,
+    say,
+    wants_json,
+    with_notice,
+)
 from serfd.ctl.output import json_text
 from serfd.text import escape_line
 
@@ -25,6 +35,7 @@ def maint(given: Parsed) -> str:
     as_json = wants_json(given)
     instance, enable, node = given.text("service"), given.flag("enable"), given.text("node")
     _check(given)
+    notice = "" if enable else find_notice(given, "other_maintenance", node, instance)
     state: Mapping[str, Any] = {}
     error = ""
     if given.flag("wait") or node:
@@ -54,7 +65,7 @@ def maint(given: Parsed) -> str:
         say(render(lambda done: f"{outcome}: {escape_line(done['text'])}\n", state))
     for sentence in (*(state.get("kept") or ()), *state.get("warnings", ())):
         complain(f"Warning: {escape_line(str(sentence))}")
-    return ""
+    return with_notice("", notice)
 
 
 def _check(given: Parsed) -> None:

@@ -7,6 +7,7 @@ import sys
 from time import monotonic
 
 from serfd.client.commands import JOIN_TIME_MAX
+from serfd.client.errors import Refused
 from serfd.client.protocol import LIST_ENTRIES_MAX
 from serfd.ctl.invocation import (
     Failure,
@@ -14,10 +15,14 @@ from serfd.ctl.invocation import (
     agent_errors,
     complain,
     connect,
+    explain,
+    find_notice,
     parse_tags,
     render,
     say,
     wants_json,
+    wants_notices,
+    with_notice,
 )
 from serfd.ctl.output import detailed_text, json_text, members_json, members_text
 from serfd.text import escape_line, nearest
@@ -65,7 +70,9 @@ def members(given: Parsed) -> str:
     with connect(given) as client:
         found = client.members_filtered(tags=tags, **filters)
         if sys.stdout.isatty() and not as_json:
-            return render(lambda found: _screen(client, found, detailed=detailed), found)
+            screen = render(lambda found: _screen(client, found, detailed=detailed), found)
+            notice = "" if found else find_notice(given, "mistaken_filter", *filters.values())
+            return with_notice(screen, notice)
     if as_json:
         return render(members_json, found)
     return render(detailed_text if detailed else members_text, found)
@@ -93,10 +100,17 @@ def join(given: Parsed) -> str:
         )
     awaited = f"the nodes to answer (up to {JOIN_TIME_MAX:g} s each)"
     with connect(given, awaited) as client:
-        contacted = client.join(given.arguments, replay=given.flag("replay"))
+        try:
+            contacted = client.join(given.arguments, replay=given.flag("replay"))
+        except Refused as error:
+            if not wants_notices(given):
+                raise
+            tip = "Tip: serfctl status on the other host shows the address and port to join."
+            raise Failure(f"Error joining the cluster: {explain(error).rstrip()}\n{tip}") from None
     if as_json:
         return json_text({"contacted": contacted})
-    return f"Successfully joined cluster by contacting {contacted} nodes.\n"
+    notice = find_notice(given, "fruitless_join", given.arguments)
+    return with_notice(f"Successfully joined cluster by contacting {contacted} nodes.\n", notice)
 
 
 def force_leave(given: Parsed) -> str:
@@ -105,6 +119,7 @@ def force_leave(given: Parsed) -> str:
     if len(given.arguments) != 1:
         raise Misuse("A node name must be specified to force leave.")
     name, prune = given.arguments[0], given.flag("prune")
+    notice = find_notice(given, "not_failed", given)
     with connect(given, "the agent to spread the news (at most 5 s)") as client:
         names = render(_known_names, client.call("members"))
         client.force_leave(name, prune=prune)
@@ -115,7 +130,7 @@ def force_leave(given: Parsed) -> str:
         complain(f"serfctl force-leave: no member has the name {name}{hint}")
     if as_json:
         return json_text({"name": name, "prune": prune, "known": name in names})
-    return ""
+    return with_notice("", notice)
 
 
 def _known_names(reply: Mapping[str, Any]) -> list[str]:
@@ -196,7 +211,9 @@ def rtt(given: Parsed) -> str:
             with agent_errors("Error getting coordinates: "):
                 coordinate = client.coordinate(node)
             if coordinate is None:
-                raise Failure(f'Could not find a coordinate for node "{node}"')
+                why = find_notice(given, "absent_member", [node])
+                error = f'Could not find a coordinate for node "{node}"'
+                raise Failure(f"{error}: {why}" if why else error)
             coordinates.append(coordinate)
     estimate = render(
         lambda a, b: f"{1000 * Coordinate(a).distance(Coordinate(b)):.3f}", *coordinates

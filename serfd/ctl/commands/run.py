@@ -20,6 +20,7 @@ from serfd.ctl.invocation import (
     render,
     say,
     wants_json,
+    wants_notices,
 )
 from serfd.ctl.job_secret import author, given_secret, sealed, secret_hint
 from serfd.ctl.output import json_text, payload_text
@@ -52,7 +53,11 @@ def run(given: Parsed) -> str:
     results = _Results(deploy, as_json=as_json)
     outcomes = results.outcomes
     on_terminate = signal.getsignal(signal.SIGTERM)
-    with connect(given, "the members to finish; Ctrl-C leaves the job running") as client:
+    awaited = "the members to finish; Ctrl-C leaves the job running"
+    if wants_notices(given):
+        limit = given.text("timeout") or f"{TIMEOUT / 60:g}m"
+        awaited += f". Members without the plugin runner never answer; -timeout is {limit}"
+    with connect(given, awaited) as client:
         listed = client.members()
         members = render(_alive, listed)
         if unknown := set(excepted) - render(_names, listed):
@@ -106,6 +111,7 @@ def _summary(outcomes: Mapping[str, Any], deploy: Deploy, given: Parsed) -> str:
     expected = deploy.members(otherwise=set())
     finished = sum(outcomes[name].get("exit") == 0 for name in expected)
     hints = secret_hint(outcomes.values()) + deploy.stop_hint(given) + _except_hint(outcomes)
+    hints += _reader_hint(outcomes, given.texts("except"))
     if finished < len(expected):
         share = f"{finished} of {len(expected)} members"
         raise Failure(f"The deploy has finished on {share}{deploy.warning()}{hints}")
@@ -125,6 +131,18 @@ def _except_hint(outcomes: Mapping[str, Any]) -> str:
     return "\n" + escape_line(
         f"{', '.join(names)} served nothing before this deploy. If the host is at fault, and not "
         f"the version, leave it out: add {options} before the job's name"
+    )
+
+
+def _reader_hint(outcomes: Mapping[str, Any], excepted: Sequence[str]) -> str:
+    """Return a further line for each member that was left out, and has still held up a drain."""
+    # An answer names the awaited members only in the text of its error.
+    lists = [str(it.get("error")).partition("still waiting for")[2] for it in outcomes.values()]
+    return "".join(
+        f"\nDespite -except, a drain waits for the balancer on {escape_line(name)}. If no clients "
+        "reach that host and no quorum needs it, stop serfd there"
+        for name in sorted(set(excepted))
+        if any(f" {name} (" in each or f" {name}," in each for each in lists)
     )
 
 
@@ -257,6 +275,7 @@ def _arguments(words: list[str]) -> dict[str, str]:
     for word in words:
         name, equals, value = word.partition("=")
         if not name or not equals:
-            raise Misuse(f"{word!r} is not an argument: expected ARGUMENT=VALUE.")
+            order = " Options come before the job's name." if word[:1] == "-" else ""
+            raise Misuse(f"{word!r} is not an argument: expected ARGUMENT=VALUE.{order}")
         arguments[name] = value
     return arguments

@@ -42,6 +42,9 @@ def plugin(given: Parsed) -> str:
     for option, its_action in (("dir", "new"), ("set", "try"), ("config", "try")):
         if given.values.get(option) and action != its_action:
             raise Misuse(f"-{option} is only for {its_action}.")
+    if action in ("list", "ls", "status", "reload"):
+        meant = action if action == "reload" else "plugins"
+        raise Failure(f"Unknown command: plugin {action}\nDid you mean serfctl {meant}?")
     if action == "try":
         from serfd.ctl.commands.plugin_try import plugin_try
 

@@ -94,3 +94,11 @@ def test_a_reload_names_an_unchanged_plugin_only_at_a_terminal_or_with_a_warning
         "Plugin odd: unchanged (hooks: start)",
         "  Warning for odd: look",
     ]
+
+
+def test_a_notice_that_gets_no_answer_is_left_out(run, monkeypatch):
+    for stream in (sys.stdout, sys.stderr):
+        monkeypatch.setattr(stream, "isatty", lambda: True)
+    monkeypatch.setattr("serfd.ctl.invocation.NOTICE_TIMEOUT", "100ms")
+    with RecordedAgent(HELLO + reply(2, "", {"Plugins": []})) as agent:
+        assert run("plugins", "-rpc-addr", agent.address) == (0, "No plugins are running.\n", "")

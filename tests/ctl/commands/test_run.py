@@ -262,6 +262,17 @@ def test_an_excepted_member_is_shown_once_whatever_it_answers(deploy):
     assert out.startswith("lb: not run, it is left out with -except\n")
 
 
+@pytest.mark.parametrize(
+    ("awaited", "is_advised"),
+    [("lb (template: disk full)", True), ("lb, n2 (each: no answer)", True), ("lb2 (busy)", False)],
+)
+def test_a_drain_that_waits_for_an_excepted_member_gets_a_way_out(deploy, awaited, is_advised):
+    failed = answer("n1", error=f"after 10 s, still waiting for {awaited}")
+    skipped = answer("n2", skipped="it failed on n1")
+    code, _, err = deploy(failed, skipped, options=["-except", "lb"])
+    assert (code, "stop serfd there" in err) == (1, is_advised)
+
+
 def test_an_exception_must_name_a_member(deploy):
     code, out, err = deploy(options=["-except", "n22"])
     assert (code, out) == (1, "")

@@ -1,0 +1,145 @@
+"""Finds out whether a command did nothing, or something other than what a person has asked for.
+
+Each public function returns one line, or an empty string if there is nothing to say. Commands call
+them through `invocation.find_notice`, so that scripts neither import this module nor cause its
+requests.
+"""
+
+from __future__ import annotations
+
+import re
+from fnmatch import fnmatchcase
+from shlex import quote
+
+from serfd.address import split_address
+from serfd.ctl.output import address_text, member_name
+from serfd.ctl.service_output import some_names
+from serfd.text import nearest
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Mapping
+    from typing import Any
+
+    from serfd.client.connection import Connection
+    from serfd.options import Parsed
+
+_STATUSES = ("alive", "leaving", "left", "failed")
+
+
+def mistaken_filter(client: Connection, status: str, name: str) -> str:
+    """Explain an empty list of members, if the cause is an impossible status or a wildcard."""
+    if status and _matches_none(status, _STATUSES):
+        return f"-status {quote(status)} can match nothing; the statuses are {', '.join(_STATUSES)}"
+    names = _members(client) if "*" in name else {}
+    if any(fnmatchcase(each, name) for each in names) and _matches_none(name, names):
+        return f"-name takes a regular expression: try {quote(name.replace('*', '.*'))}"
+    return ""
+
+
+def fruitless_join(client: Connection, addresses: Iterable[str]) -> str:
+    """After a successful join, say so if the agent has met only itself or a namesake."""
+    members = _members(client)
+    own = members.pop(name := _own_name(client))
+    ip, port = split_address(address_text(own), default_port=0, key="address")
+    targets = {split_address(each, default_port=port, key="address") for each in addresses}
+    if targets <= {(host, port) for host in (ip, "localhost", "127.0.0.1", "::1")}:
+        return f"{name} has only contacted itself: join the address of another member"
+    if any(each["Status"] == "alive" for each in members.values()):
+        return ""
+    return (
+        f"{name} is still alone. If the other agent is also called {name}, change its node_name "
+        "and restart it; if the address leads to this agent, join another one"
+    )
+
+
+def unknown_member(client: Connection, name: str) -> str:
+    """Say so if no member has this name."""
+    members = _members(client)
+    return "" if name in members else _no_such("member", name, members)
+
+
+def absent_member(client: Connection, names: Iterable[str]) -> str:
+    """Name the first of these members that is unknown or not alive."""
+    members = _members(client)
+    for name in names:
+        if name not in members:
+            return _no_such("member", name, members)
+        if members[name]["Status"] != "alive":
+            return f"{name} is not alive: its status is {members[name]['Status']}"
+    return ""
+
+
+def not_failed(client: Connection, given: Parsed) -> str:
+    """Before `force-leave`, say so if it is given an address, or a member that has not failed."""
+    (name,) = given.arguments
+    members = _members(client)
+    if name not in members:
+        there = [it for it in members if f"{address_text(members[it])}:".startswith(f"{name}:")]
+        return f"pass the name of the member at that address: {some_names(there)}" if there else ""
+    status = members[name]["Status"]
+    if status == "alive":
+        return f"{name} was alive, and rejoins if it still runs; to stop it: serfctl leave, there"
+    if status == "left" and not given.flag("prune"):
+        return f"{name} had already left; -prune removes it from the list"
+    return ""
+
+
+def absent_tag(client: Connection, deleted: Iterable[str]) -> str:
+    """Before `tags -delete`, name the first of these tags that the agent does not have."""
+    tags = client.stats()["tags"] or {}
+    return next((_no_such("tag", key, tags) for key in deleted if key not in tags), "")
+
+
+def absent_key(client: Connection, key: str) -> str:
+    """Before `keys -remove`, say so if no member has the key."""
+    listed = client.call("list-keys")
+    if key in listed["Keys"] or listed["Messages"]:  # a member may report that its list was cut
+        return ""
+    return "no member had this key, so nothing was removed; see serfctl keys -list"
+
+
+def other_maintenance(client: Connection, node: str, service: str) -> str:
+    """Before `maint -disable`, say so if that will put nothing back into service."""
+    node = node or _own_name(client)
+    if _members(client)[node]["Tags"].get("health") == "maint":
+        return f"all of {node} is still in maintenance: repeat without -service" if service else ""
+    instances = [each for each in client.services(stale=True) if each["Node"] == node]
+    withdrawn = [each["ID"] for each in instances if each["Health"] == "maint"]
+    named = {
+        it["ID"] for it in instances if service.lower() in (it["ID"].lower(), it["Name"].lower())
+    }
+    # A service can be in maintenance while it has no instance.
+    if service and (not named or named.intersection(withdrawn)):
+        return ""
+    others = f"; pass -service to end that of {some_names(withdrawn)}" if withdrawn else ""
+    return f"{service or node} was not in maintenance{others}"
+
+
+def unloaded_plugins(client: Connection, running: Iterable[Mapping[str, Any]]) -> str:
+    """Name the drop-ins that could not be loaded, which the list of plugins lacks."""
+    problems = client.call("problems")["Problems"]
+    faulty = {it["subject"] for it in problems if it["kind"] == "plugin" and it["is_outage"]}
+    names = sorted(faulty - {each["Name"] for each in running})
+    return f"serfd could not load {', '.join(names)}; serfctl status says why" if names else ""
+
+
+def _members(client: Connection) -> dict[str, dict[str, Any]]:
+    return {member_name(each): each for each in client.members()}
+
+
+def _own_name(client: Connection) -> str:
+    return client.stats()["agent"]["name"]
+
+
+def _no_such(kind: str, name: str, known: Collection[str]) -> str:
+    near = nearest(name, known)
+    return f"there is no {kind} {name!r}" + (f"; did you mean {near!r}?" if near else "")
+
+
+def _matches_none(pattern: str, values: Iterable[str]) -> bool:
+    """Whether an agent's filter matches no value; False for syntax that only Go understands."""
+    try:
+        return "[:" not in pattern and not any(re.search(f"^{pattern}$", it) for it in values)
+    except re.error:
+        return False

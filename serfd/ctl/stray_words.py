@@ -1,0 +1,72 @@
+"""Handles arguments of a command that takes none.
+
+serfctl ignores them, as Serf does, unless they show that the command would do harm.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+
+from serfd.ctl.command_table import TIPS
+from serfd.ctl.invocation import Failure, complain, connect, is_at_terminal, render, wants_notices
+from serfd.ctl.output import address_text, member_name
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from typing import Any
+
+    from serfd.options import Parsed
+
+
+def ignore_or_refuse(command: str, given: Parsed) -> None:
+    """Say that the arguments are ignored, or raise Failure with what to run instead."""
+    refusal = ""
+    try:
+        if command == "leave":
+            with connect(given) as client:
+                own = render(lambda stats: stats["agent"]["name"], client.stats())
+                refusal = render(_leave_refusal, given.arguments, own, client.call("members"))
+        elif command == "init" and not given.texts("join"):
+            refusal = _init_refusal(given.arguments)
+    finally:  # the line also precedes the error for an agent that cannot be asked
+        if not refusal:
+            complain(f"serfctl {command}: ignored: {' '.join(given.arguments)}")
+    if refusal:
+        raise Failure(refusal)
+    if command in TIPS and command != "leave" and wants_notices(given):
+        complain(f"Tip: {TIPS[command]}.")
+
+
+def _leave_refusal(words: Sequence[str], own: str, reply: Mapping[str, Any]) -> str:
+    addresses = {member_name(each): address_text(each) for each in reply["Members"]}
+    meant = {name: name for name in reply.get("Remembered", ())}
+    # The agent comes last, so that an IP address which it shares means the agent.
+    for name, address in (*addresses.items(), (own, addresses[own])):
+        spellings = (name, address, address.rpartition(":")[0].strip("[]"))
+        # Another name at the agent's own address and port is a former name of the agent.
+        meant |= dict.fromkeys(spellings, own if address == addresses[own] else name)
+    named = [meant.get(word) for word in words]
+    other = next((name for name in named if name and name != own), "")
+    is_refused = set(named) != {own} if is_at_terminal() else other and own not in named
+    if not is_refused:
+        return ""
+    return (
+        f"serfctl leave takes no argument, and would stop this agent, {own}; nothing was done.\n"
+        f"To stop {other or 'another member'}, run serfctl leave there. "
+        f"If it has failed: serfctl force-leave {shlex.quote(other or 'NAME')}"
+    )
+
+
+def _init_refusal(words: Sequence[str]) -> str:
+    # In a script, a word without a dot or a colon is not taken for a host's name.
+    shape = r"[\w.:\[\]-]+" if is_at_terminal() else r"[\w\[-]*[.:][\w.:\]-]+"
+    seeds = [word for word in words if re.fullmatch(shape, word) and not os.path.exists(word)]
+    if not seeds:
+        return ""
+    return (
+        "Without -join, serfctl init starts a new cluster, and takes no argument; nothing was "
+        f"written.\nTo join a cluster: serfctl init -join {shlex.quote(seeds[-1])} -key-file FILE"
+    )

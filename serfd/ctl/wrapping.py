@@ -1,0 +1,49 @@
+"""Fits the rows of `serfctl status` into a terminal, and keeps their commands fit for copying."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+WIDTH = 80
+"""Columns of a terminal that does not report its size."""
+
+_HEADING = r"(?:\S[^:]*:)? *"
+_UNBROKEN = r"""(?x)
+    \S*`[^`]*`\S*
+  | (?: (?<=\btype[ ]) | (?<=\brun[ ])
+      | \(?(?:sudo|\w+ctl|chmod|chown|pipx?|uv|apt|\S*/s?bin/\S+)[ ]
+      | serfd[ ]- | from[ ]\S+[ ]import[ ] | \S+[ ]=[ ] )
+    (?: (?<!\w)'[^']*' | "[^"]*" | \[[^]]*\] | [^,;] | [,;](?![ ]) )+ [,;]?
+  | \S+
+"""
+"""Matches text in backticks, a command or a setting, or else one word.
+
+Agents do not mark the commands in their remedies, so a command is taken to last from its program,
+or from "type" or "run", to the end of the clause.
+"""
+
+
+def wrapped(text: str) -> str:
+    """Break long rows between words, and indent the rest below the row's value.
+
+    A command that is too long for a line is left to the terminal, which adds no newline to it.
+    """
+    try:
+        width = os.get_terminal_size(sys.stdout.fileno()).columns or WIDTH
+    except OSError:
+        width = WIDTH
+    return "".join(f"{it if len(it) <= width else _row(it, width)}\n" for it in text.splitlines())
+
+
+def _row(row: str, width: int) -> str:
+    import re  # slow to import, and a healthy agent has no long row
+
+    heading: str = re.findall(_HEADING, row)[0]
+    lines: list[str] = []
+    for piece in re.findall(_UNBROKEN, row[len(heading) :]):
+        if lines and len(f"{heading}{lines[-1]} {piece}") <= width:
+            lines[-1] += f" {piece}"
+        else:
+            lines.append(piece)
+    return heading + ("\n" + " " * len(heading)).join(lines)
