@@ -197,6 +197,8 @@ def haproxy(folder: Path) -> Balancer:
         {
             "log /dev/log local0": "log stderr local0 notice",
             "/run/haproxy/admin.sock": f"{folder}/admin.sock",
+            "bind /run/haproxy/web.sock": f"bind {folder}/web.sock",
+            "/run/haproxy/web.sock send-proxy": f"{folder}/web.sock send-proxy",
             "bind :80": f"bind 127.0.0.1:{port}\n"
             "    http-response set-header X-Members {{ members | length }}",
         },

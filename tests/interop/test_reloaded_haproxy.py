@@ -23,7 +23,7 @@ import pytest
 
 from serfd.hooks import Backends
 from tests.interop.load_balancers import EXAMPLES, haproxy
-from tests.interop.service_templates import ACCEPT, KEY, host, written
+from tests.interop.service_templates import ACCEPT, KEY, host
 from tests.plugins.values import bundled, member
 from tests.programs import unavailable
 from tests.system.pages import blocks
@@ -35,8 +35,6 @@ pytestmark = pytest.mark.interop("haproxy", "openssl")
 EXAMPLE = Path(__file__).parents[2] / "conf/examples/site/haproxy.cfg.j2"
 CLIENT = "127.0.0.7"
 SIGNAL_INTERVAL = 1.0
-DRAIN_DELAY = 2.0
-"""The default seconds between a reader's confirmation and the end of a drain."""
 
 
 class Application(ThreadingTCPServer):
@@ -47,6 +45,8 @@ class Application(ThreadingTCPServer):
     def __init__(self, name):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.name, self.status = name, 200
+        self.seen = set()
+        """The method, path, protocol and Host of each request."""
 
     def instance(self, service):
         port = self.server_address[1]
@@ -60,6 +60,7 @@ class _Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def do_GET(self):
+        self.server.seen.add((self.requestline, self.headers["Host"]))
         if self.headers["Upgrade"]:
             upgrade = b"Upgrade: websocket\r\nConnection: upgrade\r\n\r\n"
             self.wfile.write(b"HTTP/1.1 101 OK\r\nSec-WebSocket-Accept: " + ACCEPT + upgrade)
@@ -83,6 +84,7 @@ class Site:
         self.folder, self._stack = folder, stack
         self.balancer, self.tls_port = haproxy(folder), free_port()
         self.applications = {name: started(name, stack) for name in ("old", "new", "blog")}
+        self.service = ("web", "blog")
         self.template = EXAMPLE.read_text()
         for block in blocks("guides/second-week.md"):
             if block.language == "diff" and "default_backend" in block.text:
@@ -100,6 +102,10 @@ class Site:
         }.items():
             assert old in self.template
             self.template = self.template.replace(old, new)
+
+    def use_bundled_template(self):
+        self.template = Path(self.balancer.settings()["template"]).read_text()
+        self.service = "web"
 
     def start(self, **services):
         self._write(services)
@@ -127,7 +133,7 @@ class Site:
 
         until("the worker stops", is_stopping)
 
-    def connect(self, *, is_secure=False):
+    def connect(self, *, is_secure=False, port=None):
         options = {"timeout": LIMIT, "source_address": (CLIENT, 0)}
         if is_secure:
             context = ssl.create_default_context(cafile=self.folder / "site.pem")
@@ -135,7 +141,7 @@ class Site:
                 "localhost", self.tls_port, context=context, **options
             )
         else:
-            made = http.client.HTTPConnection("127.0.0.1", self.balancer.port, **options)
+            made = http.client.HTTPConnection("127.0.0.1", port or self.balancer.port, **options)
         made.connect()
         made.auto_open = False
         return self._stack.enter_context(closing(made))
@@ -167,7 +173,7 @@ class Site:
         ]
         (path := self.folder / "site.j2").write_text(self.template)
         template = bundled("template").Template(
-            str(path), service=("web", "blog"), backends=Backends()
+            str(path), service=self.service, backends=Backends()
         )
         self.balancer.target.write_bytes(template.render(members, member("first", 9), None))
         checked = run(*(it.replace("{}", str(self.balancer.target)) for it in self.balancer.check))
@@ -181,9 +187,9 @@ def started(name, stack):
     return application
 
 
-def ask(connection, name="shop"):
+def ask(connection, name="shop", headers=()):
     """Send a POST. Return what the application says of it, or the status of an error."""
-    connection.request("POST", "/", "order", {"Host": f"{name}.example.org"})
+    connection.request("POST", "/", "order", {"Host": f"{name}.example.org", **dict(headers)})
     with connection.getresponse() as response:
         body = response.read()
         return json.loads(body) if response.status == 200 else response.status
@@ -269,27 +275,66 @@ def test_without_a_new_list_haproxy_drops_a_server_that_answers_5xx_but_not_404(
     assert 500 not in [ask(site.connect(), service) for _ in range(6)]
 
 
-def test_the_bundled_template_ends_an_idle_connection_before_a_drain_can_end(tmp_path):
-    balancer = haproxy(tmp_path)
-    with ExitStack() as stack:
-        written(balancer, [host("n1", 1, started("old", stack).instance("web"))])
-        stack.enter_context(balancer.running())
-        connection = http.client.HTTPConnection("127.0.0.1", balancer.port, timeout=LIMIT)
-        stack.enter_context(closing(connection))
+def test_haproxys_check_names_the_host_as_a_client_does(site):
+    site.start(web="old", blog="blog")
+    shop, blog = site.applications["old"], site.applications["blog"]
+    until("both are checked", lambda: shop.seen and blog.seen)
+    assert shop.seen == {("GET / HTTP/1.1", "shop.example.org")}
+    assert blog.seen == {("GET /health HTTP/1.1", "blog.example.org")}
 
-        def is_served():
-            try:
-                return ask(connection)
-            except ConnectionRefusedError:
-                connection.close()
 
-        until("HAProxy answers", is_served)
-        assert select.select([connection.sock], [], [], 10 * DRAIN_DELAY)[0], "it stays open"
-        assert connection.sock.recv(1) == b""
-    number, unit = re.search(r"http-keep-alive (\d+)(m?s)", balancer.target.read_text()).groups()
-    seconds = int(number) / (1000 if unit == "ms" else 1)
-    assert seconds < DRAIN_DELAY
-    assert seconds % 1, "a client that pauses for whole seconds would send just as it is closed"
+def test_the_bundled_template_leaves_an_idle_connection_open(site):
+    site.use_bundled_template()
+    site.start(web="old")
+    connection = site.idle()
+    assert not select.select([connection.sock], [], [], 3)[0], "HAProxy has closed it"
+    assert ask(connection)[0] == "old"
+
+
+@pytest.mark.parametrize("forged", [[], ["192.0.2.1"]])
+def test_the_bundled_template_passes_requests_on_and_any_frontend_adds_one_address(site, forged):
+    site.use_bundled_template()
+    added = free_port()
+    site.template += f"frontend mine\n    bind 127.0.0.1:{added}\n    default_backend web\n"
+    site.start(web="old")
+    connections = [site.connect(), site.idle(), site.idle(port=added)]
+    site.reload(web="old")
+    site.reload(web="new")
+    headers = [("X-Forwarded-For", address) for address in forged]
+    for connection in *connections, site.connect(), site.connect(port=added):
+        assert ask(connection, headers=headers) == ["new", [*forged, CLIENT], None, "order"]
+
+
+def test_the_bundled_template_serves_an_idle_connection_in_a_graceful_stop(site):
+    site.use_bundled_template()
+    site.start(web="old")
+    connection = site.idle()
+    site.stop_worker(signal.SIGUSR1)
+    assert ask(connection) == ["old", [CLIENT], None, "order"]
+
+
+def test_a_rule_that_counts_servers_does_not_count_the_newest_worker(site):
+    site.use_bundled_template()
+    rule = "http-request return status 418 if { nbsrv(web) eq 0 }"
+    site.template = site.template.replace("default_backend", f"{rule}\n    default_backend")
+    site.start()
+    assert ask(site.connect()) == 418
+
+
+@pytest.mark.parametrize("is_bundled", [True, False])
+@pytest.mark.parametrize("line", ["chroot", "default-server ssl"])
+def test_with_a_line_that_prevents_passing_on_a_worker_uses_its_own_list(site, line, is_bundled):
+    if is_bundled:
+        site.use_bundled_template()
+    if line == "chroot":
+        site.template = site.template.replace("\nglobal\n", f"\nglobal\n chroot {site.folder}\n")
+    else:
+        text = site.template.replace("\ndefaults\n", f"\ndefaults\n {line} verify none\n")
+        site.template = text.replace("}} check", "}} check no-ssl")  # the applications have no TLS
+    site.start(web="old")
+    connection = site.idle()
+    site.reload(web="new")
+    assert ask(connection)[:2] == ["old", [CLIENT]]
 
 
 def test_no_two_sections_have_one_name_which_haproxy_refuses_since_3_3(site):

@@ -24,7 +24,7 @@ from tests.system.processes import LIMIT, run, until
 pytestmark = pytest.mark.interop("haproxy", "nginx")
 
 TUTORIAL = Path(__file__).parents[2] / "docs/start/tutorial.md"
-ODD = ("a b", "a_b", "x" * 255, "#", "{{ 1 }}", "};", '"', "$HOME", "\\", "é", "'")
+ODD = ("a b", "a_b", "x" * 255, "#", "{{ 1 }}", "};", '"', "$HOME", "\\", "é", "'", "newest-worker")
 
 
 @pytest.mark.parametrize("kind", ["haproxy", "nginx", "tutorial"])
@@ -95,7 +95,8 @@ def test_requests_are_shared_by_weight(make, tmp_path):
 def test_a_server_has_its_members_name_on_the_balancer_itself_too(tmp_path):
     balancer = haproxy(tmp_path)
     written(balancer, [host("first", 9, {"port": 80}), host("second", 2, {"port": 80})])
-    assert re.findall(r"^ +server (\S+)", balancer.target.read_text(), re.M) == ["first", "second"]
+    names = re.findall(r"^ +server (\S+)", balancer.target.read_text(), re.M)
+    assert names == ["newest-worker", "first", "second"]
 
 
 @pytest.mark.slow
