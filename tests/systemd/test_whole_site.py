@@ -15,6 +15,7 @@ from tests.systemd.whole_site import ADDRESS, DEPLOY_LIMIT, LOAD, PAGE, SLOW_STA
 FOR_SERFD = "nsenter --mount --target $(systemctl show -P MainPID serfd)"
 """Runs the command that follows with serfd's view of the files."""
 REQUEST = f"curl --fail --silent --max-time 5 http://{ADDRESS}/"
+START_DATABASE = f"systemd-run --collect --unit database {LOAD} serve 5432"
 CLOSE_PORT = """table inet mistake {
     chain input { type filter hook input priority 0; iifname eth0 tcp dport 80 drop; }
 }"""
@@ -22,7 +23,7 @@ CLOSE_PORT = """table inet mistake {
 
 def test_the_reader_edits_as_few_lines_as_the_page_says_and_writes_no_rule() -> None:
     files = "".join(path.read_text() for path in (SOURCE / "conf/examples/site").iterdir())
-    assert (files.count("# EDIT"), "the nine lines" in PAGE) == (9, True)
+    assert (files.count("# EDIT"), "the ten lines" in PAGE) == (10, True)
     assert not re.search(r"systemctl edit|/etc/systemd|/etc/polkit", PAGE + files)
 
 
@@ -56,7 +57,9 @@ def test_the_site_survives_planned_work_and_a_power_cut_and_tells_of_a_crash_loo
     with nearly_full_disk(site):  # whose alert takes a minute
         check_stock_haproxy(site)
     check_full_disk(site)
-    check_closed_port(site)
+    with after_a_closed_port(site):  # whose problem ends with the job's next run
+        three.run(START_DATABASE)
+        site.deploy("fragile")
     check_database_outage(site)
     check_crash_loop(site)
 
@@ -167,7 +170,8 @@ def check_full_disk(site: Site) -> None:
     site.wait_until_well()
 
 
-def check_closed_port(site: Site) -> None:
+@contextmanager
+def after_a_closed_port(site: Site) -> Iterator[None]:
     """The holder's firewall shuts clients out, while all its own checks pass."""
     (holder, standby), three = site.balancers(), site.hosts[2]
     words = "job 'site-answers' has failed"
@@ -175,21 +179,21 @@ def check_closed_port(site: Site) -> None:
     holder.run(f"nft '{CLOSE_PORT}'")
     three.fails(REQUEST)
     until("the site's alert fires", lambda: words in " ".join(site.alert_summaries()), limit=240)
+    assert f"{words}: exit status 28" in " ".join(site.alert_summaries())
+    assert site.paging_subjects() == ["site-answers"]
     three.fails(REQUEST)
     assert len(three.run("serfctl services -healthy web").splitlines()) == 3
 
     three.run(f"serfctl owner -move {ADDRESS} -to {standby.name}")
     three.until(REQUEST)
     holder.run("nft delete table inet mistake")
+    yield
     until("the problem ends", lambda: words not in three.run("serfctl status -all"), limit=120)
 
 
 def check_database_outage(site: Site) -> None:
     """The database goes away during `stable_for`, so that the deploy and its rollback both fail."""
     three = site.hosts[2]
-    start_database = f"systemd-run --collect --unit database {LOAD} serve 5432"
-    three.run(start_database)
-    site.deploy("fragile")
     with ThreadPoolExecutor(1) as background:
         deploy = background.submit(site.deploy, "fragile-too", works=False)
         site.wait_until_running("fragile-too")
@@ -200,7 +204,7 @@ def check_database_outage(site: Site) -> None:
     three.fails("serfctl status -all -strict")
     three.fails(REQUEST)
 
-    three.run(start_database)  # and nobody types a further command
+    three.run(START_DATABASE)  # and nobody types a further command
     site.wait_for_version("fragile")
     site.wait_until_well()
     three.run(REQUEST)

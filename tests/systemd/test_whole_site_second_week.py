@@ -1,5 +1,6 @@
 """docs/guides/second-week.md, on the site as test_whole_site.py leaves it: `make test-site`."""
 
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -8,10 +9,13 @@ import pytest
 from tests.system.processes import until, until_is
 from tests.systemd.machines import Machine
 from tests.systemd.second_week import BLOG_STATUS, SecondWeek
-from tests.systemd.whole_site import DEPLOY_LIMIT, Site
+from tests.systemd.whole_site import ADDRESS, DEPLOY_LIMIT, Site
 
 RUN = "serfctl run -secret-file ~/.serfd-secret"
 PUSH = "~/shop/push"
+CLOSE_HTTPS = f"""table inet mistake {{
+    chain input {{ type filter hook input priority 0; ip daddr {ADDRESS} tcp dport 443 drop; }}
+}}"""
 REFUSE_ACME = """table inet outage {
     chain input { type filter hook input priority 0; tcp dport 14000 reject with tcp reset; }
 }"""
@@ -29,7 +33,7 @@ def test_the_site_grows_as_the_page_says_and_tells_of_what_fails(site: Site) -> 
         check_releases(week)
         check_https(week)
         check_second_application(week)
-        with renewal_failing(week):  # whose alert takes a minute
+        with closed_https_port(week), renewal_failing(week):  # each takes a minute to show
             check_fourth_host(week)
     assert [each for each in requests if each.outcome != "200"] == []
     site.hosts[0].until("serfctl status -all -strict")
@@ -46,6 +50,11 @@ def check_files(week: SecondWeek) -> None:
     one.run("rm ~/shop/typo.toml")
     for host in week.site.hosts:
         host.run("test ! -e /etc/serfd/typo.toml")
+
+    one.run("sed -i s/eth0/eht0/ ~/shop/balancer.toml")
+    assert f"unfit-{ADDRESS}" in one.fails(PUSH, limit=DEPLOY_LIMIT)
+    two.run(f"grep eth0 /etc/serfd/balancer.toml; curl -fsS --max-time 5 http://{ADDRESS}/")
+    one.run("sed -i s/eht0/eth0/ ~/shop/balancer.toml")  # the next push repairs the first host
 
     two.run("systemctl stop ssh")
     one.write("~/shop/place.toml", 'tags = { place = "cellar" }\n')
@@ -84,7 +93,7 @@ def check_releases(week: SecondWeek) -> None:
     week.follow("Deploy from CI")
     assert [images(host) for host in week.site.hosts] == [["shop:1.30"] * 3] * 3
 
-    assert "ci on one" in week.follow("Go back")
+    assert "ci on one" in week.follow("Roll back")
     assert [images(host) for host in week.site.hosts] == [["shop:1.29"] * 3] * 3
 
 
@@ -92,6 +101,25 @@ def check_https(week: SecondWeek) -> None:
     one, two, three = week.site.hosts
     week.follow("HTTPS")
     assert [status(three, "shop", balancer) for balancer in (one, two)] == ["200", "200"]
+    week.follow("Monitor HTTPS")
+
+
+@contextmanager
+def closed_https_port(week: SecondWeek) -> Iterator[None]:
+    """The balancers' firewalls close port 443 of the site's address, while port 80 answers."""
+    *balancers, three = week.site.hosts
+
+    def timed_out() -> set[str]:
+        shown = three.run("serfctl status -all")
+        return set(re.findall(r"job '(\S+)' has failed: exit status 28", shown))
+
+    assert timed_out() == set()
+    for balancer in balancers:
+        balancer.run(f"nft '{CLOSE_HTTPS}'")
+    yield
+    until_is("the jobs that time out", timed_out, {"site-answers", "heartbeat"}, 120)
+    for balancer in balancers:
+        balancer.run("nft delete table inet mistake")
 
 
 @contextmanager

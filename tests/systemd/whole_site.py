@@ -16,6 +16,7 @@ PAGE = (
 INSTALL, DESCRIBE, ON_BALANCERS, ON_THE_THIRD, START, DEPLOY, LOOK = re.findall(
     r"^```sh\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE
 )
+(ROUTE,) = re.findall(r"^```yaml\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
 EDITS = r"s/10\.0\.0\./10.9.0./; s/host3/three/; s/nginx:/shop:/; s,\(http:\|GET\) /,&health,"
 """What the reader changes in the lines that are marked."""
 ADDRESS = "10.9.0.100"
@@ -47,7 +48,6 @@ VERSIONS = {
 _ALERTMANAGER = """
 apt-get install -y --no-install-recommends prometheus-alertmanager
 echo 'ARGS="--cluster.listen-address="' > /etc/default/prometheus-alertmanager
-echo '{route: {receiver: none}, receivers: [{name: none}]}' > /etc/prometheus/alertmanager.yml
 systemctl disable prometheus-alertmanager
 """
 _PACK_IMAGE = r"""
@@ -155,6 +155,8 @@ class Site:
 
     def subscribe_to_problems(self) -> None:
         """Install alerts.toml as the page says. The third host runs Alertmanager."""
+        receivers = "  receiver: none\nreceivers: [name: none, name: on-call]\n"
+        self.hosts[2].write("/etc/prometheus/alertmanager.yml", ROUTE + receivers)
         self.hosts[2].run("systemctl enable --now prometheus-alertmanager")
         # These hosts reach no outside monitor, so Alertmanager stands in for it.
         edits = r"s/10\.0\.0\./10.9.0./; s,https://monitor[^\"]*,http://10.9.0.3:9093/-/healthy,"
@@ -169,6 +171,11 @@ class Site:
         found = json.loads(self.hosts[2].run("curl -fsS http://127.0.0.1:9093/api/v2/alerts"))
         labels = [each["labels"] for each in found if each["labels"]["severity"] == "critical"]
         return sorted((each["alertname"], each.get("member", "")) for each in labels)
+
+    def paging_subjects(self) -> list[str]:
+        """Return the subject of each alert that Alertmanager sends along the page's route."""
+        found = self.hosts[2].run("curl -fsS http://127.0.0.1:9093/api/v2/alerts?receiver=on-call")
+        return [each["labels"]["subject"] for each in json.loads(found)]
 
     def alert_summaries(self) -> set[str]:
         """Return the summaries of the alerts that fire, except those about a lack of CPU."""
