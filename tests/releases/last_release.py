@@ -19,9 +19,9 @@ from tests.releases.changed_tests import changed_files
 from tests.releases.sources import ROOT, extract
 
 PRODUCT = ["serfd", "plugins", "client", "conf", "packaging"]
-MENDED = []
-"""Helpers that made the release's tests fail at times. Today's replace them. Each release
-empties this list."""
+MENDED = ["tests/interop/load_balancers.py"]
+"""Helpers that made the release's tests fail at times, or that do not move a path of today's
+templates into the test's folder. Today's replace them. Each release empties this list."""
 LISTINGS = {
     "docs/plugins/health.md": re.compile(r"^\| `\w+` .*", re.MULTILINE),
     "docs/reference/generated-files.md": re.compile(r"^\| `\w+` .*", re.MULTILINE),

@@ -83,6 +83,11 @@ def test_getting_alerts(hosts: Hosts) -> None:
     hosts["host1"].write("/etc/default/prometheus-alertmanager", "ARGS=--cluster.listen-address=\n")
     hosts["host1"].run("systemctl start prometheus-alertmanager")
     follow("guides/alerts.md", hosts, end="dead man's switch")  # that needs an outside monitor
+    follow("guides/alerts.md", hosts, start="## Send a trial alert", end="Then end the trial")
+    query = "amtool --alertmanager.url http://10.9.0.1:9093 alert query service=trial"
+    hosts["host1"].until(f"{query} | grep SerfServiceDown")
+    follow("guides/alerts.md", hosts, start="Then end the trial")
+    hosts["host1"].until("serfctl status -all -strict")
 
 
 def test_publishing_a_plugin(hosts: Hosts) -> None:
