@@ -59,7 +59,7 @@ def test_what_no_rule_can_allow_is_named(command, advice):
     ("command", "unknown"),
     [
         ("/usr/local/bin/promote --now", ["/usr/local/bin/promote"]),
-        ("/home/ada/bin/ping", ["/home/ada/bin/ping"]),
+        ("/srv/checks/ping", ["/srv/checks/ping"]),
         ("sh -e reload.sh; nginx -t && systemctl reload nginx", ["reload.sh", "nginx"]),
         ("echo 1 > /proc/sys/net/ipv4/ip_forward", ["> /proc/sys/net/ipv4/ip_forward"]),
         ('echo "$(promote)"', ["echo"]),
