@@ -6,6 +6,7 @@ import signal
 import subprocess
 from collections.abc import Mapping
 from contextlib import closing, suppress
+from itertools import dropwhile
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
@@ -59,7 +60,12 @@ class Reader:
         self.type(f"serfd --config {name}.toml & echo $! > {name}.pid; wait $!")
 
     def follow(
-        self, page: str, *, skipped: Mapping[str, str], here: Mapping[str, str] | None = None
+        self,
+        page: str,
+        *,
+        skipped: Mapping[str, str],
+        here: Mapping[str, str] | None = None,
+        after: str = "",
     ) -> None:
         """Run each command of a page, and save each file that its text says to save.
 
@@ -67,9 +73,12 @@ class Reader:
             page: its path below docs/.
             skipped: how the blocks begin that are not run, and why not.
             here: what is different on this machine, such as a directory, by its name on the page.
+            after: a text of the page; the blocks before it are left out.
         """
         left = set(skipped)
-        for block in blocks(page):
+        steps = list(dropwhile(lambda it: after not in it.before, blocks(page)))
+        assert steps, f"{page} has no block after {after!r}"
+        for block in steps:
             begins = next((start for start in skipped if block.text.startswith(start)), None)
             if begins is not None:
                 left.discard(begins)

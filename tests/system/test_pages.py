@@ -208,13 +208,14 @@ def test_from_an_alert_to_the_repair(reader: Reader) -> None:
     reader.env |= {"USER": "ada", "SUDO_USER": ""}
     (reader.folder / ".serfd-secret").write_text(f"{SECRET}\n")
     (reader.folder / "web2.broken").touch()
+    [shop] = (it.text for it in blocks("guides/alerts.md") if "[services.shop]" in it.text)
     for number in (1, 2, 3):
         broken = reader.folder / f"web{number}.broken"
         check = f"test ! -e {broken} || (echo 503 no free database connection; exit 2)"
-        config = first("operate/alerts.md").replace("/usr/local/bin/check-shop", check)
+        config = shop.replace("/usr/local/bin/check-shop", check)
         config = config.replace('"systemctl", "restart", "shop"', f'"rm", "-f", "{broken}"')
         reader.start(f"web{number}", f"10.0.0.{number + 6}", config + RUNNER)
-    reader.follow("operate/alerts.md", skipped={})
+    reader.follow("guides/alerts.md", skipped={}, after="## From an alert")
 
 
 def test_owner(reader: Reader) -> None:

@@ -86,7 +86,7 @@ def test_getting_alerts(hosts: Hosts) -> None:
     follow("guides/alerts.md", hosts, start="## Send a trial alert", end="Then end the trial")
     query = "amtool --alertmanager.url http://10.9.0.1:9093 alert query service=trial"
     hosts["host1"].until(f"{query} | grep SerfServiceDown")
-    follow("guides/alerts.md", hosts, start="Then end the trial")
+    follow("guides/alerts.md", hosts, start="Then end the trial", end="## From an alert")
     hosts["host1"].until("serfctl status -all -strict")
 
 
