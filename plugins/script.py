@@ -517,9 +517,10 @@ class Plugin:
             return
         queues, resync = {each.queue for each in runs}, resync_of(self._agent)
         done = {each.script: set[str]() for each in runs}
-        if resync is not None:
+        scripts = None if resync is None else resync.scripts
+        if scripts is not None:
             for script, skipped in done.items():
-                skipped.update(resync.done_by(script, gets_updates=script in self._update_scripts))
+                skipped.update(scripts.done_by(script, gets_updates=script in self._update_scripts))
         needed = []
         for group in self._order.split(((it.name, it) for it in members), runs):
             before = None
@@ -529,7 +530,7 @@ class Plugin:
                     before = run = replace(whole, what=left, before=before, after=[], when_over=[])
                     needed.append(run)
                     self._order.add(run, names, queues)
-                    if resync is not None and (report := resync.begin_script(run.script, names)):
+                    if scripts is not None and (report := scripts.begin(run.script, names)):
                         run.when_over.append(report)
         self._events.put(needed)
 

@@ -17,6 +17,7 @@ from serfd.host.delivery.failure_policy import CRASHES_MAX
 from serfd.host.delivery.resync.call import Call
 from serfd.host.delivery.resync.record import Place, Record, place_of
 from serfd.host.delivery.resync.repeats import Repeats
+from serfd.host.delivery.resync.scripts import Scripts
 from serfd.host.hook_calls import hook_of
 from serfd.net.timer import Timer
 
@@ -76,8 +77,7 @@ class Resync:
         """The calls under way that `next_event` has caused, at most one of each hook."""
         self._current: Call | None = None
         """The call whose hook is running."""
-        self._succeeded: dict[Hashable, tuple[MemberEventKind, tuple[str, ...]]] = {}
-        """By key, the latest change and the scripts that have succeeded for that."""
+        self.scripts = Scripts(lambda: self._current, self._under_way, self._owed, self._look_again)
         self._next_join: Pending | None = None
         self._ends_first: list[MemberEvent] = []
         """The ends that have yet to be tried before `_next_join` is delivered."""
@@ -117,7 +117,7 @@ class Resync:
             self._under_way.clear()
             self._made_up.clear()
         self._wake, self._had_own_process = wake, has_own_process
-        self._succeeded.clear()
+        self.scripts.forget_all()
         self._in_question |= dict.fromkeys(self._record.names)
         for name in () if UPDATE in self._hooks else self._record.names:
             self._forget_update(name)
@@ -211,8 +211,7 @@ class Resync:
             if kind is JOIN:
                 self._joined.discard(member.name)
             self._under_way[key] = call
-            if not is_made_up or self._succeeded.get(key, (None,))[0] is not kind:
-                self._succeeded.pop(key, None)
+            self.scripts.forget(key, but=kind if is_made_up else None)
         return event
 
     def hook_crashed(self) -> bool:
@@ -248,42 +247,7 @@ class Resync:
         """
         return None if self._current is None else partial(self._ended_late, self._current.event)
 
-    # For the plugin `script`, whose hooks only queue the work.
-
-    def done_by(self, script: str, *, gets_updates: bool = False) -> list[str]:
-        """In a hook: return the members for which `script` need not run.
-
-        It has succeeded for their change already. Or it `gets_updates`, and so does not need the
-        leave that stands for a move.
-        """
-        if (call := self._current) is None:
-            return []
-        moves = self._owed if gets_updates else {}
-        return [
-            member.name
-            for member, key in zip(call.event.members, call.keys, strict=True)
-            if script in self._scripts_of(key) or moves.get(place_of(member)) is UPDATE
-        ]
-
-    def begin_script(self, script: str, names: Sequence[str]) -> Callable[..., None] | None:
-        """In a hook: let its call last until `script` has ended for these members.
-
-        Returns the function that takes the outcome as `has_succeeded`; None if the event is not
-        followed.
-        """
-        if (call := self._current) is None:
-            return None
-
-        def ended(*, has_succeeded: bool) -> None:
-            succeeded = set(names if has_succeeded else ())
-            for member, key in zip(call.event.members, call.keys, strict=True):
-                if member.name in succeeded and self._under_way.get(key) is call:
-                    self._succeeded[key] = call.event.kind, (*self._scripts_of(key), script)
-            call.end(() if has_succeeded else names)
-            self._look_again()
-
-        call.extend()
-        return ended
+    # For the plugin `script`.
 
     def repeat_joins(self) -> None:
         """Deliver the joins of all live members again, for a new instance or a new script."""
@@ -296,9 +260,6 @@ class Resync:
     @property
     def _has_pair(self) -> bool:
         return JOIN in self._hooks and LEAVE in self._hooks
-
-    def _scripts_of(self, key: Hashable) -> tuple[str, ...]:
-        return self._succeeded[key][1] if key in self._succeeded else ()
 
     def _last_handled(self, member: Member) -> Member:
         return self._before.get(member.name) or self._record.as_handled(member)
@@ -496,7 +457,7 @@ class Resync:
         if kind is JOIN:
             self._joined.add(name)
         else:
-            self._succeeded.pop(name, None)
+            self.scripts.forget(name)
             self._crashes.pop(name, None)
             old = place_of(self._before.pop(name, member))
             if old != place and old not in self._owed and not self._leaves_on_move:
@@ -566,7 +527,7 @@ class Resync:
         self._in_question[name] = None
         for place in self._record.places(name):
             if place not in self._owed:
-                self._succeeded.pop(place, None)
+                self.scripts.forget(place)
                 self._under_way.pop(place, None)
 
     def _cancel_end(self, place: Place) -> None:
@@ -577,7 +538,7 @@ class Resync:
     def _forget(self, place: Place) -> None:
         self._record.forget(place)
         self._owed.pop(place, None)
-        self._succeeded.pop(place, None)
+        self.scripts.forget(place)
         self._under_way.pop(place, None)
         self._end_repeats(place)
 
@@ -585,7 +546,7 @@ class Resync:
         self._record.forget_handled(name)
         self._before.pop(name, None)
         self._crashes.pop(name, None)
-        self._succeeded.pop(name, None)
+        self.scripts.forget(name)
         self._under_way.pop(name, None)
         self._repeats[UPDATE].end(name)
 

@@ -1,0 +1,85 @@
+"""`Scripts`: remembers which handler scripts have succeeded, so that a repeat runs the others."""
+
+from collections.abc import Callable, Hashable, Mapping, Sequence
+
+from serfd.events import MemberEventKind
+from serfd.host.delivery.resync.call import Call
+from serfd.host.delivery.resync.record import Place, place_of
+
+
+class Scripts:
+    """Serves the plugin `script`, whose hooks only queue the work. Keys are those of `Resync`."""
+
+    def __init__(
+        self,
+        current: Callable[[], Call | None],
+        under_way: Mapping[Hashable, Call],
+        owed: Mapping[Place, MemberEventKind],
+        script_ended: Callable[[], None],
+    ) -> None:
+        """Take read-only views of the plugin's `Resync`.
+
+        Args:
+            current: returns the call whose hook is running, if its event is followed.
+            under_way: by key, the latest call, until it has ended.
+            owed: the places that the plugin has yet to drop; `UPDATE` stands for a move.
+            script_ended: called after each script's outcome has been noted.
+        """
+        self._current = current
+        self._under_way = under_way
+        self._owed = owed
+        self._script_ended = script_ended
+        self._succeeded: dict[Hashable, tuple[MemberEventKind, tuple[str, ...]]] = {}
+        """By key, the latest change and the scripts that have succeeded for that."""
+
+    # For the plugin's hooks.
+
+    def done_by(self, script: str, *, gets_updates: bool = False) -> list[str]:
+        """Return the members of the current call for which `script` need not run.
+
+        It has succeeded for their change already. Or it `gets_updates`, and so does not need the
+        leave that stands for a move.
+        """
+        if (call := self._current()) is None:
+            return []
+        moves = self._owed if gets_updates else {}
+        return [
+            member.name
+            for member, key in zip(call.event.members, call.keys, strict=True)
+            if script in self._done_for(key)
+            or moves.get(place_of(member)) is MemberEventKind.UPDATE
+        ]
+
+    def begin(self, script: str, names: Sequence[str]) -> Callable[..., None] | None:
+        """Let the current call last until `script` has ended for these members.
+
+        Returns the function that takes the outcome as `has_succeeded`; None if the event is not
+        followed.
+        """
+        if (call := self._current()) is None:
+            return None
+
+        def ended(*, has_succeeded: bool) -> None:
+            succeeded = set(names if has_succeeded else ())
+            for member, key in zip(call.event.members, call.keys, strict=True):
+                if member.name in succeeded and self._under_way.get(key) is call:
+                    self._succeeded[key] = call.event.kind, (*self._done_for(key), script)
+            call.end(() if has_succeeded else names)
+            self._script_ended()
+
+        call.extend()
+        return ended
+
+    # For `Resync`.
+
+    def forget(self, key: Hashable, *, but: MemberEventKind | None = None) -> None:
+        """Let all scripts run again for a key, unless their success was for the change `but`."""
+        if key in self._succeeded and self._succeeded[key][0] is not but:
+            del self._succeeded[key]
+
+    def forget_all(self) -> None:
+        """Let all scripts run again for all members."""
+        self._succeeded.clear()
+
+    def _done_for(self, key: Hashable) -> tuple[str, ...]:
+        return self._succeeded[key][1] if key in self._succeeded else ()
