@@ -58,9 +58,10 @@ class Deliveries:
         policy: FailurePolicy,
         tally: Tally,
         clock: IReactorTime,
+        state: Callable[[], PluginState],
         changed: Callable[[], None],
     ) -> None:
-        """`changed` is called whenever the plugin may have become idle."""
+        """`state` returns the plugin's state; `changed` is called when it may have become idle."""
         self._plugin = plugin
         self.mailbox = mailbox
         self._resync = resync
@@ -70,12 +71,11 @@ class Deliveries:
         self._changed = changed
         self._clock = clock
         self._hook_timeout = plugin.agent.hook_timeout
-        self.state = PluginState.LOADED
-        """The plugin's state, which only its `PluginRunner` changes."""
-        self.timer = Timer(clock, self._work)
+        self._state = state
+        self._timer = Timer(clock, self._work)
         """Set while the next delivery is due, or waits for a rest."""
         self.hold_up = HoldUp(plugin.name, clock)
-        self.interposed: Callable[[], None] | None = None
+        self._interposed: Callable[[], None] | None = None
         """The step that comes before the next event; see `interpose`."""
         self._handling: Delivery | MemberEvent | Callable[[], None] | None = None
         """What the next event waits for: an event from the mailbox, one that `_resync` has made up,
@@ -96,7 +96,12 @@ class Deliveries:
     def is_due(self) -> bool:
         """Whether a delivery is about to begin; a postponed event does not count."""
         is_postponed = self._policy.postponed_until > self._clock.seconds()
-        return self.timer.is_set and self.state in DELIVERING and not is_postponed
+        return self._timer.is_set and self._state() in DELIVERING and not is_postponed
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether no event or step waits, and that is not because `give_up` has dropped them."""
+        return not self.mailbox and self._interposed is None and not self.has_given_up
 
     def put(self, event: MemberEvent | ServiceEvent | UserEvent) -> None:
         """Let an event wait in the mailbox; it is delivered in a later iteration of the reactor."""
@@ -125,9 +130,9 @@ class Deliveries:
 
     def interpose(self, step: Callable[[], None]) -> None:
         """Call `step` before the next event, which then waits until `resume` is called."""
-        self.interposed = step
+        self._interposed = step
         if self._policy.postponed_until > self._clock.seconds():
-            self.timer.cancel()  # the step does not wait for a postponed event
+            self._timer.cancel()  # the step does not wait for a postponed event
         self.schedule()
 
     def resume(self) -> None:
@@ -138,17 +143,21 @@ class Deliveries:
 
     def schedule(self) -> None:
         """Set the timer for the next delivery, unless the plugin is busy or does not run."""
-        if self.timer.is_set or self._handling is not None or self.state not in DELIVERING:
+        if self._timer.is_set or self._handling is not None or self._state() not in DELIVERING:
             return
-        if self.interposed is not None:
-            self.timer.set(0.0)
+        if self._interposed is not None:
+            self._timer.set(0.0)
         elif self.mailbox:
-            rest, is_stopping = 0.0, self.state is PluginState.DRAINING
+            rest, is_stopping = 0.0, self._state() is PluginState.DRAINING
             if self._policy.has_failures:
                 rest = self._policy.rest(self._clock.seconds(), is_stopping=is_stopping)
-            self.timer.set(rest)
-        elif self._resync.is_due and self.state in RUNNING:
-            self.timer.set(0.0)
+            self._timer.set(rest)
+        elif self._resync.is_due and self._state() in RUNNING:
+            self._timer.set(0.0)
+
+    def process_ended(self) -> None:
+        """Call off the next delivery, which waits until the plugin's new process has started."""
+        self._timer.cancel()
 
     def hand_over(self, target: Mailbox | None = None) -> Mailbox:
         """Stop delivering events, and return the mailbox for the plugin that replaces this one.
@@ -156,7 +165,7 @@ class Deliveries:
         With `target`, which has another journal, the events move there. An event that the plugin is
         handling stays with it, and returns to the successor's mailbox if its hook is cancelled.
         """
-        self.timer.cancel()
+        self._timer.cancel()
         own, self.mailbox = self.mailbox, Mailbox()
         if target is None:
             return own
@@ -174,8 +183,8 @@ class Deliveries:
         The event under way waits again, because its hook is about to be cancelled. So it reaches
         the plugin that replaces this one, or stays in a durable mailbox, or is counted as lost.
         """
-        self.has_given_up, self.interposed = True, None
-        self.timer.cancel()
+        self.has_given_up, self._interposed = True, None
+        self._timer.cancel()
         self._take_back()
         if isinstance(self._handling, Delivery):
             self._handling.put_back()
@@ -190,12 +199,12 @@ class Deliveries:
     # Before a hook.
 
     def _work(self) -> None:
-        if (step := self.interposed) is not None:
-            self._handling, self.interposed = step, None
+        if (step := self._interposed) is not None:
+            self._handling, self._interposed = step, None
             step()
         elif self.mailbox:
             self._deliver()
-        elif self.state in RUNNING and (event := self._resync.next_event()) is not None:
+        elif self._state() in RUNNING and (event := self._resync.next_event()) is not None:
             self._make_up(event)
 
     def _deliver(self) -> None:
@@ -233,7 +242,7 @@ class Deliveries:
         if self._logs_events:
             self._log_call(call)
         # A durable plugin's event must have left the journal before the next one begins.
-        if isinstance(caller, HookCaller) or self._plugin.durable or self.state not in RUNNING:
+        if isinstance(caller, HookCaller) or self._plugin.durable or self._state() not in RUNNING:
             return caller.begin(call, limit)
         # The last event stays, so that changes can still be merged into it.
         count, self._advances = min(2 * self._advances + 1, AHEAD_MAX, len(mailbox) - 1), 0

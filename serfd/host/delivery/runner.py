@@ -76,6 +76,7 @@ class PluginRunner:
             self._policy,
             self._tally,
             self.clock,
+            lambda: self.state,
             self._check_drained,
         )
         self._call = self.deliveries.call
@@ -263,7 +264,7 @@ class PluginRunner:
 
     def _enter(self, state: PluginState) -> None:
         assert state in NEXT[self.state], f"{self.state} → {state}"
-        self.state = self.deliveries.state = state
+        self.state = state
         if state is not PluginState.STARTING:
             held, self._held_queries = self._held_queries or [], None
             for each in held:
@@ -294,7 +295,7 @@ class PluginRunner:
         if self.state is PluginState.DRAINING:
             self._give_up()
         elif self.state in RUNNING:
-            self.deliveries.timer.cancel()
+            self.deliveries.process_ended()
             self._start_later(self._policy.crashed(self.clock.seconds()), "starting a new process")
 
     def _start_later(self, rest: float, what: str) -> None:
@@ -331,9 +332,7 @@ class PluginRunner:
         if (
             self.state is PluginState.DRAINING
             and not self._caller.is_busy
-            and not self.deliveries.mailbox
-            and self.deliveries.interposed is None
-            and not self.deliveries.has_given_up
+            and self.deliveries.is_drained
         ):
             self._enter(PluginState.DRAINED)
             self._drained.callback(None)
