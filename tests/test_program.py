@@ -30,6 +30,10 @@ def call(tmp_path: Path):
     return call
 
 
+def test_check_as_a_command_gets_the_daemons_option(call):
+    assert "serfd --config-dir /etc/serfd --check?" in call("serfd", "check", text=True).stderr
+
+
 def test_a_file_in_place_of_a_command_gets_the_daemons_option(call):
     done = call("serfd", "my.toml", text=True)
     assert done.stderr.startswith("Unknown command: my.toml\nDid you mean serfd --config my.toml?")

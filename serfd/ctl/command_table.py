@@ -600,6 +600,7 @@ _MEANT = {
     **dict.fromkeys(("stop", "remove", "rm"), "leave (this agent) or force-leave (a failed one)"),
     **dict.fromkeys(("log", "logs"), "monitor or history"),
     "drain": "maint",
+    **dict.fromkeys(("check", "validate"), "status, or serfd --config-dir /etc/serfd --check"),
 }
 """The commands for words of the field. By its spelling, `leader` would lead to `leave`."""
 
