@@ -57,7 +57,7 @@ html_extra_path = ["index.html"]
 html_static_path = ["static"]
 html_css_files = ["style.css"]
 html_show_copyright = False
-html_search_scorer = "scorer.js"
+html_search_scorer = str(ROOT / "docs/site/scorer.js")
 
 man_pages = [
     ("docs/reference/serfd", "serfd", "a cluster agent that speaks Serf's protocol", [], 8),
