@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 ALL_MEMBERS = "serf"
 """The group of all members in the inventory."""
+_OWN_TAGS = ("svc~", "deploy~", "alerts~")
+"""How serfd's internal tags begin. They get no warning, which Ansible would show as an error."""
 LEFT_OUT_SHOWN = 5
 """Lines on stderr about what was left out; one more line counts the rest."""
 
@@ -81,6 +83,8 @@ def inventory_of(
             continue
         tags = {}
         for key, value in sorted((member.get("Tags") or {}).items()):
+            if key.startswith(_OWN_TAGS):
+                continue
             if not _is_key(key):
                 left_out.append(f"tag {shown(key)} of {name}: Ansible could misread its name")
                 continue

@@ -177,3 +177,10 @@ def test_an_invalid_pattern_is_reported(run):
         "Error retrieving members: client closed\n"
         "Agents close the connection when a pattern is not a valid regex.\n",
     )
+
+
+def test_serfds_internal_tags_are_left_out_without_a_warning(listed):
+    tags = {"svc~": "1", "deploy~down~web": "1", "alerts~": "1"}
+    found, warnings = listed(member_map("web1", Tags=tags))
+    assert found["_meta"]["hostvars"]["web1"]["serf_tags"] == {}
+    assert warnings == []
