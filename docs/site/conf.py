@@ -80,11 +80,22 @@ def page(app, name, text):
     else:
         # Files are pages here: [docs/upgrading.md](...) becomes a link to "upgrading".
         text[0] = re.sub(r"\[(?:docs/)?([\w/-]+)\.md\]\(", r"[\1](", text[0])
+        if not name.startswith("docs/spec/"):
+            text[0] = re.sub(r"^\| key \|.*\n(?:\|.*\n)+", indexed, text[0], flags=re.MULTILINE)
     if name == HOME:
         text[0] += menu(text[0])
     elif name in SUBINDEXES:
         pages = re.findall(r"^\| \[.*?\]\((.*?)\)", text[0], re.MULTILINE)
         text[0] = text[0].replace("\n\n", f"\n{toctree(pages)}\n", 1)
+
+
+def indexed(table):
+    """Return a table of settings with index entries, which the search ranks first.
+
+    Keys that are plain words, such as `dns`, get none, or they would outrank whole pages.
+    """
+    keys = re.findall(r"^\| `(\w+_\w+)", table[0], re.MULTILINE)
+    return "".join(f"```{{index}} ! {key}\n```\n\n" for key in keys) + table[0]
 
 
 def menu(home):

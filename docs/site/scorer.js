@@ -9,7 +9,7 @@ var Scorer = {
   term: 5,
   partialTerm: 2,
 
-  // A setting's own entry comes before other pages that have its name in a heading.
+  // A setting's own entry comes before other headings, and before index entries, which score 100.
   score: ([page, heading, , , score]) =>
-    page === "conf/serfd" && / > [a-z0-9_]+$/.test(heading) ? score + 2 : score,
+    page === "conf/serfd" && score >= 15 && / > [a-z0-9_]+$/.test(heading) ? score + 100 : score,
 };
