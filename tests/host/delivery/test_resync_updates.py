@@ -157,3 +157,12 @@ def test_what_is_repeated_however_often_the_process_ends(cluster, roles, fault):
     roles.faults = {}
     cluster.run(100)
     assert (roles.handled, cluster.stats().lost) == (["a>b"], 0)
+
+
+def test_each_change_that_has_failed_between_successes_is_made_up_for(cluster, roles):
+    roles.faults = dict.fromkeys(["a>b", "c>d", "e>f", "a>c", "a>d", "a>e", "a>f"], refuse)
+    set_roles(cluster, "b", "c", "d", "e", "f")
+    roles.faults = {}
+    cluster.run(300)
+    set_roles(cluster, "g")
+    assert roles.handled == ["b>c", "d>e", "a>f", "c>f", "e>f", "f>g"]

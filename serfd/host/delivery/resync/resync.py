@@ -34,6 +34,8 @@ REPEATED_ENDS_MAX = 8192
 """The most members for which `member_leave` is being repeated, and likewise `member_failed`."""
 ADDRESSES_MAX = 16
 """The most addresses of one member that are recorded; then the oldest gets no end."""
+GAPS_MAX = 16
+"""The most further states of one member from which updates are made up; older ones get none."""
 
 _Needs: TypeAlias = dict[MemberEventKind, Member]
 """The events that a plugin needs about one member, each with the member as it is delivered."""
@@ -66,6 +68,8 @@ class Resync:
         is noted as `UPDATE`."""
         self._before: dict[str, Member] = {}
         """By name, the member as the plugin last handled it, while an update is outstanding."""
+        self._also_held: dict[str, list[Member]] = {}
+        """By name, the states besides `_before` in which successful updates left the member."""
         self._crashes: dict[str, int] = {}
         """By name, how often the plugin's process has crashed during the outstanding update."""
         self._in_question: dict[str, None] = {}
@@ -78,6 +82,9 @@ class Resync:
         self._current: Call | None = None
         """The call whose hook is running."""
         self.scripts = Scripts(lambda: self._current, self._under_way, self._owed, self._look_again)
+        # Users' copies of the plugin `script` of 0.9.0 call these two.
+        self.done_by = self.scripts.done_by
+        self.begin_script = self.scripts.begin
         self._next_join: Pending | None = None
         self._ends_first: list[MemberEvent] = []
         """The ends that have yet to be tried before `_next_join` is delivered."""
@@ -427,7 +434,7 @@ class Resync:
                 failed.append(member)
             else:
                 self._repeats[kind].end(key)
-                if kind is not UPDATE or self._leaves_no_gap(old, member):
+                if kind is not UPDATE or self._close_gaps(old, member):
                     self._handled(kind, member)
                 if self._is_settled(member.name):
                     del self._in_question[member.name]
@@ -437,13 +444,19 @@ class Resync:
             self._restore_successors(call.event)
         self._may_have_event = True
 
-    def _leaves_no_gap(self, old: Member, new: Member) -> bool:
-        """Whether an update starts or ends at what the plugin has last handled.
+    def _close_gaps(self, old: Member, new: Member) -> bool:
+        """Note an update's success; return whether the plugin now has the member only as `new`.
 
         For example, n2's change from role a to b fails, and that from b to c succeeds. The plugin
-        still has n2 in role a too, so it needs a made-up update from a to c.
+        still has n2 in role a too, so it needs a made-up update from a to c. If that fails, and
+        so does the change from c to d, it needs one from a to d and one from c to d.
         """
-        return _state_of(self._last_handled(old)) in (_state_of(old), _state_of(new))
+        held = [self._last_handled(old), *self._also_held.pop(new.name, ())]
+        stale = [it for it in held if _state_of(it) not in (_state_of(old), _state_of(new))]
+        if stale:
+            self._before[new.name] = stale[0]
+            self._also_held[new.name] = [*stale[1:], new][-GAPS_MAX:]
+        return not stale
 
     def _handled(self, kind: MemberEventKind, member: Member) -> None:
         name, place = member.name, place_of(member)
@@ -545,6 +558,7 @@ class Resync:
     def _forget_update(self, name: str) -> None:
         self._record.forget_handled(name)
         self._before.pop(name, None)
+        self._also_held.pop(name, None)
         self._crashes.pop(name, None)
         self.scripts.forget(name)
         self._under_way.pop(name, None)
