@@ -43,7 +43,10 @@ def fruitless_join(client: Connection, addresses: Iterable[str]) -> str:
     own = members.pop(name := _own_name(client))
     ip, port = split_address(address_text(own), default_port=0, key="address")
     targets = {split_address(each, default_port=port, key="address") for each in addresses}
-    if targets <= {(host, port) for host in (ip, "localhost", "127.0.0.1", "::1")}:
+    # For an agent at 127.0.0.2, localhost is another agent on the same machine.
+    has_own_loopback = ip.startswith("127.") and ip != "127.0.0.1"
+    hosts = [ip] if has_own_loopback else [ip, "localhost", "127.0.0.1", "::1"]
+    if targets <= {(host, port) for host in hosts}:
         return f"{name} has only contacted itself: join the address of another member"
     if any(each["Status"] == "alive" for each in members.values()):
         return ""
