@@ -95,7 +95,8 @@ def _leading_options(argv: list[str]) -> tuple[list[str], list[str]]:
 def _run(command: Command, argv: list[str]) -> int:
     try:
         given = parse(argv, command.accepted(), options_first=command.options_first)
-        if given.arguments and not command.arguments:
+        # `leave` checks its arguments once it has connected.
+        if given.arguments and not command.arguments and command.name != "leave":
             from serfd.ctl.stray_words import ignore_or_refuse
 
             ignore_or_refuse(command.name, given)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+from contextlib import ExitStack
 
 from serfd.ctl.command_table import TIPS
 from serfd.ctl.invocation import Failure, complain, connect, is_at_terminal, render, wants_notices
@@ -23,21 +24,34 @@ if TYPE_CHECKING:
 
 def ignore_or_refuse(command: str, given: Parsed) -> None:
     """Say that the arguments are ignored, or raise Failure with what to run instead."""
-    refusal = ""
-    try:
-        if command == "leave":
-            with connect(given) as client:
-                own = render(lambda stats: stats["agent"]["name"], client.stats())
-                refusal = render(_leave_refusal, given.arguments, own, client.call("members"))
-        elif command == "init" and not given.texts("join"):
-            refusal = _init_refusal(given.arguments)
-    finally:  # the line also precedes the error for an agent that cannot be asked
-        if not refusal:
-            complain(f"serfctl {command}: ignored: {' '.join(given.arguments)}")
-    if refusal:
-        raise Failure(refusal)
-    if command in TIPS and command != "leave" and wants_notices(given):
+    if command == "init" and not given.texts("join") and (why := _init_refusal(given.arguments)):
+        raise Failure(why)
+    _ignore(command, given)
+    if command in TIPS and wants_notices(given):
         complain(f"Tip: {TIPS[command]}.")
+
+
+def leave_or_refuse(given: Parsed, awaited: str) -> None:
+    """Make the agent leave, or raise Failure if the arguments seem to mean another member.
+
+    This connects only once, because a TLS file may be a pipe. `awaited` is as for `connect`.
+    """
+    refusal = ""
+    with ExitStack() as stack:
+        try:
+            client = stack.enter_context(connect(given, awaited))
+            own = render(lambda stats: stats["agent"]["name"], client.stats())
+            refusal = render(_leave_refusal, given.arguments, own, client.call("members"))
+        finally:  # the line also precedes the error for an agent that cannot be asked
+            if not refusal:
+                _ignore("leave", given)
+        if refusal:
+            raise Failure(refusal)
+        client.leave()
+
+
+def _ignore(command: str, given: Parsed) -> None:
+    complain(f"serfctl {command}: ignored: {' '.join(given.arguments)}")
 
 
 def _leave_refusal(words: Sequence[str], own: str, reply: Mapping[str, Any]) -> str:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from serfd.ctl.main import main
 from tests.certificates import Authority
 from tests.programs import require
 from tests.system.processes import SERFCTL, SERFD, run, toml, until
@@ -202,6 +203,19 @@ def test_a_daemon_with_a_client_authority_requires_client_certificates(encrypted
     shown = (f"-rpc-tls-cert={certificate}", f"-rpc-tls-key={key}")
     assert serfctl("members", *how, *shown).startswith("secret  ")
     agent.wait_for_log("peer did not return a certificate")
+
+
+@pytest.mark.parametrize("line", ["tags -delete role", "leave secret"])
+def test_a_tls_file_may_be_a_pipe_also_at_a_terminal(encrypted, authority, monkeypatch, line):
+    agent = encrypted(**rpc_tls(authority))
+    for stream in (sys.stdout, sys.stderr):
+        monkeypatch.setattr(stream, "isatty", lambda: True)
+    reader, writer = os.pipe()
+    with open(writer, "wb") as pipe:
+        pipe.write(Path(authority.file).read_bytes())
+    with open(reader, "rb"):
+        how = (f"-rpc-addr={agent.rpc_addr}", f"-rpc-tls-ca=/dev/fd/{reader}")
+        assert main([*line.split(), *how]) == 0
 
 
 def test_a_reload_loads_a_new_certificate_or_keeps_the_old_one(encrypted, tmp_path, authority):

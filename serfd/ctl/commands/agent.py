@@ -52,8 +52,14 @@ def info(given: Parsed) -> str:
 def leave(given: Parsed) -> str:
     """Make the agent leave its cluster and stop."""
     as_json = wants_json(given)
-    with connect(given, "the agent to leave the cluster and stop (some seconds)") as client:
-        client.leave()
+    awaited = "the agent to leave the cluster and stop (some seconds)"
+    if given.arguments:
+        from serfd.ctl.stray_words import leave_or_refuse
+
+        leave_or_refuse(given, awaited)
+    else:
+        with connect(given, awaited) as client:
+            client.leave()
     return json_text({"left": True}) if as_json else "Graceful leave complete\n"
 
 
