@@ -18,8 +18,9 @@ LENGTH_MIN = 8
 FORMER_MAX = 4096
 """The most secrets of earlier configurations that stay hidden after a reload."""
 
+_SUBSTITUTION = r"`[^`]*`|\$\((?:[^()]|\([^()]*\))*\)|\$\{[^}]*\}"
 _WORD = re.compile(
-    r"""(?:'[^']*'|"(?:\\.|[^"\\])*"|`[^`]*`|\$\((?:[^()]|\([^()]*\))*\)|\\.|[^\s;&|()<>])+"""
+    rf"""(?:'[^']*'|"(?:{_SUBSTITUTION}|\\.|[^"\\])*+"|{_SUBSTITUTION}|\\.|[^\s;&|()<>])+"""
 )
 """One word of a shell's command line. Unlike `shlex`, this keeps `$(a command)` together."""
 
