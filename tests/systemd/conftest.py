@@ -15,6 +15,12 @@ from tests.systemd.whole_site import Site, whole_site
 MORE = """
 /opt/serfd/bin/pip install --quiet 'serfd[cron,template]'
 
+# For the manual's examples. Only the machines get these packages, so no server starts on this host.
+apt-get update -qq
+export DEBIAN_FRONTEND=noninteractive
+apt-get install -y -qq --no-install-recommends postgresql iputils-ping
+systemctl disable postgresql
+
 # What the guide to plugins takes from PyPI, which the machines cannot reach.
 /opt/serfd/bin/pip download --quiet --dest /srv/wheels hatchling pytest
 

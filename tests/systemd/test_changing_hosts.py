@@ -4,7 +4,7 @@ import pytest
 
 from tests.systemd.guides import Hosts, follow, hosts
 from tests.systemd.machines import PROGRAMS
-from tests.systemd.units import documented
+from tests.systemd.units import documented, quoted
 
 __all__ = ["hosts"]
 pytestmark = pytest.mark.interop(
@@ -45,7 +45,7 @@ def test_a_host_of_an_autoscaling_group_returns_from_a_reboot_and_goes_without_a
         host.write("/etc/serfd/web.toml", "[services.web]\nport = 8080\n")
         host.run("systemctl reload serfd; systemctl enable --now serfd-drain")
     three.write("/etc/systemd/system/serfd-retire.service", documented(PAGE, "ini", "[Unit]"))
-    three.run(documented(PAGE, "sh", "serfd-retire"))
+    three.run(documented(PAGE, "sh", "--now serfd-retire"))
     three.reboot()
     three.until("serfctl services -healthy web | grep host3")
     one.until("serfctl services -healthy web | grep host3")
@@ -69,6 +69,28 @@ def test_a_host_of_an_autoscaling_group_returns_from_a_reboot_and_goes_without_a
     one.until("serfctl services -healthy web | grep host3")
     three.run("systemctl stop serfd-retire")
     one.until("serfctl members -status left | grep host3")
+
+
+def test_a_host_from_the_image_serves_in_another_subnet(hosts: Hosts) -> None:
+    one, _, builder = hosts.values()
+    builder.write("/etc/serfd/web.toml", "[services.web]\nport = 8080\n")
+    builder.write("/etc/systemd/system/serfd-retire.service", documented(PAGE, "ini", "[Unit]"))
+    builder.run(documented(PAGE, "sh", "--now serfd-retire") + "systemctl disable serfd-retire")
+    bind = quoted(PAGE, "bind = ").replace("10.0.", "10.9.")
+    builder.run(f"sed -i 's|^bind = .*|{bind}|' /etc/serfd/site.toml")
+    builder.run(documented(PAGE, "sh", "stop serfd-retire"))
+    one.until("serfctl members -status left | grep host3")
+
+    # With another name and address, the builder stands for a host that has a copy of its disk.
+    builder.write("/etc/serfd/name.toml", 'node_name = "host4"\n')
+    readdress = "ip -4 address flush dev eth0; ip address add {} dev eth0"
+    one.run("ip route add 10.9.1.0/24 dev eth0")
+    try:
+        builder.run(readdress.format("10.9.1.4/16") + "; systemctl start serfd")
+        one.until("serfctl services -healthy web | grep 10.9.1.4:8080")
+    finally:
+        builder.run(readdress.format(f"{builder.address}/24"))
+        one.run("ip route delete 10.9.1.0/24")
 
 
 def test_a_balancer_is_replaced_by_a_host_with_another_name(hosts: Hosts) -> None:

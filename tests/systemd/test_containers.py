@@ -10,13 +10,14 @@ from functools import partial
 import pytest
 
 from tests.programs import require
-from tests.system.pages import COMMAND, DOCS, blocks
+from tests.system.pages import COMMAND, blocks
 from tests.system.podman import image_archive
 from tests.system.processes import until_is
 from tests.systemd import units
 from tests.systemd.conftest import installation
 from tests.systemd.guides import lines, share_the_job_secret, shown
 from tests.systemd.machines import PROGRAMS, SOURCE, Machine, booted
+from tests.systemd.units import quoted
 from tests.systemd.whole_site import DEPLOY_LIMIT
 
 pytestmark = [
@@ -85,13 +86,6 @@ def documented(page: str, language: str, containing: str) -> str:
     """Return a code block of a page, with the addresses of these machines."""
     text = units.documented(page, language, containing)
     return text.replace("10.0.0.7", "10.9.0.1").replace("10.0.0.", "10.9.0.")
-
-
-def quoted(page: str, start: str) -> str:
-    """Return the code in a sentence of a page that starts with this."""
-    found = re.search(f"`({re.escape(start)}[^`]*)`", (DOCS / page).read_text(encoding="utf-8"))
-    assert found, f"{page} does not have `{start}`"
-    return found[1]
 
 
 def save(host: Machine, page: str, containing: str) -> str:

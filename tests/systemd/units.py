@@ -2,15 +2,23 @@
 
 import re
 
-from tests.systemd.machines import SOURCE, Machine
+from tests.system.pages import DOCS
+from tests.systemd.machines import Machine
 
 
 def documented(page: str, kind: str, containing: str) -> str:
     """Return the code block of this kind that contains some text in a page of docs/."""
-    text = (SOURCE / "docs" / page).read_text(encoding="utf-8")
+    text = (DOCS / page).read_text(encoding="utf-8")
     blocks: list[str] = re.findall(rf"^```{kind}\n(.*?)^```$", text, re.DOTALL | re.MULTILINE)
     [block] = [block for block in blocks if containing in block]
     return block
+
+
+def quoted(page: str, start: str) -> str:
+    """Return the code in a sentence of a page that starts with this."""
+    found = re.search(f"`({re.escape(start)}[^`]*)`", (DOCS / page).read_text(encoding="utf-8"))
+    assert found, f"{page} does not have `{start}`"
+    return found[1]
 
 
 def add_units(machine: Machine, units: dict[str, str]) -> None:
