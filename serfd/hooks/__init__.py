@@ -109,8 +109,9 @@ if TYPE_CHECKING:
     from serfd.ownership.in_step import InStep, keep_in_step
     from serfd.ownership.lease import Lease
     from serfd.ownership.owned_resource import OwnedResource, ResourceSettings
-    from serfd.ownership.owners import Owners, quorum_size
+    from serfd.ownership.owners import Owners
     from serfd.ownership.rendezvous import Rendezvous
+    from serfd.ownership.rules import quorum_size
     from serfd.toolkit.backends import Backend, Backends
     from serfd.toolkit.long_topic import LongTopic
     from serfd.toolkit.prometheus_targets import prometheus_group, prometheus_instances
@@ -291,7 +292,8 @@ _HOMES = {
     "ownership.backlog": "Backlog",
     "ownership.in_step": "keep_in_step InStep",
     "ownership.rendezvous": "Rendezvous",
-    "ownership.owners": "Owners quorum_size",
+    "ownership.owners": "Owners",
+    "ownership.rules": "quorum_size",
     "ownership.owned_resource": "OwnedResource ResourceSettings",
     "ownership.holder": "OwnedSettings OwnedThings Holder HolderError run_command",
     "toolkit.run_queues": "RunQueues QueuedRun RunLimits",

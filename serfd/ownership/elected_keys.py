@@ -6,7 +6,9 @@ from typing import NamedTuple
 from serfd.agent.resources.reports import HELD, RELEASED, Report
 from serfd.agent.resources.resources import Order
 from serfd.host.api.plugin_agent import PluginAgent
-from serfd.ownership.candidates import DRAINED, UNFIT
+from serfd.ownership.rendezvous import hash_of
+from serfd.ownership.rules import ElectionRules
+from serfd.ownership.voter_index import DRAINED, UNFIT
 
 TAGS_SPARED = 64
 """Bytes of this node's tags that the tags `unfit-KEY` leave for other uses, where they can."""
@@ -24,12 +26,15 @@ class _Key(NamedTuple):
 class ElectedKeys:
     """Such a key cannot be moved. A drain gives it up by the tag `unfit-KEY`."""
 
-    def __init__(self, agent: PluginAgent, scope: bytes, changed: Callable[[], None]) -> None:
+    def __init__(
+        self, agent: PluginAgent, rules: ElectionRules, changed: Callable[[], None]
+    ) -> None:
         """`changed` is called when a drain has begun or ended."""
-        self._agent, self._scope, self._changed = agent, scope, changed
+        self._agent, self._changed = agent, changed
+        self._scope = hash_of(rules.scope).to_bytes(8)
         self._keys: dict[str, _Key] = {}
         self._is_drained = False
-        self.minds_maintenance = False
+        self._minds_maintenance = rules.minds_maintenance
 
     def update(self, owners: Mapping[str, str] | None = None) -> None:
         """Report the keys that the plugin has dealt with, and their owners; by default the same."""
@@ -53,7 +58,7 @@ class ElectedKeys:
             is_mine = key.owner == agent.name
             report = Report(
                 agent.plugin, name, self._scope, HELD if is_mine else RELEASED, key.owner,
-                key.since, hindrance=_NO_LEASE, minds_maintenance=self.minds_maintenance,
+                key.since, hindrance=_NO_LEASE, minds_maintenance=self._minds_maintenance,
                 kept_because=self._why_kept(name, tags) if is_mine and self._is_drained else "",
             )  # fmt: skip
             agent.resources.report(key.session, report)

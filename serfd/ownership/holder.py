@@ -24,8 +24,10 @@ from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
 from serfd.ownership.lease import Lease
 from serfd.ownership.lease_problems import GRACE, subject_of
-from serfd.ownership.owners import ALLOWANCE, TERM, Owners, check_lease, check_voters
+from serfd.ownership.owners import Owners
 from serfd.ownership.protocol.holder_state import HolderState
+from serfd.ownership.protocol.values import ALLOWANCE, TERM
+from serfd.ownership.rules import check_lease, check_voters
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.subprocesses.command import Command, argv_of
 from serfd.subprocesses.process import KILL_AFTER, last_lines

@@ -5,33 +5,28 @@ key belongs to the member that `Candidates` elects, so members that see differen
 """
 
 import math
-import re
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from functools import partial
 
 from twisted.internet.defer import DeferredLock
 
+from serfd.agent.view.selection import Selection
 from serfd.arguments import checked, checks_arguments
 from serfd.events import STICKY, Member, Status
 from serfd.host.api.plugin_agent import PluginAgent, retries_of
 from serfd.net.timer import Timer
-from serfd.ownership.candidates import DRAINED, HEALTH, UNFIT, Candidates, key_text
+from serfd.ownership.candidates import Candidates, key_text
 from serfd.ownership.elected_keys import TAGS_SPARED, ElectedKeys
 from serfd.ownership.inheritances import Inheritance, Inheritances
 from serfd.ownership.lease import Lease
-from serfd.ownership.lease_problems import settings_digest
 from serfd.ownership.lease_view import Position, lease_view
-from serfd.ownership.protocol.grants import MARGIN
-from serfd.ownership.protocol.values import Terms
-from serfd.ownership.rendezvous import hash_of
+from serfd.ownership.protocol.values import ALLOWANCE, TERM
 from serfd.ownership.resource_tags import ResourceTags
+from serfd.ownership.rules import HEALTH, ElectionRules, check_voters, common_terms
+from serfd.ownership.voter_index import DRAINED, UNFIT
 
 LEASES_MAX = 64
 """The most keys that get a lease because a function of `on_change` asks `mine` for them."""
-TERM, TERM_MIN, TERM_MAX = 4.0, 0.5, 3600.0
-"""The default, least and greatest seconds for which a lease lasts without a renewal."""
-ALLOWANCE = 3.0
-"""The default for the seconds in which a member must stop a resource after losing its lease."""
 STICKY_MAX = 32
 """The most keys that one `Owners` keeps with their owner under `sticky`. Each needs a tag, and a
 node's tags have room for about that many."""
@@ -78,28 +73,19 @@ class Owners:
             alone_after: without a quorum, seconds after its start from which a node that has met
                 nobody acts alone; 0: never.
         """
-        if settle < 0:
-            raise ValueError(f"settle is {settle:g}, expected 0 or more seconds")
-        check_lease(lease, allowance)
-        size = quorum_size(quorum)
+        terms = common_terms(quorum, lease, allowance, settle, is_sticky=sticky)
         check_voters(quorum, witnesses, alone_after, prefer)
-        members = _voter_count(quorum)
-        memory = MARGIN * lease + allowance
         self._agent = agent
-        self._terms = Terms(size, lease, allowance, 0.0, memory, members, sticky, settle=settle)
-        self._settings = {
-            "tags": sorted(tags.items()), "quorum": (size, members), "prefer": list(prefer),
-            "sticky": sticky, "settle": float(settle), "lease": float(lease),
-            "allowance": float(allowance), "witnesses": sorted(set(witnesses)),
-            "rank": False, "follows": "", "wait_for_restart": 0.0,
-        }  # fmt: skip
-        self._witnesses = frozenset(witnesses)
-        self._alone_after = alone_after
-        self._scope = ascii((sorted(tags.items()), list(prefer)))
-        """Is mixed into the keys of leases, so that two `Owners` in one plugin with different
-        `tags` or `prefer` do not compete for one lease."""
-        self._is_majority = isinstance(quorum, str)
-        self._candidates_max = 2 * size - 1 if self._is_majority else math.inf
+        self._rules = rules = ElectionRules(
+            terms,
+            tags=dict(tags),
+            has_tags=Selection(tags=tags),
+            prefer=tuple(prefer),
+            witnesses=frozenset(witnesses),
+            alone_after=alone_after,
+            is_majority=isinstance(quorum, str),
+        )
+        self._candidates_max = 2 * terms.quorum - 1 if rules.is_majority else math.inf
         """The most candidates of which `quorum` is still a majority; beyond that, a warning is
         logged."""
         self._leases: dict[str, Lease] = {}
@@ -111,7 +97,7 @@ class Owners:
         self._declared_unleased: dict[str, str] = {}
         """The owner of each key for which a function of `on_change` called `mine`, and that got no
         lease."""
-        self._elected = ElectedKeys(agent, hash_of(self._scope).to_bytes(8), partial(self._plan, 0))
+        self._elected = ElectedKeys(agent, rules, partial(self._plan, 0))
         self._last_owner: dict[str, str] = {}
         """For each leased key, the last owner other than this node."""
         self._recorded: dict[str, str] = {}
@@ -136,12 +122,7 @@ class Owners:
         self._is_retry_due = False
         self._reports = DeferredLock()
         """A lock that is held while the functions passed to `on_change` run."""
-        self._candidates = Candidates(
-            agent, self._members_changed, tags=tags, settle=settle, quorum=size, members=members,
-            prefer=prefer, is_sticky=sticky, witnesses=witnesses,
-            own_tags_changed=self._own_tags_changed,
-        )  # fmt: skip
-        self._elected.minds_maintenance = self._candidates.minds_maintenance
+        self._candidates = Candidates(agent, rules, self._members_changed, self._own_tags_changed)
         self._is_booting = agent.registry.is_booting
         """Whether this node has started after a shutdown and not all its checks have passed yet.
         Until they have, it counts as unfit to own any key."""
@@ -161,7 +142,7 @@ class Owners:
             for name in lease.holder, lease.first_candidate:
                 if name not in besides and (member := self._candidates.member(name)):
                     return member
-            if self._settings["follows"]:
+            if self._rules.follows:
                 return None
         self._has_unleased_keys |= lease is None or bool(besides)
         return self._candidates.member(self._candidates.elected(key, besides))
@@ -178,7 +159,7 @@ class Owners:
         if (lease := self._leases.get(key_text(key))) is not None:
             return lease.is_held
         self._has_unleased_keys = True
-        return self._is_elected(key) and (self._terms.quorum < 2 or bool(self._agent.trust))
+        return self._is_elected(key) and (self._rules.terms.quorum < 2 or bool(self._agent.trust))
 
     def lease(self, key: str, changed: Callable[[], object], *, start_max: float = 0.0) -> Lease:
         """Return a `Lease` without which this node never owns `key`.
@@ -263,13 +244,14 @@ class Owners:
     def acts_alone(self) -> bool:
         """Whether this node has met nobody since its start, and `alone_after` has passed."""
         agent = self._agent
-        if not (self._alone_after and agent.awaits_others and agent.uptime >= self._alone_after):
+        alone_after = self._rules.alone_after
+        if not (alone_after and agent.awaits_others and agent.uptime >= alone_after):
             return False
         # Once it has begun, it goes on while the first member that it meets is still joining.
         if not self._has_acted_alone and agent.status_counts()[Status.ALIVE] == 1:
             self._has_acted_alone = True
             agent.logger.warning(
-                "No other member was met within alone_after, %g s: acting alone", self._alone_after
+                "No other member was met within alone_after, %g s: acting alone", alone_after
             )
         return self._has_acted_alone
 
@@ -310,14 +292,13 @@ class Owners:
         `follows` another, the caller tells the lease who votes and who may hold. `linger` is the
         part of the allowance, in seconds, that a stop uses only while the lease is renewed.
         """
-        self._settings |= {"rank": is_ranked, "follows": follows}
-        self._settings["wait_for_restart"] = float(wait_for_restart)
-        self._terms = self._terms._replace(
+        terms = self._rules.terms._replace(
             awaits_restart=bool(wait_for_restart),
             restart_wait=float(wait_for_restart),
             linger=linger,
             assumes_restart=assume_restart,
         )
+        self._rules = self._rules._replace(terms=terms, is_ranked=is_ranked, follows=follows)
         self._view_changed = view_changed
         return self._add_lease(key, "", changed, start_max)
 
@@ -361,9 +342,9 @@ class Owners:
         name = key_text(key)
         if name in self._leases:
             return
-        if self._terms.quorum and len(self._leases) < LEASES_MAX and not self._is_stopped:
+        if self._rules.terms.quorum and len(self._leases) < LEASES_MAX and not self._is_stopped:
             changed = partial(self._declared_lease_changed, name)
-            lease = self._add_lease(name, self._scope, changed, self._agent.hook_timeout)
+            lease = self._add_lease(name, self._rules.scope, changed, self._agent.hook_timeout)
             self._declared_leases.append(lease)
         elif len(self._declared_unleased) < LEASES_MAX:
             self._declared_unleased[name] = self._elected_here(key)
@@ -371,15 +352,14 @@ class Owners:
     def _add_lease(
         self, key: str, scope: str, changed: Callable[[], object], start_max: float
     ) -> Lease:
-        digest = settings_digest({**self._settings, "timeout": float(start_max)})
-        terms = self._terms._replace(start_max=start_max, digest=digest)
+        terms = self._rules.terms_for(start_max)
 
         def report() -> None:
             self._plan(0)
             changed()
 
         self._leases[key] = Lease(
-            self._agent, key, scope, terms, report, partial(self._plan, 0), self._witnesses
+            self._agent, key, scope, terms, report, partial(self._plan, 0), self._rules.witnesses
         )
         self._note_sticky(key)
         self._plan(0)
@@ -396,9 +376,9 @@ class Owners:
 
     def _update_leases(self) -> None:
         own = Position(
-            self._agent.name, self._agent.trust, self._terms.quorum,
+            self._agent.name, self._agent.trust, self._rules.terms.quorum,
             acts_alone=self.acts_alone, is_booting=self._is_booting,
-            population=self._candidates.count if self._is_majority else 0,
+            population=self._candidates.count if self._rules.is_majority else 0,
         )  # fmt: skip
         for key, lease in list(self._leases.items()):
             if self._is_stopped:
@@ -427,7 +407,7 @@ class Owners:
             view, own, is_held_back=key in self._held_back,
             lacks_unfit_tag=has_given_up or UNFIT + key in self._tags.missing,
         )  # fmt: skip
-        if not self._settings["follows"]:
+        if not self._rules.follows:
             lease.update_members(view, excluded=self._candidates.why_excluded(view.voters))
 
     def _note_owner(self, key: str, *, has_joined: bool) -> None:
@@ -496,7 +476,7 @@ class Owners:
 
     async def _owners_changed(self) -> None:
         due = self._candidates.next_settled()
-        if self._agent.awaits_others and (wait := self._alone_after - self._agent.uptime) > 0:
+        if self._agent.awaits_others and (wait := self._rules.alone_after - self._agent.uptime) > 0:
             due = min(due, self._agent.reactor.seconds() + wait)
         if due < self._timer.due and not self._is_stopped:
             self._timer.set_at(due)
@@ -505,7 +485,7 @@ class Owners:
             self._candidates_max = math.inf
             self._agent.logger.warning(
                 "quorum: %d is no majority of %d %s, so a partition can have two owners",
-                self._terms.quorum, size, "voters" if self._witnesses else "candidates",
+                self._rules.terms.quorum, size, "voters" if self._rules.witnesses else "candidates",
             )  # fmt: skip
         self._update_leases()
         if not self._reports.waiting:  # a report that waits already will include this change
@@ -553,7 +533,7 @@ class Owners:
         if self._declared_leases and not self._has_unleased_keys:
             return None
         agent, candidates = self._agent, self._candidates
-        is_trusted = self._terms.quorum > 1 and bool(agent.trust)
+        is_trusted = self._rules.terms.quorum > 1 and bool(agent.trust)
         is_waiting = agent.awaits_others and not self.acts_alone
         return candidates.electable(), candidates.ownership_tags(), is_waiting, is_trusted
 
@@ -561,7 +541,7 @@ class Owners:
 
     def _note_sticky(self, key: str) -> None:
         keys = self._sticky_keys
-        if self._terms.is_sticky and key not in keys and len(keys) < STICKY_MAX:
+        if self._rules.terms.is_sticky and key not in keys and len(keys) < STICKY_MAX:
             keys[key] = None
             self._plan(0)
 
@@ -577,7 +557,7 @@ class Owners:
         Tags that are neither needed nor set are left out.
         """
         tags = self._agent.tags
-        is_booting = self._is_booting and not self._settings["follows"]
+        is_booting = self._is_booting and not self._rules.follows
         due = {UNFIT + key: is_booting or it.needs_unfit_tag for key, it in self._leases.items()}
         fitting = self._elected.unfit_tags(is_booting=is_booting)
         due |= {UNFIT + key: UNFIT + key in fitting for key in self._elected.names}
@@ -603,44 +583,3 @@ class Owners:
     def _own_tags_changed(self) -> None:
         if self._tags.is_incomplete:
             self._plan(BURST)
-
-
-def quorum_size(quorum: int | str) -> int:
-    """Return the number that `3` or `"majority of 5"` means. Raises ValueError."""
-    if isinstance(quorum, int):
-        if quorum >= 0:
-            return quorum
-    elif (found := re.fullmatch(r"majority of ([1-9][0-9]{0,5})", quorum)) is not None:
-        return int(found[1]) // 2 + 1
-    raise ValueError(f"quorum is {quorum!r}, expected a number, or a string like 'majority of 5'")
-
-
-def _voter_count(quorum: int | str) -> int:
-    """Return the number of voters of which a valid quorum is a majority."""
-    return int(quorum.split()[-1]) if isinstance(quorum, str) else 2 * quorum - 1
-
-
-def check_voters(
-    quorum: int | str, witnesses: Collection[str], alone_after: float, prefer: Sequence[str] = ()
-) -> None:
-    """Raise ValueError if `witnesses` or `alone_after` does not suit the other settings."""
-    size = quorum_size(quorum)
-    if isinstance(witnesses, str) or not all(witnesses):
-        raise ValueError(f"witnesses is {witnesses!r}, expected a list of members' names")
-    if witnesses and size < 2:
-        raise ValueError('witnesses needs a quorum that counts them, such as "majority of 3"')
-    if witnesses and len(set(witnesses)) >= _voter_count(quorum):
-        raise ValueError(f"quorum is {quorum!r}, which leaves no candidate beside the witnesses")
-    if both := sorted(set(witnesses).intersection(prefer)):
-        raise ValueError(f"{both[0]!r} is in prefer and in witnesses, but a witness never holds")
-    if not 0 <= alone_after < math.inf:
-        raise ValueError(f"alone_after is {alone_after:g} s, expected 0 or more seconds")
-    if alone_after and size > 1:
-        raise ValueError(f"alone_after excludes a quorum: one member is never {size} voters")
-
-
-def check_lease(lease: float, allowance: float) -> None:
-    """Raise ValueError if the setting `lease` or `allowance`, in seconds, is out of range."""
-    for name, value, least in (("lease", lease, TERM_MIN), ("allowance", allowance, 0)):
-        if not least <= value <= TERM_MAX:
-            raise ValueError(f"{name} is {value:g} s, expected {least:g} to {TERM_MAX:g} seconds")

@@ -5,8 +5,8 @@ from contextlib import suppress
 
 from serfd.errors import CommandError
 from serfd.host.api.plugin_agent import PluginAgent
-from serfd.ownership.candidates import DRAINED, UNFIT
 from serfd.ownership.elected_keys import TAGS_SPARED
+from serfd.ownership.voter_index import DRAINED, UNFIT
 from serfd.problems import NodeProblem, ProblemSlot
 
 

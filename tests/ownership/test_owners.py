@@ -8,8 +8,9 @@ import pytest
 
 from serfd.events import Status
 from serfd.hooks import hookimpl
-from serfd.ownership.owners import STICKY_MAX, Owners, quorum_size
+from serfd.ownership.owners import STICKY_MAX, Owners
 from serfd.ownership.rendezvous import hash_of, rank
+from serfd.ownership.rules import quorum_size
 from tests.plugins.agents import agent_in
 from tests.sim.clusters import seeds
 

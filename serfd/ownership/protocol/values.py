@@ -4,6 +4,10 @@ from collections.abc import Container
 from enum import Enum, IntEnum, auto
 from typing import NamedTuple
 
+TERM = 4.0
+"""The default for the seconds for which a lease lasts without a renewal."""
+ALLOWANCE = 3.0
+"""The default for the seconds in which a member must stop a resource after losing its lease."""
 RENEWALS = 4
 """Ballots per term while a holder's voters answer."""
 STEPS = 16

@@ -1,0 +1,76 @@
+"""`Newcomers`: which members have not yet been in the cluster for `settle` seconds.
+
+A member that has been there for so long has *settled*. Until then, its better place in the order
+is no reason to move a resource, so a member that keeps restarting does not disturb the holder.
+"""
+
+import math
+
+from serfd.events import MemberEvent, MemberEventKind
+from serfd.host.api.plugin_agent import PluginAgent
+from serfd.ownership.protocol.values import Terms
+
+MEETING = 2.0
+"""Seconds for which a node gets to know the others after it has met the first one."""
+
+
+class Newcomers:
+    """Remembers when other members joined, and when this node met them; on the reactor's clock."""
+
+    def __init__(self, agent: PluginAgent, terms: Terms) -> None:
+        self._agent = agent
+        self._terms = terms
+        self._joined: dict[str, float] = {}
+        """When other members joined, without those that were there from the start."""
+        self._awaits_others = False
+        self._met_at = -math.inf
+        """When this node met the cluster, if it has had to wait for it."""
+
+    @property
+    def own_settled_at(self) -> float:
+        """When this node has settled, counted from its start or from meeting the cluster."""
+        started = self._agent.reactor.seconds() - self._agent.uptime
+        return float(max(started, self._met_at)) + self._terms.settle
+
+    def refresh(self, now: float) -> dict[str, float]:
+        """Forget the members that have settled, and return when each of the others joined."""
+        settle = self._terms.settle
+        self._joined = {name: at for name, at in self._joined.items() if now < at + settle}
+        # Without a quorum, a node owns its part as soon as it is there: two owners are better than
+        # none. With one, it waits until the others rely on it: none is better than two. If n1 took
+        # a key without a lease at its start, n2 would own that key too until n1 has settled.
+        if self._terms.quorum and self._agent.uptime < settle:
+            return {**self._joined, self._agent.name: now - self._agent.uptime}
+        return self._joined
+
+    def settled_among(self, names: set[str]) -> set[str]:
+        """Return those of these members that had settled at the last `refresh`."""
+        settled = names - self._joined.keys()
+        if self._agent.reactor.seconds() < self.own_settled_at or self._agent.awaits_others:
+            settled.discard(self._agent.name)
+        return settled
+
+    def note_trust(self) -> None:
+        """Record whether this node still waits to meet its cluster."""
+        if self._agent.awaits_others:
+            self._awaits_others = True
+        else:
+            self._meet()
+
+    def note_event(self, event: MemberEvent) -> None:
+        """Record that members have joined or gone; `event` must not be an update."""
+        now = self._agent.reactor.seconds()
+        for member in event.members:
+            if event.kind is not MemberEventKind.JOIN:
+                self._joined.pop(member.name, None)
+            elif member.name != self._agent.name:
+                self._meet()
+                # Those whom this node meets at its start were there before it. With a quorum it
+                # does not rely on them even so, because they may not rely on it.
+                if self._terms.quorum or now >= self._met_at + MEETING:
+                    self._joined[member.name] = now
+
+    def _meet(self) -> None:
+        if self._awaits_others:
+            self._awaits_others = False
+            self._met_at = self._agent.reactor.seconds()

@@ -1,0 +1,111 @@
+"""`VoterIndex`: the members that may vote on the keys of one `Owners`, grouped by their state."""
+
+from collections.abc import Callable
+
+from serfd.agent.view.selection import Selection
+from serfd.events import STICKY, Member, Status, health_in
+from serfd.host.api.plugin_agent import PluginAgent
+from serfd.ownership.rendezvous import hash_of
+from serfd.ownership.rules import HEALTH, ElectionRules
+
+UNFIT = "unfit-"
+"""A member that cannot serve a resource now has a tag of this and the key."""
+DRAINED = "drained"
+"""The value of such a tag if the member is drained."""
+AILING = ("critical", "maint")
+"""The values of the tag `health` on a member that does not serve."""
+
+_VOTING = (Status.ALIVE, Status.LEAVING, Status.FAILED)
+"""The statuses in which a member may vote."""
+
+
+class VoterIndex:
+    """Follows the member list. Call `catch_up` before reading the groups, and never change them.
+
+    The groups are updated in place: a `View` shares `unwell` and `failed`, so that a lease sees a
+    change before it gets its next view.
+    """
+
+    def __init__(
+        self, agent: PluginAgent, rules: ElectionRules, changed: Callable[[], None]
+    ) -> None:
+        """`changed` is called for each member that has changed in a way that concerns ownership."""
+        self._rules = rules
+        self._changed = changed
+        other_tags = {tag: pattern for tag, pattern in rules.tags.items() if tag != HEALTH}
+        self._matches_but_health = Selection(statuses=_VOTING, tags=other_tags)
+        self._matches_witness = Selection(statuses=_VOTING)
+        self.witnesses: dict[str, Status] = {}
+        """The witnesses that are members. They are in none of the other groups."""
+        self.hashes: dict[str, int] = {}
+        """All other members that may vote, each with the hash of its name."""
+        self.candidates: set[str] = set()
+        """The members that are alive and match all tags."""
+        self.unwell: set[str] = set()
+        """The members that match all tags except `health`."""
+        self.failed: set[str] = set()
+        self.in_maintenance: set[str] = set()
+        self.tagged: dict[str, frozenset[str]] = {}
+        """The candidates that have tags about ownership, with the names of those tags."""
+        self._health: dict[str, str] = {}
+        """The health of each ailing or warning member. A change affects what a holder reports."""
+        self._watch = agent.watch(self._may_vote, lambda _: self.catch_up(), trusted=False)
+
+    def close(self) -> None:
+        """Stop following the members."""
+        self._watch.close()
+
+    def catch_up(self) -> None:
+        """Apply the changes of members since the last call."""
+        for name, (_, member) in self._watch.changes().items():
+            before = self._facts(name)
+            self._forget(name)
+            if member is not None:
+                self._add(member)
+            if self._facts(name) != before:
+                self._changed()
+
+    def candidate(self, name: str) -> Member | None:
+        """Return the member of this name if it is a candidate."""
+        self.catch_up()
+        return self._watch.by_name[name] if name in self.candidates else None
+
+    def with_tag(self, tag: str) -> set[str]:
+        """Return the candidates that have a tag `own-KEY` or `unfit-KEY`."""
+        return {name for name, tags in self.tagged.items() if tag in tags}
+
+    def _may_vote(self, member: Member) -> bool:
+        if member.name in self._rules.witnesses:
+            return self._matches_witness(member)
+        has_tags = self._rules.has_tags
+        return self._matches_but_health(member) and (HEALTH in member.tags or has_tags(member))
+
+    def _facts(self, name: str) -> object:
+        groups = [name in it for it in (self.hashes, self.candidates, self.unwell, self.failed)]
+        return groups, self._health.get(name), self.tagged.get(name), self.witnesses.get(name)
+
+    def _forget(self, name: str) -> None:
+        for table in self.hashes, self.tagged, self.witnesses, self._health:
+            table.pop(name, None)
+        for group in self.candidates, self.unwell, self.failed, self.in_maintenance:
+            group.discard(name)
+
+    def _add(self, member: Member) -> None:
+        name = member.name
+        if name in self._rules.witnesses:
+            self.witnesses[name] = member.status
+            return
+        self.hashes[name] = hash_of(name)
+        health = health_in(member.tags)
+        if health in AILING or health == "warning":
+            self._health[name] = health
+        if health == "maint":
+            self.in_maintenance.add(name)
+        if member.status is Status.FAILED:
+            self.failed.add(name)
+        if not self._rules.has_tags(member):
+            self.unwell.add(name)
+        elif member.status is Status.ALIVE:
+            self.candidates.add(name)
+            if tags := frozenset(tag for tag in member.tags if tag.startswith((STICKY, UNFIT))):
+                self.tagged[name] = tags
