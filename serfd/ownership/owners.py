@@ -2,38 +2,51 @@
 
 For a key with a `Lease`, the lease decides, and `Candidates` only says who goes first. Any other
 key belongs to the member that `Candidates` elects, so members that see different clusters disagree.
+
+Each change of members, leases or fitness schedules one review, `_owners_changed`. The review gives
+each lease a new view of the members, updates `ResourceTags`, and runs the `ChangeListeners`.
 """
 
 import math
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 
-from twisted.internet.defer import DeferredLock
+from msgspec import Struct
 
 from serfd.agent.view.selection import Selection
 from serfd.arguments import checked, checks_arguments
 from serfd.events import STICKY, Member, Status
-from serfd.host.api.plugin_agent import PluginAgent, retries_of
+from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
 from serfd.ownership.candidates import Candidates, key_text
-from serfd.ownership.elected_keys import TAGS_SPARED, ElectedKeys
+from serfd.ownership.change_listeners import LEASES_MAX, ChangeListeners
+from serfd.ownership.elected_keys import ElectedKeys
 from serfd.ownership.inheritances import Inheritance, Inheritances
 from serfd.ownership.lease import Lease
 from serfd.ownership.lease_view import Position, lease_view
 from serfd.ownership.protocol.values import ALLOWANCE, TERM
 from serfd.ownership.resource_tags import ResourceTags
 from serfd.ownership.rules import HEALTH, ElectionRules, check_voters, common_terms
-from serfd.ownership.voter_index import DRAINED, UNFIT
+from serfd.ownership.voter_index import UNFIT
 
-LEASES_MAX = 64
-"""The most keys that get a lease because a function of `on_change` asks `mine` for them."""
-STICKY_MAX = 32
-"""The most keys that one `Owners` keeps with their owner under `sticky`. Each needs a tag, and a
-node's tags have room for about that many."""
 RESERVED = 1.5
 """Seconds after a reload for which a lease stays reserved for the new `Owners` to take it."""
 BURST = 0.05
 """Seconds for which `Owners` gathers changes of members before it works out the owners again."""
+
+
+class _KeyState(Struct):
+    """What `Owners` remembers about a leased key. It may exist before the lease does."""
+
+    last_owner: str = ""
+    """The last owner other than this node."""
+    recorded_owner: str = ""
+    """The owner that was last written to the node's history."""
+    votes_as_unfit: bool = False
+    """Whether this node is unfit for the key, and says so only in its votes."""
+    is_held_back: bool = False
+    """Whether this node leaves the key to a working holder, even if that ranks lower."""
 
 
 @checks_arguments
@@ -89,39 +102,16 @@ class Owners:
         """The most candidates of which `quorum` is still a majority; beyond that, a warning is
         logged."""
         self._leases: dict[str, Lease] = {}
-        self._declared_leases: list[Lease] = []
-        """The leases that were created because a function of `on_change` called `mine` for their
-        keys."""
+        self._keys: defaultdict[str, _KeyState] = defaultdict(_KeyState)
         self._has_unleased_keys = False
         """Whether the plugin has asked for the owner of a key that has no lease."""
-        self._declared_unleased: dict[str, str] = {}
-        """The owner of each key for which a function of `on_change` called `mine`, and that got no
-        lease."""
         self._elected = ElectedKeys(agent, rules, partial(self._plan, 0))
-        self._last_owner: dict[str, str] = {}
-        """For each leased key, the last owner other than this node."""
-        self._recorded: dict[str, str] = {}
-        """For each leased key, the owner that was last written to the node's history."""
-        self._is_fit: dict[str, bool] = {}
-        self._given_up: set[str] = set()
-        """The keys for which this node is unfit, and says so only in its votes."""
-        self._held_back: set[str] = set()
-        """The keys that this node does not take from a working holder, even if it ranks higher."""
         self._inheritances: Inheritances = agent.shared(Inheritances)
-        self._sticky_keys: dict[str, None] = {}
-        """With `sticky`, the keys that the plugin has asked about so far; otherwise empty."""
-        self._tags = ResourceTags(agent, partial(self._plan, 0))
+        self._tags = ResourceTags(agent, self._leases, self._elected, partial(self._plan, 0))
         self._is_stopped = self._has_acted_alone = False
         self._view_changed: Callable[[], None] = lambda: None
-        self._functions: list[Callable[[], object]] = []
-        self._seen: object = None
-        """The leases, owners and candidates as they were when the functions of `on_change` were
-        last called. They are called again when this differs."""
         self._timer = Timer.in_plugin(agent, self._owners_changed)
-        self._retries = retries_of(agent, self._retry)
-        self._is_retry_due = False
-        self._reports = DeferredLock()
-        """A lock that is held while the functions passed to `on_change` run."""
+        self._listeners = ChangeListeners(agent, self._elected, partial(self._plan, 0))
         self._candidates = Candidates(agent, rules, self._members_changed, self._own_tags_changed)
         self._is_booting = agent.registry.is_booting
         """Whether this node has started after a shutdown and not all its checks have passed yet.
@@ -154,7 +144,7 @@ class Owners:
         calls this, `key` counts as one of the plugin's keys from then on. With a quorum, this node
         owns such a key only while it holds its lease.
         """
-        if self._is_calling_functions:
+        if self._listeners.is_calling:
             self._declare(key)
         if (lease := self._leases.get(key_text(key))) is not None:
             return lease.is_held
@@ -171,9 +161,7 @@ class Owners:
 
     def set_fit(self, key: str, *, is_fit: bool) -> None:
         """Announce whether this node can serve `key`; if not, it owns it only if nobody can."""
-        if self._is_fit.get(key) is not is_fit:
-            self._is_fit[key] = is_fit
-            self._plan(0)
+        self._tags.set_fit(key, is_fit=is_fit)
 
     def first_tags(self, besides: Mapping[str, str] = {}) -> dict[str, str]:
         """Return the tags `unfit-KEY` for the hook `first_tags`; none if they do not all fit.
@@ -181,8 +169,7 @@ class Owners:
         They name the keys that this node cannot serve yet, so that an unfit holder does not let go
         for this node. `besides` are other new tags that need room.
         """
-        tags = {UNFIT + key: "1" for key, is_fit in self._is_fit.items() if not is_fit}
-        return tags if self._agent.tags_room({**besides, **tags}) >= TAGS_SPARED else {}
+        return self._tags.first_tags(besides)
 
     def on_change(self, function: Callable[[], object]) -> None:
         """Call a function whenever owners may have changed, and once after the plugin's start.
@@ -191,7 +178,7 @@ class Owners:
         ended. If it fails, all such functions are called again after 1 s, then after pauses that
         double up to 30 s, or after the seconds of a `RetryLater`.
         """
-        self._functions.append(function)
+        self._listeners.add(function)
         self._plan(0)
 
     async def release(self) -> None:
@@ -202,7 +189,7 @@ class Owners:
         self._leave_inheritances()
         self._candidates.release()
         self._update_leases()
-        await self._reports.run(lambda: self._agent.as_task(self._report()))
+        await self._listeners.run_round(self._report)
 
     def abandon(self) -> None:
         """Note that a hook was cancelled while it waited for its `Holder`s after `release`.
@@ -267,9 +254,7 @@ class Owners:
         self._candidates.close()
         self._tags.close()
         self._timer.cancel()
-        self._functions = []
-        self._elected.update({})
-        self._end_declared_leases()
+        self._listeners.close()
 
     # For `OwnedResource`, which has its own `Owners`.
 
@@ -304,8 +289,8 @@ class Owners:
 
     def hold_back(self, key: str, *, is_held_back: bool) -> None:
         """Set whether this node leaves `key` to a working holder even if that ranks lower."""
-        if is_held_back is not (key in self._held_back):
-            self._held_back ^= {key}
+        if is_held_back is not self._keys[key].is_held_back:
+            self._keys[key].is_held_back = is_held_back
             self._plan(0)
 
     @property
@@ -324,15 +309,11 @@ class Owners:
 
         The tag would also move other plugins' resources that have the same name.
         """
-        if is_unfit is not (key in self._given_up):
-            self._given_up ^= {key}
+        if is_unfit is not self._keys[key].votes_as_unfit:
+            self._keys[key].votes_as_unfit = is_unfit
             self._plan(0)
 
     # Leases.
-
-    @property
-    def _is_calling_functions(self) -> bool:
-        return self._reports.locked
 
     def _declare(self, key: str | bytes) -> None:
         """Give a lease to a key that a function of `on_change` asks for, if that is possible.
@@ -345,9 +326,9 @@ class Owners:
         if self._rules.terms.quorum and len(self._leases) < LEASES_MAX and not self._is_stopped:
             changed = partial(self._declared_lease_changed, name)
             lease = self._add_lease(name, self._rules.scope, changed, self._agent.hook_timeout)
-            self._declared_leases.append(lease)
-        elif len(self._declared_unleased) < LEASES_MAX:
-            self._declared_unleased[name] = self._elected_here(key)
+            self._listeners.declare_leased(lease)
+        else:
+            self._listeners.declare_unleased(name, partial(self._elected_here, key))
 
     def _add_lease(
         self, key: str, scope: str, changed: Callable[[], object], start_max: float
@@ -395,18 +376,16 @@ class Owners:
             lease.inherit(is_chosen=left.is_chosen)
 
     def _update_members(self, key: str, lease: Lease, own: Position) -> None:
-        has_given_up = key in self._given_up
+        state = self._keys[key]
         view = self._candidates.view(
             key,
-            is_fit=self._is_fit.get(key, True) and not (own.is_booting or has_given_up),
-            last_owner=self._last_owner.get(key, ""),
+            is_fit=self._tags.is_fit(key) and not (own.is_booting or state.votes_as_unfit),
+            last_owner=state.last_owner,
             chosen=lease.chosen,
             is_held=lease.is_held or lease.is_heir,
         )
-        view = lease_view(
-            view, own, is_held_back=key in self._held_back,
-            lacks_unfit_tag=has_given_up or UNFIT + key in self._tags.missing,
-        )  # fmt: skip
+        lacks_tag = state.votes_as_unfit or UNFIT + key in self._tags.missing
+        view = lease_view(view, own, is_held_back=state.is_held_back, lacks_unfit_tag=lacks_tag)
         if not self._rules.follows:
             lease.update_members(view, excluded=self._candidates.why_excluded(view.voters))
 
@@ -415,31 +394,31 @@ class Owners:
         if has_joined:
             self._record(key, "" if owner is None else owner.name)
         if owner is not None and owner.name != self._agent.name:
-            self._last_owner[key] = owner.name
+            self._keys[key].last_owner = owner.name
 
     def _record(self, key: str, owner: str) -> None:
-        before = self._recorded.get(key, "")
+        before = self._keys[key].recorded_owner
         if owner != before:
-            self._recorded[key] = owner
+            self._keys[key].recorded_owner = owner
             text = (
                 f"{self._agent.plugin} {key}: elected owner {before or 'none'} → {owner or 'none'}"
             )
             self._agent.record("owner", text, owner or before)
 
     def _declared_lease_changed(self, key: str) -> None:
-        if (lease := self._leases[key]).is_held:
-            lease.use(self, is_running=True, is_starting=True)
-            self._seen = None
+        self._listeners.lease_changed(self._leases[key])
 
     def _stop(self) -> None:
         self._is_stopped = True
-        self._retries.end()
+        self._listeners.stop()
         self._leave_inheritances()
         self._unsubscribe()
         self._update_leases()
         self._elected.update({})
-        if self._declared_leases:  # the hook `stop` may still call `release`
-            self._agent.reactor.callLater(self._agent.hook_timeout, self._end_declared_leases)
+        # The hook `stop` may still call `release`. If n1 gave its leases back now, n2 would start
+        # before the functions on n1 have stopped the resources (leases.md §4, Exclusion).
+        if self._listeners.leases:
+            self._agent.reactor.callLater(self._agent.hook_timeout, self._listeners.end_leases)
 
     def _unsubscribe(self) -> None:
         while self._subscriptions:
@@ -449,10 +428,6 @@ class Owners:
         if self._is_booting != (is_booting := self._agent.registry.is_booting):
             self._is_booting = is_booting
             self._plan(0)
-
-    def _end_declared_leases(self) -> None:
-        for lease in self._declared_leases:
-            lease.use(self, is_running=False)
 
     def _is_elected(self, key: str | bytes) -> bool:
         self._note_sticky(key_text(key))
@@ -466,7 +441,7 @@ class Owners:
     # Reports of changes.
 
     def _members_changed(self) -> None:
-        if self._functions or self._sticky_keys or self._leases:
+        if self._listeners.functions or self._tags.sticky_keys or self._leases:
             self._plan(BURST)
 
     def _plan(self, delay: float) -> None:
@@ -488,49 +463,19 @@ class Owners:
                 self._rules.terms.quorum, size, "voters" if self._rules.witnesses else "candidates",
             )  # fmt: skip
         self._update_leases()
-        if not self._reports.waiting:  # a report that waits already will include this change
-            await self._reports.run(lambda: self._agent.as_task(self._report()))
+        if not self._listeners.has_queued_round:  # a queued round will include this change
+            await self._listeners.run_round(self._report)
 
     async def _report(self) -> None:
-        if self._sticky_keys or self._is_fit or self._drain_tags() or self._tags.is_incomplete:
+        if self._tags.may_need_update(is_booting=self._announces_boot):
             self._agent.later(0, self._update_tags)
         held = {lease for lease in self._leases.values() if lease.is_held}
-        seen = (
-            held,
-            [getattr(self.owner(key), "name", "") for key in self._leases],
-            self._election(),
-        )
-        if seen == self._seen and not self._is_retry_due:
-            self._elected.update()
-            return
-        self._seen, self._declared_unleased, self._is_retry_due = seen, {}, False
-
-        async def call_functions() -> None:
-            for function in self._functions:
-                result = function()
-                if isinstance(result, Awaitable):
-                    await result
-            for lease in held.intersection(self._declared_leases):
-                lease.set_acted(self, has_acted=True)
-
-        try:
-            await self._retries.awaited(call_functions())
-        finally:
-            self._elected.update(
-                {} if self._is_stopped or not self._functions else self._declared_unleased
-            )
-            for lease in self._declared_leases:
-                # A lease that was granted meanwhile waits for the next report.
-                if self._seen is not None:
-                    lease.use(self, is_running=lease in held)
-
-    def _retry(self) -> None:
-        self._is_retry_due = True
-        self._plan(0)
+        owners = [getattr(self.owner(key), "name", "") for key in self._leases]
+        await self._listeners.call_if_changed(held, (owners, self._election()))
 
     def _election(self) -> object:
         """Return the inputs of the election without leases, to detect changes; None if unused."""
-        if self._declared_leases and not self._has_unleased_keys:
+        if self._listeners.leases and not self._has_unleased_keys:
             return None
         agent, candidates = self._agent, self._candidates
         is_trusted = self._rules.terms.quorum > 1 and bool(agent.trust)
@@ -540,44 +485,24 @@ class Owners:
     # Tags.
 
     def _note_sticky(self, key: str) -> None:
-        keys = self._sticky_keys
-        if self._rules.terms.is_sticky and key not in keys and len(keys) < STICKY_MAX:
-            keys[key] = None
-            self._plan(0)
+        if self._rules.terms.is_sticky:
+            self._tags.add_sticky(key)
 
     def _sticks(self, key: str) -> bool:
+        """Whether this node should have the tag `own-KEY`."""
         lease = self._leases.get(key)
         if lease is None or (lease.is_undecided and STICKY + key in self._agent.tags):
             return self._is_elected(key)
         return lease.is_held
 
-    def _drain_tags(self) -> dict[str, bool]:
-        """Return whether this node needs each `unfit-KEY` tag because it is drained or booting.
-
-        Tags that are neither needed nor set are left out.
-        """
-        tags = self._agent.tags
-        is_booting = self._is_booting and not self._rules.follows
-        due = {UNFIT + key: is_booting or it.needs_unfit_tag for key, it in self._leases.items()}
-        fitting = self._elected.unfit_tags(is_booting=is_booting)
-        due |= {UNFIT + key: UNFIT + key in fitting for key in self._elected.names}
-        # Any failed candidate makes all leases want their tags, so these must not fill the room.
-        for tag in (UNFIT + key for key, it in self._leases.items() if it.wants_unfit_tag):
-            new = {it: DRAINED for it in due if (due[it] or it == tag) and it not in tags}
-            due[tag] |= tag in tags or self._agent.tags_room(new) >= TAGS_SPARED
-        return {tag: is_due for tag, is_due in due.items() if is_due or tags.get(tag) == DRAINED}
+    @property
+    def _announces_boot(self) -> bool:
+        """Whether this node is booting, and says so in tags. In a group, only the leader does."""
+        return self._is_booting and not self._rules.follows
 
     async def _update_tags(self) -> None:
-        """Set the tags `own-KEY` and `unfit-KEY` that this node needs, and delete the others."""
-        is_released = self._candidates.is_released
-        due = {STICKY + key: self._sticks(key) for key in list(self._sticky_keys)}
-        due |= {UNFIT + key: not (is_fit or is_released) for key, is_fit in self._is_fit.items()}
-        drain = {tag: is_due for tag, is_due in self._drain_tags().items() if not due.get(tag)}
-        due |= drain
         await self._tags.update(
-            {tag: DRAINED if tag in drain else "1" for tag in due if due[tag]},
-            unwanted=[tag for tag in due if not due[tag]],
-            leased=[prefix + key for key in self._leases for prefix in (STICKY, UNFIT)],
+            self._sticks, is_released=self.is_released, is_booting=self._announces_boot
         )
 
     def _own_tags_changed(self) -> None:

@@ -4,10 +4,16 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 
 from serfd.errors import CommandError
+from serfd.events import STICKY
 from serfd.host.api.plugin_agent import PluginAgent
-from serfd.ownership.elected_keys import TAGS_SPARED
+from serfd.ownership.elected_keys import TAGS_SPARED, ElectedKeys
+from serfd.ownership.lease import Lease
 from serfd.ownership.voter_index import DRAINED, UNFIT
 from serfd.problems import NodeProblem, ProblemSlot
+
+STICKY_MAX = 32
+"""The most keys that one `Owners` keeps with their owner under `sticky`. Each needs a tag, and a
+node's tags have room for about that many."""
 
 
 class ResourceTags:
@@ -17,9 +23,24 @@ class ResourceTags:
     the tags, so the operator is told if one of those is missing.
     """
 
-    def __init__(self, agent: PluginAgent, changed: Callable[[], None]) -> None:
-        """`changed` is called when `missing` has changed."""
+    def __init__(
+        self,
+        agent: PluginAgent,
+        leases: Mapping[str, Lease],
+        elected: ElectedKeys,
+        changed: Callable[[], None],
+    ) -> None:
+        """`changed` is called when a key's fitness, `sticky_keys` or `missing` has changed.
+
+        `leases` and `elected` are the keys with and without a lease; `Owners` keeps adding to them.
+        """
         self._agent, self._changed = agent, changed
+        self._leases = leases
+        self._elected = elected
+        # The order of the keys in each table decides which tags get the remaining room.
+        self._is_fit: dict[str, bool] = {}
+        self.sticky_keys: dict[str, None] = {}
+        """With `sticky`, the keys that the plugin has asked about so far; otherwise empty."""
         self._wanted: Mapping[str, str] = {}
         self.missing: frozenset[str] = frozenset()
         """The tags that this node should have, and has no room for."""
@@ -30,13 +51,73 @@ class ResourceTags:
         """Whether this node lacks a tag that it should have, perhaps one that was displaced."""
         return any(tag not in self._agent.tags for tag in self._wanted)
 
-    async def update(
-        self, wanted: Mapping[str, str], *, unwanted: Collection[str], leased: Collection[str]
-    ) -> None:
-        """Delete the `unwanted` tags, and set as many `wanted` ones as fit, in their order.
+    def is_fit(self, key: str) -> bool:
+        """Whether this node can serve `key`; true unless `set_fit` has said otherwise."""
+        return self._is_fit.get(key, True)
 
-        `leased` are the tags whose keys have a lease.
+    def set_fit(self, key: str, *, is_fit: bool) -> None:
+        """Record whether this node can serve `key`; if not, it needs the tag `unfit-KEY`."""
+        if self._is_fit.get(key) is not is_fit:
+            self._is_fit[key] = is_fit
+            self._changed()
+
+    def add_sticky(self, key: str) -> None:
+        """Maintain the tag `own-KEY` for this key too, up to `STICKY_MAX` keys."""
+        if key not in self.sticky_keys and len(self.sticky_keys) < STICKY_MAX:
+            self.sticky_keys[key] = None
+            self._changed()
+
+    def first_tags(self, besides: Mapping[str, str]) -> dict[str, str]:
+        """Return the tags of all unfit keys; none unless they fit together with `besides`."""
+        tags = {UNFIT + key: "1" for key, is_fit in self._is_fit.items() if not is_fit}
+        return tags if self._agent.tags_room({**besides, **tags}) >= TAGS_SPARED else {}
+
+    def may_need_update(self, *, is_booting: bool) -> bool:
+        """Whether there is any tag that `update` might set or delete."""
+        has_tags = self.sticky_keys or self._is_fit or self._drain_tags(is_booting=is_booting)
+        return bool(has_tags) or self.is_incomplete
+
+    async def update(
+        self, sticks: Callable[[str], bool], *, is_released: bool, is_booting: bool
+    ) -> None:
+        """Set the tags `own-KEY` and `unfit-KEY` that this node needs, and delete the others.
+
+        Args:
+            sticks: tells whether this node should have the tag `own-KEY` for a key.
+            is_released: whether this node has given up all its keys.
+            is_booting: whether it is unfit for all keys until its checks pass after a shutdown.
         """
+        due = {STICKY + key: sticks(key) for key in list(self.sticky_keys)}
+        due |= {UNFIT + key: not (is_fit or is_released) for key, is_fit in self._is_fit.items()}
+        drain = self._drain_tags(is_booting=is_booting)
+        drain = {tag: is_due for tag, is_due in drain.items() if not due.get(tag)}
+        due |= drain
+        wanted = {tag: DRAINED if tag in drain else "1" for tag in due if due[tag]}
+        await self._apply(wanted, unwanted=[tag for tag in due if not due[tag]])
+
+    def close(self) -> None:
+        """End the problem about missing tags, and want none of them any more."""
+        self._wanted = {}
+        self._problem.set(None)
+
+    def _drain_tags(self, *, is_booting: bool) -> dict[str, bool]:
+        """Return whether this node needs each `unfit-KEY` tag because it is drained or booting.
+
+        Tags that are neither needed nor set are left out.
+        """
+        tags = self._agent.tags
+        due = {UNFIT + key: is_booting or it.needs_unfit_tag for key, it in self._leases.items()}
+        fitting = self._elected.unfit_tags(is_booting=is_booting)
+        due |= {UNFIT + key: UNFIT + key in fitting for key in self._elected.names}
+        # Any failed candidate makes all leases want their tags, so these must not fill the room.
+        for tag in (UNFIT + key for key, it in self._leases.items() if it.wants_unfit_tag):
+            new = {it: DRAINED for it in due if (due[it] or it == tag) and it not in tags}
+            due[tag] |= tag in tags or self._agent.tags_room(new) >= TAGS_SPARED
+        return {tag: is_due for tag, is_due in due.items() if is_due or tags.get(tag) == DRAINED}
+
+    async def _apply(self, wanted: Mapping[str, str], *, unwanted: Collection[str]) -> None:
+        """Delete the `unwanted` tags, and set as many `wanted` ones as fit, in their order."""
+        leased = [prefix + key for key in self._leases for prefix in (STICKY, UNFIT)]
         agent, self._wanted = self._agent, wanted
         tags = agent.tags
         old, new = [tag for tag in unwanted if tag in tags], dict[str, str]()
@@ -56,11 +137,6 @@ class ResourceTags:
             # change brings the next attempt.
             with suppress(CommandError):
                 await agent.update_tags(new, delete=old, store_first=False)
-
-    def close(self) -> None:
-        """End the problem about missing tags, and want none of them any more."""
-        self._wanted = {}
-        self._problem.set(None)
 
     def _report(self, missing: Collection[str]) -> None:
         if not missing:
