@@ -98,7 +98,7 @@ def has_lost_mark(lease: "Lease") -> bool:
 
 def note_job(lease: "Lease") -> None:
     """Tell a lease that it is a job's, so that a long run during a handover is not a problem."""
-    lease._problems.is_job = True
+    lease._status.note_job()
 
 
 def situation_of(agent: PluginAgent) -> Situation:

@@ -1,33 +1,24 @@
-"""`Lease`: connects the lease protocol (`Session`) to a plugin's clock, timer and voters.
+"""`Lease`: what plugins and the rest of this package use of one lease.
 
-A lease uses the reactor's timers and not the plugin's, which end before the hook `stop`: it must be
-renewed until the plugin has stopped the resource.
+Its methods pass an input to the `Session`, which decides, and then let the `LeaseDriver` take a
+step. In each step the driver calls back, and the lease tells its users what has changed.
 """
 
 import math
 from collections.abc import Callable, Collection, Mapping
 from hashlib import sha256
 
-from msgspec.structs import replace
-
 from serfd.agent.resources.resources import Order
 from serfd.host.api.plugin_agent import PluginAgent
-from serfd.net.timer import Timer
 from serfd.ownership.departures import Departures
-from serfd.ownership.lateness import Lateness, Workload
-from serfd.ownership.lease_problems import LeaseProblems, subject_of
-from serfd.ownership.lease_report import LeaseReport
-from serfd.ownership.protocol.grants import MARGIN
+from serfd.ownership.lease_driver import LeaseDriver
+from serfd.ownership.lease_problems import subject_of
+from serfd.ownership.lease_status import LeaseStatus
 from serfd.ownership.protocol.knowledge import Heard
 from serfd.ownership.protocol.older_releases import Unleased
 from serfd.ownership.protocol.session import Change, Session
-from serfd.ownership.protocol.values import RENEWALS, Phase, Terms, View
-from serfd.ownership.routine import Routine
-from serfd.wire.ballots import Ballot, Release, Role, Vote
-
-
-class _AtRest(dict["Lease", None]):
-    """This process's leases that are held or on standby. They renew together, to share packets."""
+from serfd.ownership.protocol.values import Phase, Terms, View
+from serfd.wire.ballots import Role
 
 
 class Lease:
@@ -55,27 +46,25 @@ class Lease:
         self._agent, self._name = agent, name
         self._now: Callable[[], float] = agent.reactor.seconds
         self._changed, self._moved = changed, moved
+        # These bytes must never change. An upgraded n1 would ask for another lease than n2, and
+        # both would hold (leases.md §2).
         key = sha256(ascii((agent.plugin, name, scope)).encode()).digest()[:8]
-        self._number = agent.random.getrandbits(48)
-        self._session = Session(agent.name, key, self._number, terms, witnesses)
+        number = agent.random.getrandbits(48)
+        self._session = Session(agent.name, key, number, terms, witnesses)
         self._state, self._known = self._session.state, self._session.state.known
-        self._routine = Routine(self._session)
-        self._lateness = Lateness(self._state)
-        self._workload = agent.shared(Workload)
-        self._at_rest = agent.shared(_AtRest)
-        self._fail_after = math.inf
-        """This node's `fail_after` when the lease was last fully evaluated, in seconds; infinite if
-        the setting is off."""
-        self._report_due = math.inf
-        self._problems = LeaseProblems(agent, name, witnesses)
-        self._listing = LeaseReport(agent, name, key, self._session)
+        self._status = LeaseStatus(agent, name, key, self._session)
+        self._driver = LeaseDriver(
+            agent,
+            number,
+            self._session,
+            self._status,
+            advanced=self._advanced,
+            renewed=self._renewed,
+            mark_raised=self._mark_raised,
+        )
         self._departures = Departures(agent.member)
-        self._errors: dict[object, tuple[str, float]] = {}
         self._when_abandoned: list[Callable[[], None]] = []
         self._reported_holder: tuple[str, str, bool, bool, list[str]] = ("", "", False, False, [])
-        self._has_members = self._is_stepping = self._must_step = False
-        self._timer = Timer(agent.reactor, self._time_passed)
-        self._unsubscribe: Callable[[], None] | None = None
         self.mark_heard: Callable[[], object] = lambda: None
         """Is called when a vote has raised `mark`, the holders' progress. A plugin may set it."""
         # For `runner`: since when this node has been a voter in a cluster.
@@ -110,7 +99,7 @@ class Lease:
     @property
     def outage(self) -> str:
         """Why no member holds the lease, once that has outlasted a failover; otherwise empty."""
-        return self._problems.outage
+        return self._status.problems.outage
 
     def use(
         self, user: object, *, is_running: bool, is_starting: bool = False, stuck_for: float = 0.0
@@ -127,7 +116,7 @@ class Lease:
         if self._session.use(
             self._now(), user, is_running=is_running, is_starting=is_starting, stuck_for=stuck_for
         ):
-            self._step()
+            self._driver.step()
 
     def when_abandoned(self, function: Callable[[], None]) -> None:
         """Have `function` called if the plugin gives up waiting for the resource to stop."""
@@ -140,7 +129,7 @@ class Lease:
         the plugin has left with the voters.
         """
         if self._session.set_acted(user, has_acted=has_acted):
-            self._step()
+            self._driver.step()
 
     def set_error(self, user: object, error: str, *, outage_at: float = math.inf) -> None:
         """Tell `serfctl owner` why `user` cannot start or stop the resource; empty if it can.
@@ -148,9 +137,8 @@ class Lease:
         For a start that has failed, `outage_at` is the reactor's time from which the resource is
         down unless some member has started it.
         """
-        if (error, outage_at) != self._errors.get(user, ("", math.inf)):
-            self._errors[user] = error, outage_at
-            self._step()
+        if self._status.set_error(user, error, outage_at):
+            self._driver.step()
 
     def is_confirmed(self, since: float) -> bool:
         """Whether the voters have granted the lease since the time `since` on the reactor's clock.
@@ -159,7 +147,7 @@ class Lease:
         """
         session = self._session
         if not session.is_confirmed(self._now(), since) and session.doubt(since):
-            self._step()  # if this node is the only voter, that confirms the lease at once
+            self._driver.step()  # if this node is the only voter, that confirms the lease at once
         return session.is_confirmed(self._now(), since)
 
     # Moves.
@@ -171,7 +159,7 @@ class Lease:
         another member is chosen.
         """
         self._session.choose(self._now(), seconds)
-        self._step()
+        self._driver.step()
 
     @property
     def is_chosen(self) -> bool:
@@ -195,8 +183,8 @@ class Lease:
 
     def fetch_mark(self) -> None:
         """Ask this node's voter for the current `mark` now, instead of waiting to be told."""
-        self._session.is_urgent = True
-        self._step()
+        self._session.ask_now()
+        self._driver.step()
 
     def raise_mark(self, mark: int, *, limit: int, since: int = 0) -> None:
         """Raise `mark`, the progress that later holders see. The first also sets `mark_since`.
@@ -204,7 +192,7 @@ class Lease:
         Watermarks above `limit` are wrong, and are discarded.
         """
         self._state.watermark.raise_to(mark, limit=limit, since=since)
-        self._step()
+        self._driver.step()
 
     def announce(self, mark: int) -> None:
         """Tell the voters that work up to `mark` will begin; `is_confirmed` says when they know.
@@ -212,7 +200,7 @@ class Lease:
         After that, call `raise_mark` and begin. Losing the lease earlier withdraws the
         announcement.
         """
-        self._state.watermark.announced = mark
+        self._state.watermark.announce(mark)
 
     def withdraw_announcement(self) -> None:
         """Take back `announce`, so that any holder may do that work, unless it has begun here."""
@@ -247,7 +235,7 @@ class Lease:
 
     @unleased.setter
     def unleased(self, value: Unleased | None) -> None:
-        self._state.older.unleased = value
+        self._state.older.set_unleased(value)
 
     # For `OwnedResource`.
 
@@ -276,23 +264,18 @@ class Lease:
 
     def await_restart(self) -> None:
         """Have the voters reserve the lease for `Terms.restart_wait` seconds, for a restart."""
-        self._state.restarts_until = self._now() + self.terms.restart_wait
-        self._step()
+        self._session.await_restart(self._now())
+        self._driver.step()
 
     def set_leader(self, name: str) -> None:
         """Make the resource follow the resource `name`, to which moves and drains then apply."""
-        self._problems.leader = self._listing.leader = name
-        self._session.overrides.has_leader = True
+        self._status.set_leader(name)
+        self._session.follow()
 
     def adopt_terms(self, leader: "Lease", allowance: float) -> None:
         """Copy the quorum, duration and witnesses of `leader`, the lease that this one follows."""
         self.set_leader(leader._name)
-        session, own = self._session, self.terms
-        session.term, session.witnesses = leader._session.term, leader._session.witnesses
-        self._known.terms = leader.terms._replace(
-            allowance=allowance, memory=MARGIN * session.term + allowance,
-            start_max=own.start_max, digest=own.digest, restart_wait=0.0, linger=own.linger,
-        )  # fmt: skip
+        self._session.adopt_terms(leader._session, allowance)
 
     # For `Scores`.
 
@@ -305,7 +288,7 @@ class Lease:
 
     def set_tableless(self) -> None:
         """Make the problems of this lease speak of its plugin, and not of a table of settings."""
-        self._problems.has_table = False
+        self._status.set_tableless()
 
     # For `Owners`.
 
@@ -353,18 +336,18 @@ class Lease:
 
     def update_members(self, view: View, *, excluded: str = "") -> None:
         """Set the lease's voters and candidates; `excluded` says why this node is no candidate."""
-        self._listing.excluded = excluded
+        self._status.set_excluded(excluded)
         now, before = self._now(), self.view.voters
         if view.voters != before and self.terms.quorum:
             self._departures.note_voters(now, before, view.voters, most=self.terms.members)
         is_reserved = self.end_reservation is not None
         view = view._replace(departures=self._departures.times(), is_reserved=is_reserved)
         self._session.set_members(now, view)
-        self._listing.open(self._number, self._ordered)
+        self._status.listing.open(self._driver.number, self._ordered)
         is_voting = self._state.is_involved() and view.has_joined
         self.voting_since = min(self.voting_since, now) if is_voting else math.inf
-        self._has_members = True
-        self._step()
+        self._driver.enable()
+        self._driver.step()
 
     def abandon(self) -> None:
         """Call the `when_abandoned` functions: serfd may end before the resource has stopped."""
@@ -375,130 +358,24 @@ class Lease:
         """Give the lease back once the resource has stopped, and never request it again."""
         self.update_members(self._session.members._replace(is_closed=True))
 
-    # Steps.
-
-    def _voted(self, vote: Vote) -> None:
-        now, due = self._now(), self._state.due
-        self._lateness.note_vote(now, vote)
-        if self._routine.absorbs(now, vote):
-            if self._state.due != due:
-                self.granted_until = max(self.granted_until, self._state.expiry)
-                self._set_timer()
-            return
-        if vote.voter in self._session.witnesses:
-            self._problems.note_witness(vote.voter, can_vote=vote.release is not Release.V0_2)
-        mark = self.mark
-        if self._session.voted(self._now(), vote):
-            if self.mark > mark:
-                self.mark_heard()
-            self._step()
+    # Calls from the daemon and the driver.
 
     def _ordered(self, order: Order) -> None:
         if self._session.set_drained(self._now(), is_drained=order.is_drained):
-            self._problems.is_drained = order.is_drained
-            self._step()
+            self._driver.step()
         if order.chosen_for:
             self.choose(order.chosen_for)
 
-    def _step(self, *, is_timed: bool = False) -> None:
-        """Advance the lease protocol: update the state, notify the plugin, and send due ballots.
-
-        The plugin or this node's voter may call this method again meanwhile. That call takes effect
-        after the one in progress.
-        """
-        self._must_step = True
-        if self._is_stepping or not self._has_members:
-            return
-        self._is_stepping, began = True, self._now()
-        try:
-            if is_timed:
-                self._must_step = False
-                self._timed_step_once()
-            while self._must_step:
-                self._must_step = False
-                self._step_once()
-        finally:
-            self._is_stepping = False
-            self._workload.note_steps(began, self._now(), most=self.terms.term)
-
-    def _step_once(self) -> None:
-        session = self._session
-        self._routine.end()
-        self._set_patience(self._now())
-        self._fail_after = self._agent.fail_after or math.inf
-        session.advance(self._now(), self._fail_after)
+    def _advanced(self) -> None:
         self._note_holder()
-        if (change := session.take_change(self._now())) is not None:
+        if (change := self._session.take_change(self._now())) is not None:
             self._tell_users(change)
-        ballots = session.ballots(now := self._now())
-        if len(ballots) > 1:
-            self._listing.asked_at = now
-        self._send(ballots)
-        if not self._must_step:  # another step follows if this node's voter has answered already
-            self._after_steps()
 
-    def _after_steps(self) -> None:
-        """Report the state that a run of steps has led to, and wait for the next input."""
-        self._report()
-        if self._state.phase in (Phase.HOLDING, Phase.STANDBY):
-            self._at_rest[self] = None
-        else:
-            self._at_rest.pop(self, None)
-        if not self._must_step:
-            self._routine.begin(self._report_due)
-        self._set_timer()
-        if self.view.is_closed and min(self._state.due, self._report_due) == math.inf:
-            self._listing.close()
-            if self._unsubscribe is not None:
-                self._unsubscribe()
-            self._unsubscribe = None
+    def _renewed(self) -> None:
+        self.granted_until = max(self.granted_until, self._state.expiry)
 
-    def _time_passed(self) -> None:
-        now = self._now()
-        if self._routine.renews_at <= now:
-            self._renew_all(now)
-        elif self._state.surveys_at <= now:
-            self._survey_all(now)
-        else:
-            self._step(is_timed=True)
-
-    def _renew_all(self, now: float) -> None:
-        # An early renewal only prolongs a lease. Half of the pause is enough for all leases with
-        # one term to fall into step, and a short term at most doubles the renewals of a long one.
-        for lease in list(self._at_rest):
-            if lease._routine.renews_at - lease.terms.term / RENEWALS / 2 <= now:
-                lease._session.is_urgent = True
-                lease._step(is_timed=True)
-
-    def _survey_all(self, now: float) -> None:
-        for lease in list(self._at_rest):
-            if lease._state.surveys_at - lease.terms.survey / 2 <= now:
-                lease._state.survey_early()
-                lease._step(is_timed=True)
-
-    def _timed_step_once(self) -> None:
-        """Advance the lease after its timer has fired, by a cheap routine renewal if possible."""
-        now, is_same_term = self._now(), (self._agent.fail_after or math.inf) == self._fail_after
-        self._set_patience(now)
-        if not is_same_term or (ballots := self._routine.ballots(now)) is None:
-            self._step_once()
-            return
-        if len(ballots) > 1:
-            self._listing.asked_at = now
-            (own, ballot), (others, sent) = ballots
-            if replace(ballot, local_role=None) == sent:  # one command is cheaper than two
-                ballots = [(own + others, ballot)]
-        self._set_timer()
-        self._send(ballots)
-
-    def _set_patience(self, now: float) -> None:
-        self._state.set_patience(max(self._lateness.patience(now), self._workload.patience(now)))
-
-    def _send(self, ballots: list[tuple[list[str], Ballot]]) -> None:
-        if ballots and self._unsubscribe is None:
-            self._unsubscribe = self._agent.follow_votes(self._number, self._voted)
-        for voters, ballot in ballots:
-            self._agent.ask_votes(voters, ballot)
+    def _mark_raised(self) -> None:
+        self.mark_heard()  # a plugin may replace this function at any time
 
     def _note_holder(self) -> None:
         if self.terms.quorum:  # a follower has none until it has found its leader
@@ -527,17 +404,3 @@ class Lease:
         except Exception as error:  # noqa: BLE001 - a plugin's function must not end the renewals
             log.error("%s: %s", self._name, error, extra={"details": error})
             self._agent.failed(f"{self._name}: {error}")
-
-    def _report(self) -> None:
-        """Update the lease in `serfctl status` and `serfctl owner`, and plan the next update."""
-        now = self._now()
-        due = self._problems.update(now, self._state)
-        error = "; ".join(why for why, _ in self._errors.values() if why)
-        outage_at = min((at for _, at in self._errors.values()), default=math.inf)
-        listing_due = self._listing.update(
-            now, error=error, outage=self._problems.outage, outage_at=outage_at
-        )
-        self._report_due = min(due, listing_due)
-
-    def _set_timer(self) -> None:
-        self._timer.set_at(min(self._state.due, self._report_due))

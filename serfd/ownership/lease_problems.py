@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from serfd.events import health_in
 from serfd.host.api.plugin_agent import PluginAgent
+from serfd.ownership.circumstances import Circumstances
 from serfd.ownership.protocol.state import LeaseState
 from serfd.ownership.protocol.values import Phase
 from serfd.problem_ids import due_to_any, resource_subject
@@ -55,9 +56,12 @@ def settings_digest(settings: Mapping[str, object]) -> bytes:
 class LeaseProblems:
     """Keeps the problems of one resource up to date, and logs each when it appears."""
 
-    def __init__(self, agent: PluginAgent, name: str, witnesses: Collection[str] = ()) -> None:
+    def __init__(
+        self, agent: PluginAgent, name: str, facts: Circumstances, witnesses: Collection[str]
+    ) -> None:
         self._agent = agent
         self._name = name
+        self._facts = facts
         self._outage = ProblemSlot(agent.report_problem)
         self._settings = ProblemSlot(agent.report_problem)
         self._witness = ProblemSlot(agent.report_problem)
@@ -73,13 +77,6 @@ class LeaseProblems:
         """The candidates at the last moment when there were any."""
         self.outage = ""
         """Why the resource has no holder, once that is a problem."""
-        self.is_drained = False
-        self.leader = ""
-        """The leader of the resource's group, if it follows another one."""
-        self.has_table = True
-        """Whether the resource comes from a table of settings, and not from a plugin's code."""
-        self.is_job = False
-        """Whether the resource is a job, whose holder finishes a run before it hands over."""
 
     def update(self, now: float, state: LeaseState) -> float:
         """Look at the state; return when to do so again even if nothing happens."""
@@ -99,8 +96,8 @@ class LeaseProblems:
         unheard_until = self._unheard_until(now, state)
         self._last_candidates = state.known.view.order or self._last_candidates
         # A follower has no candidate while its leader has no holder, which the leader reports.
-        is_waiting = bool(self.leader) and not state.known.view.order
-        is_unheld = _lacks_holder(state) and not (self.is_job and _is_handing_over(state))
+        is_waiting = bool(self._facts.leader) and not state.known.view.order
+        is_unheld = _lacks_holder(state) and not (self._facts.is_job and _is_handing_over(state))
         if is_waiting or not (is_unheld or self._is_held_by_stranger(state)):
             self._unheld_since, self.outage = math.inf, ""
             self._set(self._outage, None)
@@ -156,7 +153,7 @@ class LeaseProblems:
         """The holder warns if it has just a quorum, unless it warns of a witness already."""
         known, terms = state.known, state.known.terms
         is_judged = state.phase is Phase.HOLDING and 1 < terms.quorum < terms.members
-        if not is_judged or self.leader or len(answering := known.answering) != terms.quorum:
+        if not is_judged or self._facts.leader or len(answering := known.answering) != terms.quorum:
             self._scarce_since = math.inf
             self._set(self._spare, None)
             return math.inf
@@ -179,7 +176,7 @@ class LeaseProblems:
     def _too_many_voters(self, state: LeaseState) -> NodeProblem | None:
         """Return a problem if the quorum is no majority of the voters, the unhealthy included."""
         known, view, quorum = state.known, state.known.view, state.known.terms.quorum
-        if self.leader or not view.population or not state.is_involved():
+        if self._facts.leader or not view.population or not state.is_involved():
             return None
         unwell = [
             known.heard[name].vote
@@ -231,10 +228,10 @@ class LeaseProblems:
             failed = down.intersection(view.voters)
             if max(len(view.voters), state.known.terms.members) - len(failed) < quorum:
                 at_fault = failed
-        elif self.leader and not state.rivals:
-            why = f"it follows {self.leader}, and {view.order[0]} has not started it"
+        elif self._facts.leader and not state.rivals:
+            why = f"it follows {self._facts.leader}, and {view.order[0]} has not started it"
             remedy = f"check that {view.order[0]} has its table, and see serfctl status there"
-        elif not view.order and not self.is_drained:
+        elif not view.order and not self._facts.is_drained:
             why = "no living member has its tags"
             remedy = "check the members' tags, health and maintenance: serfctl members shows them"
             if down.issuperset(self._last_candidates):
@@ -244,7 +241,9 @@ class LeaseProblems:
                     f"only the tag `health` excludes {', '.join(unwell)}: fix the failing checks "
                     "there, or end the maintenance"
                 )
-        elif not state.rivals and (unwilling := _unwilling(state, is_drained=self.is_drained)):
+        elif not state.rivals and (
+            unwilling := _unwilling(state, is_drained=self._facts.is_drained)
+        ):
             why = f"no candidate takes it; drained or stopping: {', '.join(unwilling)}"
             remedy = "end the maintenance of one of them: serfctl maint -disable"
         elif state.rivals and state.known.terms.awaits_restart:
@@ -280,7 +279,7 @@ class LeaseProblems:
             elif heard.vote.role is Role.STRANGER and is_sure and name in known.view.order:
                 # Its vote does not tell a plugin that fails to start from one that is missing.
                 failed_start = f"see whether serfctl status on {name} shows a failed start"
-                if self.has_table:
+                if self._facts.has_table:
                     why = "has its tags, but lacks its table or has other `tags` in it"
                     remedy = f"{failed_start}; if not, {remedy}"
                 else:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from serfd.agent.resources.reports import HELD, RELEASED, RELEASING, TAKING, Report
 from serfd.agent.resources.resources import Order
 from serfd.host.api.plugin_agent import PluginAgent
+from serfd.ownership.circumstances import Circumstances
 from serfd.ownership.protocol.session import Session
 from serfd.ownership.protocol.values import Phase, View, Work
 from serfd.problems import printable
@@ -14,23 +15,20 @@ from serfd.problems import printable
 class LeaseReport:
     """Reports only what has changed."""
 
-    def __init__(self, agent: PluginAgent, name: str, key: bytes, session: Session) -> None:
+    def __init__(
+        self, agent: PluginAgent, name: str, key: bytes, session: Session, facts: Circumstances
+    ) -> None:
         self._plugin, self._name, self._key = agent.plugin, name, key
         self._resources = agent.resources
         self._session, self._state, self._overrides = session, session.state, session.overrides
         self._known = session.state.known
-        self.leader = ""
-        """The leader of the resource's group, if it follows another one."""
+        self._facts = facts
         self._number = 0
         self._unsubscribe: Callable[[], None] | None = None
         self._last: Report | None = None
         self._holder = ""
         self._since: float | None = None
         self._has_known_holder = False
-        self.asked_at = -math.inf
-        """When the other voters were last sent a ballot."""
-        self.excluded = ""
-        """Why membership does not make this node a candidate."""
 
     def open(self, number: int, ordered: Callable[[Order], None]) -> None:
         """Subscribe to the operator's orders for a session, beginning with the one that stands."""
@@ -74,7 +72,7 @@ class LeaseReport:
             is_moved=is_moved,
             returns_to=first if returns else "",
             kept_because=self._why_kept() if now >= kept_at else "",
-            leader=self.leader,
+            leader=self._facts.leader,
             minds_maintenance=members.minds_maintenance,
             is_last_resort=self._is_last_resort(members),
             is_taken_out=known.view.is_taken_out,
@@ -102,19 +100,19 @@ class LeaseReport:
     def _answering(self) -> tuple[str, ...]:
         """Return the voters that have answered the last ballots, however rare those are."""
         heard, voters = self._known.heard, self._known.view.voters
-        recent = self.asked_at - self._known.terms.term / 2
+        recent = self._facts.asked_at - self._known.terms.term / 2
         return tuple(name for name in voters if name in heard and heard[name].asked_at >= recent)
 
     def _hindrance(self, members: View) -> str:
         older, me = self._state.older, self._known.name
-        if self.leader:
-            return f"it is in the group of {self.leader}: move that"
+        if self._facts.leader:
+            return f"it is in the group of {self._facts.leader}: move that"
         if self._overrides.is_drained:
             return f"{me} is drained: end its maintenance"
         if members.is_closed:
             return f"its plugin on {me} is stopping"
-        if self.excluded:
-            return f"{me} {self.excluded}"
+        if self._facts.excluded:
+            return f"{me} {self._facts.excluded}"
         if me in members.unfit:
             why = (
                 "its interface is down, a check that it requires fails, its start has failed, "

@@ -5,7 +5,7 @@ from heapq import heappop
 import pytest
 from msgspec.structs import replace
 
-from serfd.ownership.lease import Lease
+from serfd.ownership.lease_driver import LeaseDriver
 from serfd.ownership.routine import Routine
 from serfd.sim.agenda import Agenda
 from tests.ownership.many_leases import Keys, with_keys
@@ -27,8 +27,10 @@ def test_ten_leases_need_hardly_more_packets_than_one(serf_cluster, seconds):
 def test_renewals_that_change_nothing_take_no_full_step(serf_cluster, monkeypatch):
     plugins, steps = with_keys(cluster := serf_cluster(3), 1), []
     cluster.run(10)  # The members have settled.
-    step = Lease._step_once
-    monkeypatch.setattr(Lease, "_step_once", lambda lease: (steps.append(lease), step(lease)))
+    step = LeaseDriver._step_once
+    monkeypatch.setattr(
+        LeaseDriver, "_step_once", lambda driver: (steps.append(driver), step(driver))
+    )
     cluster.run(30)
     assert [plugin.leases["0"].holder for plugin in plugins] == ["n1"] * 3
     assert len(steps) == 2 * 3  # of 180: one on each member in 15 s
@@ -39,18 +41,18 @@ def test_a_standby_whose_holder_seems_to_expire_sooner_only_moves_its_timer(
 ):
     """On a real clock it seems so whenever a vote is delivered faster than the one before."""
     lease, steps = with_keys(serf_cluster(3), 1)[1].leases["0"], []
-    monkeypatch.setattr(Lease, "_step_once", lambda lease: steps.append(lease))
+    monkeypatch.setattr(LeaseDriver, "_step_once", lambda driver: steps.append(driver))
     own = lease._known.own
-    lease._voted(replace(own, local=replace(own.local, remaining=0.5)))
+    lease._driver._voted(replace(own, local=replace(own.local, remaining=0.5)))
     assert steps == []
-    assert lease._timer.due == pytest.approx(lease._now() + 0.5, abs=1e-3)
+    assert lease._driver._timer.due == pytest.approx(lease._now() + 0.5, abs=1e-3)
 
 
 def test_a_vote_that_only_names_other_rivals_takes_a_full_step(serf_cluster, monkeypatch):
     lease, steps = with_keys(serf_cluster(3), 1)[1].leases["0"], []
-    monkeypatch.setattr(Lease, "_step_once", lambda lease: steps.append(lease))
-    lease._voted(replace(lease._known.own, rivals=("n3", "n1")))
-    assert steps == [lease]
+    monkeypatch.setattr(LeaseDriver, "_step_once", lambda driver: steps.append(driver))
+    lease._driver._voted(replace(lease._known.own, rivals=("n3", "n1")))
+    assert steps == [lease._driver]
 
 
 def test_ballots_are_repeated_less_often_while_votes_are_late_but_not_while_they_are_lost(
@@ -72,10 +74,12 @@ def test_ballots_are_repeated_less_often_while_votes_are_late_but_not_while_they
 
 def test_late_votes_do_not_make_renewals_take_full_steps(serf_cluster, monkeypatch):
     plugins, steps = with_keys(cluster := serf_cluster(3), 1), []
-    step = Lease._step_once
+    step = LeaseDriver._step_once
     with cluster.simulation.slow("n1", 0.2):
         cluster.run(10)
-        monkeypatch.setattr(Lease, "_step_once", lambda lease: (steps.append(lease), step(lease)))
+        monkeypatch.setattr(
+            LeaseDriver, "_step_once", lambda driver: (steps.append(driver), step(driver))
+        )
         cluster.run(30)
     assert plugins[0].leases["0"].is_held
     assert len(steps) <= 12
@@ -102,12 +106,12 @@ def test_a_holder_that_expects_to_be_asked_renews_often_again_once_votes_are_in_
 
 def starve(cluster, monkeypatch, seconds):
     """Let each full step take so long on a core that all nodes share. Return the list of steps."""
-    steps, step = [], Lease._step_once
+    steps, step = [], LeaseDriver._step_once
 
-    def slow_step(lease):
-        steps.append(lease)
+    def slow_step(driver):
+        steps.append(driver)
         cluster.simulation._agenda.now += seconds
-        step(lease)
+        step(driver)
 
     def run_late(agenda, end):
         while agenda._queue and max(agenda._queue[0][0], agenda.now) <= end:
@@ -116,7 +120,7 @@ def starve(cluster, monkeypatch, seconds):
             function(*args)
         agenda.now = max(agenda.now, end)
 
-    monkeypatch.setattr(Lease, "_step_once", slow_step)
+    monkeypatch.setattr(LeaseDriver, "_step_once", slow_step)
     monkeypatch.setattr(Agenda, "run_to", run_late)
     return steps
 

@@ -70,6 +70,10 @@ class OlderReleases:
             self.unleased = Unleased(member, since, answered_at)
         self._is_unleased = bool(member)
 
+    def set_unleased(self, period: Unleased | None) -> None:
+        """Replace `unleased`, as a job does when it has dealt with that period."""
+        self.unleased = period
+
     def release_of(self, name: str) -> Release | None:
         """Return the release that a voter runs; None if it has never answered."""
         heard = self._known.heard.get(name)

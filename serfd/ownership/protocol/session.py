@@ -1,8 +1,8 @@
 """`Session`: one plugin's lease on one resource, from the plugin's start to its stop.
 
 It turns what the lease's users, membership, the operator and the voters say into inputs of
-`LeaseState`, and decides when the users are told of a change. `Lease` runs it on an agent, and
-`tests/lease_search` on the machines of the search.
+`LeaseState`, and decides when the users are told of a change. `LeaseDriver` runs it on an agent,
+and `tests/lease_search` on the machines of the search.
 """
 
 import math
@@ -11,6 +11,7 @@ from enum import Enum, auto
 
 from msgspec.structs import replace
 
+from serfd.ownership.protocol.grants import MARGIN
 from serfd.ownership.protocol.overrides import Overrides
 from serfd.ownership.protocol.state import LeaseState
 from serfd.ownership.protocol.values import Phase, Terms, View, Work
@@ -103,6 +104,32 @@ class Session:
             return False
         self._doubted_at, self.is_urgent = since, True
         return True
+
+    def ask_now(self) -> None:
+        """Send a ballot in the next step, even if none is due."""
+        self.is_urgent = True
+
+    def await_restart(self, now: float) -> None:
+        """Let the request stand for `Terms.restart_wait` seconds, while this daemon restarts."""
+        self.state.restarts_until = now + self.state.known.terms.restart_wait
+
+    def follow(self) -> None:
+        """Ignore moves and drains from now on: they apply to the leader of the resource's group."""
+        self.overrides.has_leader = True
+
+    def adopt_terms(self, leader: "Session", allowance: float) -> None:
+        """Copy the leader's quorum, term and witnesses, but allow `allowance` seconds to stop."""
+        own = self.state.known.terms
+        self.term = leader.term
+        self.witnesses = leader.witnesses
+        self.state.known.terms = leader.state.known.terms._replace(
+            allowance=allowance,
+            memory=MARGIN * self.term + allowance,
+            start_max=own.start_max,
+            digest=own.digest,
+            restart_wait=0.0,
+            linger=own.linger,
+        )
 
     def set_members(self, now: float, view: View) -> None:
         """Take over what membership says."""

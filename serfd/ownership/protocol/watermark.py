@@ -47,6 +47,10 @@ class Watermark:
         rejected, self._rejected = self._rejected, None
         return replace(ballot, mark=rejected[0], mark_since=rejected[1]) if rejected else ballot
 
+    def announce(self, mark: int) -> None:
+        """Let the next ballot say that the work up to `mark` is about to begin."""
+        self.announced = mark
+
     def withdraw_announcement(self) -> None:
         """Let the next ballot say so if the announced work has not begun."""
         if self.announced > self.mark:
