@@ -65,6 +65,6 @@ def _resources_of(plugin: LoadedPlugin, config: Config) -> Iterator[_Resource]:
 
 def _is_resource(table: object) -> bool:
     # Imported late, because a configuration without resources needs none of their code.
-    from serfd.ownership.owned_resource import ResourceSettings
+    from serfd.ownership.settings import ResourceSettings
 
     return isinstance(table, ResourceSettings)

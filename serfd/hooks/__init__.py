@@ -105,13 +105,16 @@ if TYPE_CHECKING:
     from serfd.http.unix_client import StreamedResponse, UnixHttp
     from serfd.net.ports import OpenPort
     from serfd.ownership.backlog import Backlog
-    from serfd.ownership.holder import Holder, HolderError, OwnedSettings, OwnedThings, run_command
+    from serfd.ownership.commands import HolderError, run_command
+    from serfd.ownership.holder import Holder
     from serfd.ownership.in_step import InStep, keep_in_step
     from serfd.ownership.lease import Lease
-    from serfd.ownership.owned_resource import OwnedResource, ResourceSettings
+    from serfd.ownership.owned_resource import OwnedResource
+    from serfd.ownership.owned_things import OwnedThings
     from serfd.ownership.owners import Owners
     from serfd.ownership.rendezvous import Rendezvous
     from serfd.ownership.rules import quorum_size
+    from serfd.ownership.settings import OwnedSettings, ResourceSettings
     from serfd.toolkit.backends import Backend, Backends
     from serfd.toolkit.long_topic import LongTopic
     from serfd.toolkit.prometheus_targets import prometheus_group, prometheus_instances
@@ -294,8 +297,11 @@ _HOMES = {
     "ownership.rendezvous": "Rendezvous",
     "ownership.owners": "Owners",
     "ownership.rules": "quorum_size",
-    "ownership.owned_resource": "OwnedResource ResourceSettings",
-    "ownership.holder": "OwnedSettings OwnedThings Holder HolderError run_command",
+    "ownership.owned_resource": "OwnedResource",
+    "ownership.owned_things": "OwnedThings",
+    "ownership.settings": "OwnedSettings ResourceSettings",
+    "ownership.holder": "Holder",
+    "ownership.commands": "HolderError run_command",
     "toolkit.run_queues": "RunQueues QueuedRun RunLimits",
 }
 

@@ -6,119 +6,33 @@ which step is next.
 """
 
 import math
-import re
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable
 from hashlib import sha256
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any
 
-from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred
 
-from serfd.agent.view.selection import Selection
-from serfd.arguments import checked, checks_arguments
-from serfd.config.durations import Seconds
+from serfd.arguments import checked
 from serfd.config.redaction import redacted
 from serfd.errors import ConfigError
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
+from serfd.ownership.commands import HolderError, command_output
 from serfd.ownership.lease import Lease
 from serfd.ownership.lease_problems import GRACE, subject_of
-from serfd.ownership.owners import Owners
 from serfd.ownership.protocol.holder_state import HolderState
 from serfd.ownership.protocol.values import ALLOWANCE, TERM
-from serfd.ownership.rules import check_lease, check_voters
 from serfd.problems import NodeProblem, ProblemSlot
-from serfd.subprocesses.command import Command, argv_of
-from serfd.subprocesses.process import KILL_AFTER, last_lines
-from serfd.toolkit.common_settings import common_settings
+from serfd.subprocesses.command import Command
+from serfd.subprocesses.process import KILL_AFTER
 
 RETRY_MAX = 60.0
 """The longest pause between two attempts to take or release a resource, in seconds."""
 TIMEOUT = 30.0
 """The default for the seconds that a resource's `gained` or `lost` program may run."""
-OUTPUT_MAX = 2048
-"""How many bytes from the end of a failed command's stdout, and of its stderr, are logged."""
-SHOWN_MAX = 100
-"""The most characters of a failed command that the log shows."""
 LOOK_INTERVAL = 0.1
 """Seconds between two checks whether a program that an earlier daemon left running has ended."""
-
-
-class OwnedSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The settings of a resource that belongs to one member, common to all plugins."""
-
-    gained: Command = ()
-    """A program to run when this node becomes the holder, and again until it succeeds."""
-
-    lost: Command = ()
-    """A program to run when this node is no longer the holder, and again until it succeeds."""
-
-    timeout: Seconds = Seconds(TIMEOUT)
-    """How long `gained` or `lost` may run. While `lost` fails, the next holder waits this long."""
-
-    tags: dict[str, str] = {}
-    """Only members with these tags may hold the resource; each value is a regular expression that
-    must match whole."""
-
-    settle: Seconds = Seconds(10.0)
-    """How long a member must have been in the cluster before it may replace the holder."""
-
-    quorum: int | str = 0
-    """The votes that a member needs to hold the resource: a number, or `"majority of 5"`."""
-
-    prefer: tuple[str, ...] = ()
-    """The names of members that hold the resource whenever they are present, best one first."""
-
-    sticky: bool = False
-    """Whether the resource stays with its holder when a better-placed member returns."""
-
-    lease: Seconds = Seconds(TERM)
-    """With `quorum`: how long the holder keeps the resource when no quorum answers it."""
-
-    allowance: Seconds = Seconds(ALLOWANCE)
-    """With `quorum`: how long the next holder waits after the old holder's `lease` has expired, so
-    that the old one can stop the resource."""
-
-    witnesses: tuple[str, ...] = ()
-    """The names of members that vote for `quorum` but never hold the resource. They need no
-    settings."""
-
-    alone_after: Seconds = Seconds(0.0)
-    """Without `quorum`: a node that meets no member for this long after its start takes the
-    resource alone."""
-
-    def __post_init__(self) -> None:
-        """Check the values that types cannot describe."""
-        if self.timeout <= 0:
-            raise ValueError("timeout must be longer than 0")
-        if self.settle < 0:
-            raise ValueError("settle must not be negative")
-        common = _common(self)
-        check_voters(self.quorum, common.witnesses, common.alone_after, self.prefer)
-        check_lease(common.lease, common.allowance)
-        Selection(tags=self.tags)
-
-    def owners(self, agent: PluginAgent) -> Owners:
-        """Return a new `Owners`, which elects the resource's owner by these settings."""
-        common = _common(self)
-        agent.registry.note_resource()
-        return Owners(
-            agent, tags=self.tags, settle=self.settle, quorum=self.quorum, prefer=self.prefer,
-            sticky=self.sticky, lease=common.lease, allowance=common.allowance,
-            witnesses=common.witnesses, alone_after=common.alone_after,
-        )  # fmt: skip
-
-
-def _common(settings: OwnedSettings) -> OwnedSettings:
-    """Return the settings, with the default for each field that a subclass has redefined."""
-    if type(settings) is OwnedSettings:
-        return settings
-    return common_settings(settings, OwnedSettings(), shared=())
-
-
-class HolderError(Exception):
-    """A resource cannot be taken or released now; the message, which is logged, says why."""
 
 
 class Holder:
@@ -230,7 +144,7 @@ class Holder:
     def gone(self) -> None:
         """Report that the resource has vanished from this node; it is taken again if wanted."""
         if self.is_held:
-            self._state.is_held = False
+            self._state.note_gone()
             self._changed()
             self._start()
 
@@ -264,7 +178,7 @@ class Holder:
 
     def _abandon(self) -> None:
         if self._state.is_busy:
-            self._state.is_abandoned = True
+            self._state.abandon()
             self._use_lease()
 
     def _has_work(self) -> bool:
@@ -273,7 +187,7 @@ class Holder:
     def _start(self) -> None:
         self._retry_timer.cancel()
         if not self._state.is_busy and self._has_work():
-            self._state.is_busy = True
+            self._state.begin_work()
             # Not in a hook: a step may take longer than a hook may, and must not be cut off.
             _ = self._agent.as_task(self._work()).addBoth(self._done)
 
@@ -413,105 +327,3 @@ def _pid_file(agent: PluginAgent, name: str) -> str:
         return str(agent.state_dir / f"holder-{digest}.pid")
     except ConfigError:
         return ""
-
-
-class OwnedThing(Protocol):
-    """What `OwnedThings` needs of each resource."""
-
-    owners: Owners
-
-    @property
-    def settings(self) -> OwnedSettings:
-        """The resource's settings, which a reload compares with the new ones."""
-
-    async def settled(self) -> None:
-        """Wait until the resource is neither being taken nor being released."""
-
-
-T = TypeVar("T", bound=OwnedThing)
-S = TypeVar("S", bound=OwnedSettings)
-
-
-@checks_arguments
-class OwnedThings(dict[str, T], Generic[S, T]):
-    """All resources of a plugin, by name."""
-
-    @checked
-    def __init__(self, make: Callable[[str, S], T], settings: Mapping[str, S]) -> None:
-        """Create each resource with `make(name, settings)`; it then starts and stops itself."""
-        super().__init__({name: make(name, each) for name, each in settings.items()})
-        self._make = make
-
-    def first_tags(self) -> Mapping[str, str]:
-        """Return tags that name the resources this node cannot serve yet; for hook `first_tags`."""
-        tags: dict[str, str] = {}
-        for thing in self.values():
-            tags |= thing.owners.first_tags(besides=tags)
-        return tags
-
-    async def release(self) -> None:
-        """Release all of the plugin's resources; for the hooks `leaving` and `stop`."""
-        await _release(list(self.values()))
-
-    async def reload(self, settings: Mapping[str, S]) -> None:
-        """Release the resources whose settings have changed, and take them with the new ones."""
-        old = {name: each for name, each in self.items() if settings.get(name) != each.settings}
-        reserved = {name: each.owners.reserve() for name, each in old.items() if name in settings}
-        try:
-            await _release(list(old.values()))
-        finally:  # even if a program takes longer than the hook may
-            for name, each in old.items():
-                each.owners.close()
-                del self[name]
-            for name in settings.keys() - self.keys():
-                self[name] = self._make(name, settings[name])
-            for name, end in reserved.items():
-                end(self[name].owners)
-
-
-async def _release(things: Sequence[OwnedThing]) -> None:
-    for thing in things:
-        await thing.owners.release()
-    try:
-        for thing in things:
-            await thing.settled()
-    except CancelledError:
-        for thing in things:
-            thing.owners.abandon()
-        raise
-
-
-async def run_command(agent: PluginAgent, name: str, command: Command, timeout: float) -> None:
-    """Run a command for a resource, if there is one.
-
-    If it fails, log the end of its output and raise HolderError.
-    """
-    if command:
-        await command_output(agent, name, command, timeout)
-
-
-async def command_output(
-    agent: PluginAgent, name: str, command: Command, timeout: float, *, pid_file: str = ""
-) -> bytes:
-    """Run a resource's command like `run_command`, and return the end of its stdout."""
-    argv = argv_of(command)
-    shown = _without_arguments(command)
-    shown = shown if len(shown) <= SHOWN_MAX else f"{shown[:SHOWN_MAX]}..."
-    try:
-        result = await agent.run(argv, timeout=timeout, output_max=OUTPUT_MAX, pid_file=pid_file)
-    except OSError as error:
-        raise HolderError(f"{shown}: {error.strerror}") from None
-    if result.status == 0 and not result.timed_out:
-        return result.stdout
-    for line in last_lines(result.stdout + result.stderr):
-        agent.logger.error("%s: %s", name, line)
-    how = f"not finished after {timeout:g} s" if result.timed_out else result.status_text
-    raise HolderError(f"{shown}: {how}")
-
-
-def _without_arguments(command: Command) -> str:
-    """Return a command as errors name it: without its arguments, which may hold a secret."""
-    words = command.split() if isinstance(command, str) else command
-    if isinstance(command, str) and not re.match(r"\s*[\w./-]+(\s|$)", command):
-        return "its shell command"
-    return f"{words[0]} ..." if len(words) > 1 else words[0]

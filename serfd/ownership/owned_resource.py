@@ -19,95 +19,20 @@ from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
 from serfd.ownership.fitness import Fitness
 from serfd.ownership.groups import Groups, NoLeaderError
-from serfd.ownership.holder import LOOK_INTERVAL, RETRY_MAX, Holder, OwnedSettings
+from serfd.ownership.holder import LOOK_INTERVAL, RETRY_MAX, Holder
 from serfd.ownership.lease_problems import subject_of
 from serfd.ownership.protocol.values import STEPS, View
 from serfd.ownership.restarts import RestartWait
 from serfd.ownership.scores import Scores
+from serfd.ownership.settings import ResourceSettings, common_resource_settings
 from serfd.ownership.splits import Splits
 from serfd.ownership.supervision import Supervision
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.subprocesses.command import Command
-from serfd.toolkit.common_settings import common_settings
 
 LEADER_GRACE = 1.0
 """Seconds for which the resource named in `follows` may be missing, as during a start or reload,
 before that is reported as a problem."""
-RESTART_WAIT_MAX = 3600.0
-"""The highest allowed value of the setting `wait_for_restart`, in seconds."""
-
-_OWN_KEYS = ("gained", "lost", "timeout", "follows", "repeat_gained")
-"""The settings that a resource with `follows` may set itself; it takes all others from the leader
-of its group."""
-_YIELDING_KEYS = ("requires", "give_up_after", "wait_for_restart", "assume_restart")
-"""The settings that a plugin's subclass of `ResourceSettings` may redefine with a meaning of its
-own. serfd then uses their defaults."""
-
-
-class ResourceSettings(OwnedSettings, frozen=True, kw_only=True):
-    """The settings of an `OwnedResource`."""
-
-    requires: tuple[str, ...] = ()
-    """Names of checks or services. If one fails, the resource moves to a candidate on which all
-    pass."""
-
-    give_up_after: Seconds = Seconds(0.0)
-    """The resource moves to another candidate if starting it has failed for this long; 0: never."""
-
-    wait_for_restart: Seconds = Seconds(0.0)
-    """How long other members leave the resource to a holder whose serfd has stopped in good
-    order."""
-
-    assume_restart: bool = False
-    """Whether `wait_for_restart` also holds for members that were stopped when the holder went
-    down."""
-
-    follows: str = ""
-    """The name of another resource. This one runs on the same member, starts after it and stops
-    before it."""
-
-    rank: Command = ()
-    """A program that prints a number. At a failover, the candidate with the highest takes over."""
-
-    rank_timeout: Seconds = Seconds(2.0)
-    """How long `rank` may run. A candidate on which it takes longer comes last."""
-
-    repeat_gained: bool = False
-    """Without `quorum`: whether the remaining holder runs `gained` again when a partition heals."""
-
-    def __post_init__(self) -> None:
-        """Check the values that types cannot describe."""
-        super().__post_init__()
-        if self.rank_timeout <= 0:
-            raise ValueError("rank_timeout must be longer than 0")
-        if self.repeat_gained and not self.gained:
-            raise ValueError("repeat_gained is set, but gained is missing")
-        if self.repeat_gained and self.quorum:
-            raise ValueError("repeat_gained cannot be set together with quorum")
-        common = _common(self)
-        if not all(common.requires):
-            raise ValueError("requires has an empty name, expected those of checks or services")
-        if common.give_up_after < 0:
-            raise ValueError("give_up_after must not be negative")
-        if not 0 <= (wait := common.wait_for_restart) <= RESTART_WAIT_MAX:
-            raise ValueError(
-                f"wait_for_restart is {wait:g} s, expected 0 to {RESTART_WAIT_MAX:g} seconds"
-            )
-        if common.assume_restart and not (wait or self.follows):
-            raise ValueError("assume_restart is set, but wait_for_restart is missing")
-        for key in ResourceSettings.__struct_fields__ if self.follows else ():
-            if key not in _OWN_KEYS and getattr(common, key) != getattr(ResourceSettings(), key):
-                raise ValueError(
-                    f"{key} cannot be set together with follows: the group has that of its leader"
-                )
-
-
-def _common(settings: ResourceSettings) -> ResourceSettings:
-    """Return the settings, with the default for each field that a subclass has redefined."""
-    if type(settings) is ResourceSettings:
-        return settings
-    shared = set(ResourceSettings.__struct_fields__).difference(_YIELDING_KEYS)
-    return common_settings(settings, ResourceSettings(), shared)
 
 
 @checks_arguments
@@ -142,7 +67,8 @@ class OwnedResource:
         """
         self._agent, self._settings, self._changed = agent, settings, changed
         self.plugin, self.name, self.follows = agent.plugin, name, settings.follows
-        self._stop_time, common = stop_time + linger, _common(settings)
+        self._stop_time = stop_time + linger
+        common = common_resource_settings(settings)
         if not settings.follows:
             allowance = Seconds(self._stop_time + (settings.allowance if needs_allowance else 0.0))
             # With `rank`, a member that returns must not get the resource by its place alone.

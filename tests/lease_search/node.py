@@ -372,7 +372,7 @@ class Node:
     def _start(self):
         self.retry_left = 0
         if not self.holder.is_busy and self.holder.needs_step:
-            self.holder.is_busy = True
+            self.holder.begin_work()
             self._work()
 
     def _work(self):

@@ -5,7 +5,8 @@ from typing import Any
 import pytest
 from twisted.internet.defer import Deferred
 
-from serfd.ownership.holder import RETRY_MAX, Holder, HolderError, OwnedSettings, OwnedThings
+from serfd.hooks import HolderError, OwnedSettings, OwnedThings
+from serfd.ownership.holder import RETRY_MAX, Holder
 from serfd.ownership.owners import Owners
 from tests.plugins.agents import agent_in
 

@@ -1,7 +1,17 @@
-"""`HolderState`: which step a `Holder` takes next, and what it tells the lease meanwhile.
+"""`HolderState`: whether a `Holder` must start or stop its resource, and what may be running.
 
-Exclusion rests on the second: the lease keeps its request while `is_running` or `stuck_for` says
-so, and asks for the time of a start while `is_starting` does.
+The *goal* is to have the resource or to be rid of it. A *step* is one attempt to reach the goal: it
+takes the resource, as by running `gained`, or releases it. A new goal never interrupts a step.
+After `want` has set the goal, the holder calls:
+
+    begin_work                           if `needs_step`, unless it `is_busy` already
+        begin_step                       again and again while `needs_step`
+        step_succeeded or step_failed
+    rest                                 at the goal, or for the pause after a failure
+
+A node must keep the lease for as long as the resource may be running on it; otherwise another node
+could start a second copy (leases.md §4, Exclusion). So the holder keeps passing three answers to
+its lease: `is_running`, `is_starting` and `stuck_for`. They are what the next holder waits for.
 """
 
 from serfd.limits import Backoff
@@ -11,32 +21,43 @@ RETRY_MIN = 1.0
 
 
 class HolderState:
-    """A *step* takes or releases the resource. Steps follow each other while `is_busy`."""
+    """The goal and the progress of one `Holder`. Only its own methods change its attributes."""
 
     def __init__(self, *, timeout: float, retry_max: float) -> None:
         """`timeout`: the seconds for which a resource counts as running while its release fails."""
         self._timeout = timeout
         self._backoff = Backoff(first=RETRY_MIN, longest=retry_max)
+
+        # What is wanted?
         self.is_wanted = False
-        self.is_held: bool | None = None
-        """Whether this node has the resource; None before the first step, and during one."""
+        """The goal: whether this node should have the resource."""
+
+        # What is in progress?
         self.is_busy = False
+        """Whether the holder is in a step, or waits for a program that an earlier daemon left."""
         self.is_taking = False
         """Whether the step in progress takes the resource."""
+        self.is_abandoned = False
+        """Whether a hook has given up waiting for the step in progress, which may outlast serfd."""
+
+        # What may be running?
+        self.is_held: bool | None = None
+        """Whether this node has the resource. It is None, for unknown, at first and from the
+        beginning of a step until a step succeeds."""
         self.was_taken = False
         """Whether a step may have taken the resource since it was last released."""
+        self._stop_by: float | None = None
+        """Until when the resource counts as running, once its release has begun."""
+
+        # How did earlier steps end?
         self.has_acted = False
         """Whether any step has succeeded."""
         self.error = ""
         """Why the last step failed; empty after a success."""
         self.has_failed_start = False
         """Whether `error` is that of a step which takes the resource."""
-        self.is_abandoned = False
-        """Whether a hook has given up waiting for the step in progress, which may outlast serfd."""
         self._failures = 0
-        """How often the current step has failed."""
-        self._stop_by: float | None = None
-        """Until when the resource counts as running, once its release has begun."""
+        """How many steps in a row have failed to reach the present goal."""
 
     # What the lease is told.
 
@@ -44,8 +65,12 @@ class HolderState:
     def is_running(self) -> bool:
         """Whether this node has the resource, or a step is in progress.
 
-        The repetitions of a release that has failed count only as `stuck_for` says. If `lost` hangs
-        for two parts of a group, one of them would nearly always be in progress.
+        The lease is not given back meanwhile. n1 hands a database over to n2, and needs 20 s to
+        stop it. n1 renews its request for those 20 s, so n2 waits (leases.md §3, "stopping").
+
+        Once a release has failed, its further attempts do not count here, and only `stuck_for`
+        keeps the lease. If `lost` hung for two resources of a group on n1, one attempt would nearly
+        always be in progress, and n2 would wait for ever.
         """
         if self._failures and not self.is_wanted:
             return False
@@ -53,11 +78,20 @@ class HolderState:
 
     @property
     def is_starting(self) -> bool:
-        """Whether the resource is being taken, or is about to be."""
+        """Whether the resource is being taken, or is about to be.
+
+        The voters then keep this node's request for longer. n1 is cut off during a slow `gained`,
+        and can run `lost` only after it. n2 must wait for both programs (leases.md §2).
+        """
         return self.is_taking or (self.is_wanted and not self.is_held)
 
     def stuck_for(self, now: float) -> float:
-        """Return for how long the resource counts as running after a failed or abandoned stop."""
+        """Return for how many more seconds a failed or abandoned release counts as running.
+
+        `lost` fails on n1, or serfd ends before `lost` does, so the database may still be up. The
+        voters keep the request of n1 until `timeout` after its first attempt to release, even if
+        its daemon is gone. Only then may n2 start (leases.md §4, Exclusion).
+        """
         if not (self.error or self.is_abandoned) or self._stop_by is None:
             return 0.0
         return max(0.0, self._stop_by - now)
@@ -76,8 +110,24 @@ class HolderState:
         self.is_wanted, self._failures = is_wanted, 0
         return True
 
+    def note_gone(self) -> None:
+        """Record that the held resource has vanished from this node without a release."""
+        self.is_held = False
+
+    def begin_work(self) -> None:
+        """Record that the holder is busy from now until `rest`."""
+        self.is_busy = True
+
+    def abandon(self) -> None:
+        """Record that serfd may end before the step in progress does; see `stuck_for`."""
+        self.is_abandoned = True
+
     def begin_step(self, now: float, *, is_repetition: bool = False) -> None:
-        """Begin a step towards the goal. During a repetition, the resource stays held."""
+        """Begin a step towards the goal.
+
+        A *repetition* starts a resource again that is held already, and that counts as held
+        meanwhile; for example, because its `check` keeps failing.
+        """
         self.is_taking = self.is_wanted
         if self.is_taking:
             self.was_taken, self._stop_by = True, None
@@ -94,7 +144,7 @@ class HolderState:
         self.error, self._failures, self._stop_by = "", 0, None
 
     def step_failed(self, error: str) -> float:
-        """Record a failure, and return the pause before the step is repeated."""
+        """Record a failure, and return the seconds to wait before the next attempt."""
         pause = self._backoff.pause(self._failures + 1)
         self.error, self.has_failed_start = error, self.is_taking
         self._failures = self._failures + 1 if self.is_step_wanted else 0

@@ -1,0 +1,76 @@
+"""`OwnedThings`: all resources of one plugin, which it releases and reloads together."""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Generic, Protocol, TypeVar
+
+from twisted.internet.defer import CancelledError
+
+from serfd.arguments import checked, checks_arguments
+from serfd.ownership.owners import Owners
+from serfd.ownership.settings import OwnedSettings
+
+
+class OwnedThing(Protocol):
+    """What `OwnedThings` needs of each resource."""
+
+    owners: Owners
+
+    @property
+    def settings(self) -> OwnedSettings:
+        """The resource's settings, which a reload compares with the new ones."""
+
+    async def settled(self) -> None:
+        """Wait until the resource is neither being taken nor being released."""
+
+
+T = TypeVar("T", bound=OwnedThing)
+S = TypeVar("S", bound=OwnedSettings)
+
+
+@checks_arguments
+class OwnedThings(dict[str, T], Generic[S, T]):
+    """All resources of a plugin, by name."""
+
+    @checked
+    def __init__(self, make: Callable[[str, S], T], settings: Mapping[str, S]) -> None:
+        """Create each resource with `make(name, settings)`; it then starts and stops itself."""
+        super().__init__({name: make(name, each) for name, each in settings.items()})
+        self._make = make
+
+    def first_tags(self) -> Mapping[str, str]:
+        """Return tags that name the resources this node cannot serve yet; for hook `first_tags`."""
+        tags: dict[str, str] = {}
+        for thing in self.values():
+            tags |= thing.owners.first_tags(besides=tags)
+        return tags
+
+    async def release(self) -> None:
+        """Release all of the plugin's resources; for the hooks `leaving` and `stop`."""
+        await _release(list(self.values()))
+
+    async def reload(self, settings: Mapping[str, S]) -> None:
+        """Release the resources whose settings have changed, and take them with the new ones."""
+        old = {name: each for name, each in self.items() if settings.get(name) != each.settings}
+        reserved = {name: each.owners.reserve() for name, each in old.items() if name in settings}
+        try:
+            await _release(list(old.values()))
+        finally:  # even if a program takes longer than the hook may
+            for name, each in old.items():
+                each.owners.close()
+                del self[name]
+            for name in settings.keys() - self.keys():
+                self[name] = self._make(name, settings[name])
+            for name, end in reserved.items():
+                end(self[name].owners)
+
+
+async def _release(things: Sequence[OwnedThing]) -> None:
+    for thing in things:
+        await thing.owners.release()
+    try:
+        for thing in things:
+            await thing.settled()
+    except CancelledError:
+        for thing in things:
+            thing.owners.abandon()
+        raise
