@@ -5,7 +5,7 @@ from serfd.agent.outages import rules
 from serfd.agent.resources import downtime
 from serfd.agent.view import may_act
 from serfd.gossip.heartbeats import recap
-from serfd.ownership import scores
+from serfd.ownership.resources import scores
 from serfd.rpc import auth_throttle, connection
 
 

@@ -6,7 +6,7 @@ from msgspec import Struct, structs
 
 from serfd.config.settings import Config
 from serfd.host.loader import LoadedPlugin, prepare_all
-from serfd.ownership.groups import Groups, NoLeaderError
+from serfd.ownership.resources.groups import Groups, NoLeaderError
 
 
 class _Resource(Struct):
@@ -65,6 +65,6 @@ def _resources_of(plugin: LoadedPlugin, config: Config) -> Iterator[_Resource]:
 
 def _is_resource(table: object) -> bool:
     # Imported late, because a configuration without resources needs none of their code.
-    from serfd.ownership.settings import ResourceSettings
+    from serfd.ownership.resources.settings import ResourceSettings
 
     return isinstance(table, ResourceSettings)

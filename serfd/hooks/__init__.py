@@ -105,16 +105,16 @@ if TYPE_CHECKING:
     from serfd.http.unix_client import StreamedResponse, UnixHttp
     from serfd.net.ports import OpenPort
     from serfd.ownership.backlog import Backlog
-    from serfd.ownership.commands import HolderError, run_command
-    from serfd.ownership.holder import Holder
+    from serfd.ownership.election.owners import Owners
+    from serfd.ownership.election.rendezvous import Rendezvous
+    from serfd.ownership.election.rules import quorum_size
+    from serfd.ownership.holding.commands import HolderError, run_command
+    from serfd.ownership.holding.holder import Holder
     from serfd.ownership.in_step import InStep, keep_in_step
-    from serfd.ownership.lease import Lease
-    from serfd.ownership.owned_resource import OwnedResource
-    from serfd.ownership.owned_things import OwnedThings
-    from serfd.ownership.owners import Owners
-    from serfd.ownership.rendezvous import Rendezvous
-    from serfd.ownership.rules import quorum_size
-    from serfd.ownership.settings import OwnedSettings, ResourceSettings
+    from serfd.ownership.leases.lease import Lease
+    from serfd.ownership.resources.owned_resource import OwnedResource
+    from serfd.ownership.resources.owned_things import OwnedThings
+    from serfd.ownership.resources.settings import OwnedSettings, ResourceSettings
     from serfd.toolkit.backends import Backend, Backends
     from serfd.toolkit.long_topic import LongTopic
     from serfd.toolkit.prometheus_targets import prometheus_group, prometheus_instances
@@ -291,17 +291,17 @@ _HOMES = {
     "toolkit.readiness": "why_not_ready",
     "toolkit.backends": "Backends Backend",
     "net.ports": "OpenPort",
-    "ownership.lease": "Lease",
+    "ownership.leases.lease": "Lease",
     "ownership.backlog": "Backlog",
     "ownership.in_step": "keep_in_step InStep",
-    "ownership.rendezvous": "Rendezvous",
-    "ownership.owners": "Owners",
-    "ownership.rules": "quorum_size",
-    "ownership.owned_resource": "OwnedResource",
-    "ownership.owned_things": "OwnedThings",
-    "ownership.settings": "OwnedSettings ResourceSettings",
-    "ownership.holder": "Holder",
-    "ownership.commands": "HolderError run_command",
+    "ownership.election.rendezvous": "Rendezvous",
+    "ownership.election.owners": "Owners",
+    "ownership.election.rules": "quorum_size",
+    "ownership.resources.owned_resource": "OwnedResource",
+    "ownership.resources.owned_things": "OwnedThings",
+    "ownership.resources.settings": "OwnedSettings ResourceSettings",
+    "ownership.holding.holder": "Holder",
+    "ownership.holding.commands": "HolderError run_command",
     "toolkit.run_queues": "RunQueues QueuedRun RunLimits",
 }
 

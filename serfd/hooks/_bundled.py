@@ -34,7 +34,7 @@ from serfd.toolkit.remembered import Remembered
 
 if TYPE_CHECKING:
     from serfd.host.delivery.resync.resync import Resync
-    from serfd.ownership.lease import Lease
+    from serfd.ownership.leases.lease import Lease
 
 __all__ = [
     "FAILURES_MAX",

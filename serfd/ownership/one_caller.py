@@ -19,9 +19,9 @@ from serfd.agent.drain.values import MaintenanceChange
 from serfd.agent.services.node_health import TAG
 from serfd.events import Status
 from serfd.host.api.plugin_agent import PluginAgent
-from serfd.ownership.fitness import GivingUp
-from serfd.ownership.lease_problems import GRACE, PLUGINS_START
-from serfd.ownership.owners import Owners
+from serfd.ownership.election.owners import Owners
+from serfd.ownership.leases.lease_problems import GRACE, PLUGINS_START
+from serfd.ownership.resources.fitness import GivingUp
 from serfd.problems import NodeProblem, ProblemSlot, printable
 from serfd.toolkit.run_progress import RunProgress
 from serfd.toolkit.serial_calls import SerialCalls

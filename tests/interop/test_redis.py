@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from serfd.ownership.rendezvous import hash_of, rank
+from serfd.ownership.election.rendezvous import hash_of, rank
 from tests.system.hosts import Host, Switch
 from tests.system.pages import COMMAND, blocks
 from tests.system.processes import SERFD, AgentProcess, until, until_is

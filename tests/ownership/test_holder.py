@@ -6,8 +6,8 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from serfd.hooks import HolderError, OwnedSettings, OwnedThings
-from serfd.ownership.holder import RETRY_MAX, Holder
-from serfd.ownership.owners import Owners
+from serfd.ownership.election.owners import Owners
+from serfd.ownership.holding.holder import RETRY_MAX, Holder
 from tests.plugins.agents import agent_in
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.events import Trust
-from serfd.ownership.lease_view import Position, lease_view
+from serfd.ownership.election.lease_view import Position, lease_view
 from serfd.ownership.protocol.values import View
 
 VIEW = View(voters=("n1", "n2", "n3"), order=("n1", "n3", "n2"), settled={"n1", "n2"})

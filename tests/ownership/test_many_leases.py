@@ -5,8 +5,8 @@ from heapq import heappop
 import pytest
 from msgspec.structs import replace
 
-from serfd.ownership.lease_driver import LeaseDriver
-from serfd.ownership.routine import Routine
+from serfd.ownership.leases.lease_driver import LeaseDriver
+from serfd.ownership.protocol.routine import Routine
 from serfd.sim.agenda import Agenda
 from tests.ownership.many_leases import Keys, with_keys
 

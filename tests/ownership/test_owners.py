@@ -8,10 +8,10 @@ import pytest
 
 from serfd.events import Status
 from serfd.hooks import hookimpl
-from serfd.ownership.owners import Owners
-from serfd.ownership.rendezvous import hash_of, rank
-from serfd.ownership.resource_tags import STICKY_MAX
-from serfd.ownership.rules import quorum_size
+from serfd.ownership.election.owners import Owners
+from serfd.ownership.election.rendezvous import hash_of, rank
+from serfd.ownership.election.resource_tags import STICKY_MAX
+from serfd.ownership.election.rules import quorum_size
 from tests.plugins.agents import agent_in
 from tests.sim.clusters import seeds
 

@@ -9,7 +9,7 @@ from serfd.checks.verdict import Health
 from serfd.config.load import convert
 from serfd.config.services import ServiceSettings
 from serfd.hooks import ConfigError, OwnedResource, ResourceSettings
-from serfd.ownership.elected_keys import TAGS_SPARED
+from serfd.ownership.election.elected_keys import TAGS_SPARED
 from tests.plugins.agents import Idle
 from tests.plugins.resources import MAJORITY, NODES, Programs, table
 

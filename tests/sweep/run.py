@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 
 from serfd.events import UserEvent
 from serfd.logs.formats import details_of
-from serfd.ownership.rendezvous import hash_of, rank
+from serfd.ownership.election.rendezvous import hash_of, rank
 from serfd.serf.joins import PAST_WINDOW
 from serfd.sim.faults import Fault, Kind
 from serfd.sim.inflict import inflict

@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.hooks import DrainIncomplete
-from serfd.ownership.elected_keys import TAGS_SPARED
+from serfd.ownership.election.elected_keys import TAGS_SPARED
 from tests.agent.drain.conftest import Operator, Site
 from tests.agent.resources.lamps import (
     FAILING,

@@ -3,9 +3,9 @@
 import math
 
 from serfd.host.api.plugin_agent import PluginAgent
-from serfd.ownership.circumstances import Circumstances
-from serfd.ownership.lease_problems import LeaseProblems
-from serfd.ownership.lease_report import LeaseReport
+from serfd.ownership.leases.circumstances import Circumstances
+from serfd.ownership.leases.lease_problems import LeaseProblems
+from serfd.ownership.leases.lease_report import LeaseReport
 from serfd.ownership.protocol.session import Session
 
 

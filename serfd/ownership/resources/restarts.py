@@ -7,7 +7,7 @@ member leaves or is forced to (`gossip/leases/voter.py`).
 """
 
 from serfd.host.api.plugin_agent import PluginAgent
-from serfd.ownership.lease import Lease
+from serfd.ownership.leases.lease import Lease
 
 
 class RestartWait:

@@ -7,10 +7,10 @@ from serfd.checks.verdict import Health
 from serfd.events import Member, health_in
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
-from serfd.ownership.lease_problems import subject_of
+from serfd.ownership.election.rules import HEALTH
+from serfd.ownership.election.voter_index import AILING
+from serfd.ownership.leases.lease_problems import subject_of
 from serfd.ownership.protocol.values import View
-from serfd.ownership.rules import HEALTH
-from serfd.ownership.voter_index import AILING
 from serfd.problems import NodeProblem, ProblemSlot
 
 REST = 60.0

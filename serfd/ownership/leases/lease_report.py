@@ -6,7 +6,7 @@ from collections.abc import Callable
 from serfd.agent.resources.reports import HELD, RELEASED, RELEASING, TAKING, Report
 from serfd.agent.resources.resources import Order
 from serfd.host.api.plugin_agent import PluginAgent
-from serfd.ownership.circumstances import Circumstances
+from serfd.ownership.leases.circumstances import Circumstances
 from serfd.ownership.protocol.session import Session
 from serfd.ownership.protocol.values import Phase, View, Work
 from serfd.problems import printable

@@ -10,10 +10,10 @@ from hashlib import sha256
 
 from serfd.agent.resources.resources import Order
 from serfd.host.api.plugin_agent import PluginAgent
-from serfd.ownership.departures import Departures
-from serfd.ownership.lease_driver import LeaseDriver
-from serfd.ownership.lease_problems import subject_of
-from serfd.ownership.lease_status import LeaseStatus
+from serfd.ownership.leases.departures import Departures
+from serfd.ownership.leases.lease_driver import LeaseDriver
+from serfd.ownership.leases.lease_problems import subject_of
+from serfd.ownership.leases.lease_status import LeaseStatus
 from serfd.ownership.protocol.knowledge import Heard
 from serfd.ownership.protocol.older_releases import Unleased
 from serfd.ownership.protocol.session import Change, Session

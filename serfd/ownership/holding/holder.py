@@ -18,9 +18,9 @@ from serfd.config.redaction import redacted
 from serfd.errors import ConfigError
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
-from serfd.ownership.commands import HolderError, command_output
-from serfd.ownership.lease import Lease
-from serfd.ownership.lease_problems import GRACE, subject_of
+from serfd.ownership.holding.commands import HolderError, command_output
+from serfd.ownership.leases.lease import Lease
+from serfd.ownership.leases.lease_problems import GRACE, subject_of
 from serfd.ownership.protocol.holder_state import HolderState
 from serfd.ownership.protocol.values import ALLOWANCE, TERM
 from serfd.problems import NodeProblem, ProblemSlot

@@ -7,9 +7,9 @@ from twisted.internet.defer import CancelledError, Deferred
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.limits import Backoff
 from serfd.net.timer import Timer
-from serfd.ownership.commands import HolderError, run_command
-from serfd.ownership.holder import RETRY_MAX, Holder
-from serfd.ownership.lease_problems import subject_of
+from serfd.ownership.holding.commands import HolderError, run_command
+from serfd.ownership.holding.holder import RETRY_MAX, Holder
+from serfd.ownership.leases.lease_problems import subject_of
 from serfd.ownership.protocol.holder_state import RETRY_MIN
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.subprocesses.command import Command

@@ -11,8 +11,8 @@ from typing import Any
 from twisted.internet.defer import DeferredLock
 
 from serfd.host.api.plugin_agent import PluginAgent, retries_of
-from serfd.ownership.elected_keys import ElectedKeys
-from serfd.ownership.lease import Lease
+from serfd.ownership.election.elected_keys import ElectedKeys
+from serfd.ownership.leases.lease import Lease
 
 LEASES_MAX = 64
 """The most keys that get a lease because a function of `on_change` asks `mine` for them. As many

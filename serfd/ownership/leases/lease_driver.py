@@ -16,11 +16,11 @@ from msgspec.structs import replace
 
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
-from serfd.ownership.lateness import Lateness, Workload
-from serfd.ownership.lease_status import LeaseStatus
+from serfd.ownership.leases.lateness import Lateness, Workload
+from serfd.ownership.leases.lease_status import LeaseStatus
+from serfd.ownership.protocol.routine import Routine
 from serfd.ownership.protocol.session import Session
 from serfd.ownership.protocol.values import RENEWALS, Phase
-from serfd.ownership.routine import Routine
 from serfd.wire.ballots import Ballot, Release, Vote
 
 

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from serfd.agent.view.selection import Selection
-from serfd.ownership.lease_problems import settings_digest
+from serfd.ownership.leases.lease_problems import settings_digest
 from serfd.ownership.protocol.grants import MARGIN
 from serfd.ownership.protocol.values import Terms
 from serfd.serf.patterns import matcher

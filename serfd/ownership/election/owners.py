@@ -19,16 +19,16 @@ from serfd.arguments import checked, checks_arguments
 from serfd.events import STICKY, Member, Status
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
-from serfd.ownership.candidates import Candidates, key_text
-from serfd.ownership.change_listeners import LEASES_MAX, ChangeListeners
-from serfd.ownership.elected_keys import ElectedKeys
-from serfd.ownership.inheritances import Inheritance, Inheritances
-from serfd.ownership.lease import Lease
-from serfd.ownership.lease_view import Position, lease_view
+from serfd.ownership.election.candidates import Candidates, key_text
+from serfd.ownership.election.change_listeners import LEASES_MAX, ChangeListeners
+from serfd.ownership.election.elected_keys import ElectedKeys
+from serfd.ownership.election.inheritances import Inheritance, Inheritances
+from serfd.ownership.election.lease_view import Position, lease_view
+from serfd.ownership.election.resource_tags import ResourceTags
+from serfd.ownership.election.rules import HEALTH, ElectionRules, check_voters, common_terms
+from serfd.ownership.election.voter_index import UNFIT
+from serfd.ownership.leases.lease import Lease
 from serfd.ownership.protocol.values import ALLOWANCE, TERM
-from serfd.ownership.resource_tags import ResourceTags
-from serfd.ownership.rules import HEALTH, ElectionRules, check_voters, common_terms
-from serfd.ownership.voter_index import UNFIT
 
 RESERVED = 1.5
 """Seconds after a reload for which a lease stays reserved for the new `Owners` to take it."""

@@ -6,11 +6,11 @@ from heapq import nlargest
 
 from serfd.events import STICKY, Event, Member, MemberEvent, MemberEventKind, Status
 from serfd.host.api.plugin_agent import PluginAgent
-from serfd.ownership.newcomers import Newcomers
+from serfd.ownership.election.newcomers import Newcomers
+from serfd.ownership.election.rendezvous import Rank, rank
+from serfd.ownership.election.rules import ElectionRules
+from serfd.ownership.election.voter_index import UNFIT, VoterIndex
 from serfd.ownership.protocol.values import View
-from serfd.ownership.rendezvous import Rank, rank
-from serfd.ownership.rules import ElectionRules
-from serfd.ownership.voter_index import UNFIT, VoterIndex
 
 VOTERS = 5
 """The first so many members for a key vote on it; more if the quorum is a majority of more."""

@@ -6,8 +6,8 @@ from typing import Generic, Protocol, TypeVar
 from twisted.internet.defer import CancelledError
 
 from serfd.arguments import checked, checks_arguments
-from serfd.ownership.owners import Owners
-from serfd.ownership.settings import OwnedSettings
+from serfd.ownership.election.owners import Owners
+from serfd.ownership.resources.settings import OwnedSettings
 
 
 class OwnedThing(Protocol):

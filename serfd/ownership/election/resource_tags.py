@@ -6,9 +6,9 @@ from contextlib import suppress
 from serfd.errors import CommandError
 from serfd.events import STICKY
 from serfd.host.api.plugin_agent import PluginAgent
-from serfd.ownership.elected_keys import TAGS_SPARED, ElectedKeys
-from serfd.ownership.lease import Lease
-from serfd.ownership.voter_index import DRAINED, UNFIT
+from serfd.ownership.election.elected_keys import TAGS_SPARED, ElectedKeys
+from serfd.ownership.election.voter_index import DRAINED, UNFIT
+from serfd.ownership.leases.lease import Lease
 from serfd.problems import NodeProblem, ProblemSlot
 
 STICKY_MAX = 32

@@ -18,8 +18,8 @@ from serfd.agent.asking import Encoding, NoAnswer, Topic
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
 from serfd.net.wakeup import Wakeup
-from serfd.ownership.commands import HolderError, command_output
-from serfd.ownership.lease import Lease
+from serfd.ownership.holding.commands import HolderError, command_output
+from serfd.ownership.leases.lease import Lease
 from serfd.subprocesses.command import Command
 from serfd.wire.ballots import Role
 

@@ -6,9 +6,9 @@ from typing import NamedTuple
 from serfd.agent.resources.reports import HELD, RELEASED, Report
 from serfd.agent.resources.resources import Order
 from serfd.host.api.plugin_agent import PluginAgent
-from serfd.ownership.rendezvous import hash_of
-from serfd.ownership.rules import ElectionRules
-from serfd.ownership.voter_index import DRAINED, UNFIT
+from serfd.ownership.election.rendezvous import hash_of
+from serfd.ownership.election.rules import ElectionRules
+from serfd.ownership.election.voter_index import DRAINED, UNFIT
 
 TAGS_SPARED = 64
 """Bytes of this node's tags that the tags `unfit-KEY` leave for other uses, where they can."""

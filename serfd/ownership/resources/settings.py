@@ -5,10 +5,10 @@ from msgspec import Struct
 from serfd.agent.view.selection import Selection
 from serfd.config.durations import Seconds
 from serfd.host.api.plugin_agent import PluginAgent
-from serfd.ownership.holder import TIMEOUT
-from serfd.ownership.owners import Owners
+from serfd.ownership.election.owners import Owners
+from serfd.ownership.election.rules import check_lease, check_voters
+from serfd.ownership.holding.holder import TIMEOUT
 from serfd.ownership.protocol.values import ALLOWANCE, TERM
-from serfd.ownership.rules import check_lease, check_voters
 from serfd.subprocesses.command import Command
 from serfd.toolkit.common_settings import common_settings
 

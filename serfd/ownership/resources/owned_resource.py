@@ -17,16 +17,16 @@ from serfd.arguments import checked, checks_arguments
 from serfd.config.durations import Seconds
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
-from serfd.ownership.fitness import Fitness
-from serfd.ownership.groups import Groups, NoLeaderError
-from serfd.ownership.holder import LOOK_INTERVAL, RETRY_MAX, Holder
-from serfd.ownership.lease_problems import subject_of
+from serfd.ownership.holding.holder import LOOK_INTERVAL, RETRY_MAX, Holder
+from serfd.ownership.leases.lease_problems import subject_of
 from serfd.ownership.protocol.values import STEPS, View
-from serfd.ownership.restarts import RestartWait
-from serfd.ownership.scores import Scores
-from serfd.ownership.settings import ResourceSettings, common_resource_settings
-from serfd.ownership.splits import Splits
-from serfd.ownership.supervision import Supervision
+from serfd.ownership.resources.fitness import Fitness
+from serfd.ownership.resources.groups import Groups, NoLeaderError
+from serfd.ownership.resources.restarts import RestartWait
+from serfd.ownership.resources.scores import Scores
+from serfd.ownership.resources.settings import ResourceSettings, common_resource_settings
+from serfd.ownership.resources.splits import Splits
+from serfd.ownership.resources.supervision import Supervision
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.subprocesses.command import Command
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from serfd.events import health_in
 from serfd.host.api.plugin_agent import PluginAgent
-from serfd.ownership.circumstances import Circumstances
+from serfd.ownership.leases.circumstances import Circumstances
 from serfd.ownership.protocol.state import LeaseState
 from serfd.ownership.protocol.values import Phase
 from serfd.problem_ids import due_to_any, resource_subject

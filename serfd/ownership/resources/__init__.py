@@ -1,0 +1,13 @@
+"""Says when a configured resource, such as one of `owner` or `vip`, should run on this node.
+
+`owned_resource` stands between the resource's lease and its holders, and uses most of the others:
+
+    settings        what a plugin's table may say about a resource
+    owned_things    releases and reloads all resources of a plugin
+    groups          lets the resources of a group start and stop in order
+    scores          compares the candidates by `rank` before a start
+    fitness         judges the node by `requires` and `give_up_after`
+    supervision     runs `check` on the holder, and repeats the start if that keeps failing
+    restarts        carries out `wait_for_restart`
+    splits          says when `gained` must be repeated
+"""
