@@ -1,15 +1,53 @@
 """Decides which member holds a resource, and starts and stops the resource on that member.
 
-`protocol/` makes the decisions, and plugins reach them through `owners`. These carry them out:
+The lease decides who holds; membership only says who votes and who goes first. "leases.md" in this
+package means docs/spec/leases.md. Each row imports only from the rows below it:
 
-    lease           runs a session on a plugin's agent; `routine` is its path while the votes stay
-    holder          takes and releases the resource
-    owned_resource  stands between lease and holder for `owner` and `vip`, with the modules below
-    groups          lets the resources of a group start and stop in order
-    scores          compares the candidates by `rank` before a start
-    fitness         judges the node by `requires` and `give_up_after`
-    supervision     runs `check` on the holder, and repeats the start if that keeps failing
-    resource_tags   sets `own-KEY` and `unfit-KEY` as far as there is room
-    restarts        carries out `wait_for_restart`
-    splits          says when `gained` must be repeated
+    in_step, one_caller, backlog  helpers for plugins, such as `keep_in_step`
+    resources/                    when a configured resource should run
+    holding/                      starting and stopping it
+    election/                     who votes, and who goes first
+    leases/                       the protocol on a clock and a network
+    protocol/                     the decisions, without I/O
+
+Words:
+
+    resource    something that only one member should run: a unit, an address, a job. Some public
+                names call it a *thing*. Its *key* is its name within its plugin.
+    voter       a member that is asked who may run the resource
+    candidate   a voter that may run it; the candidates have an *order*, best one first
+    witness     a voter that is never a candidate
+    unfit       a candidate that cannot serve the resource now, and so comes last
+    settled     a member that has been in the cluster for `settle` seconds
+    view        the voters and the order for one key, as this node sees them
+    ballot      a message to the voters. It may carry a *request*, which they keep for some seconds.
+    vote        the answer. It names the *rivals*, whose requests came first, or else is a *grant*.
+    lease       the right to run the resource for one *term* after a ballot that a quorum granted
+    holder      the member that has the lease. The class `Holder` exists on every member.
+    owner       the holder, or the member that will probably be next. For a key without a lease,
+                it is the member that membership alone *elects*.
+    user        an object that tells a lease when the resource may be running, such as a `Holder`
+    to bid      to request a lease that seems free
+    to let go   to cease holding. The member *gives the lease back* once the resource has stopped.
+    allowance   the seconds that a holder has for its stop after its lease has expired
+
+One failover, with the default times. n1 holds, n2 is next, the quorum is 2 of 3, and n1 is cut off:
+
+1. On each member, `election/owners` has given `leases/lease` the view of `election/candidates`.
+2. On n1, `leases/lease_driver` goes on sending ballots, but `protocol/grants` counts no quorum.
+   4 s after the last granted ballot, `protocol/state` goes from HOLDING to STOPPING.
+3. The lease tells `resources/owned_resource`, whose `is_wanted` becomes false. The plugin passes
+   that on to `holding/holder`, which runs `lost`.
+4. The voters on n2 and n3 (`serfd/gossip/leases/voter.py`) keep the last request of n1 for 7.2 s: a
+   term, a margin and the allowance. Then both members go from STANDBY to LOOKING.
+5. `protocol/succession` lets n2 bid first. n2 and n3 grant its request, so n2 enters HOLDING.
+6. On n2, `is_wanted` becomes true, and the `Holder` runs `gained`. Meanwhile
+   `protocol/holder_state` makes the request long enough to cover that start.
+
+Where to begin with a question:
+
+    Why can two members not hold at once?        `protocol/grants`
+    Why does this member not take the resource?  `protocol/state`, whose docstring lists the cases
+    When does a holder let go?                   the same
+    What does the next holder wait for?          the same
 """

@@ -168,7 +168,11 @@ class Candidates:
         return ""
 
     def _voters(self, order: Rank) -> set[str]:
-        """Return the witnesses, and the first members in a key's order."""
+        """Return the witnesses, and the first members in a key's order.
+
+        Every member must pick the same voters. If n1 and n2 asked different ones, each could get
+        a quorum of its own (leases.md §1).
+        """
         index = self._index
         size = max(VOTERS, 2 * self._terms.quorum - 1) - len(self._rules.witnesses)
         voters = {*index.witnesses, *nlargest(size, index.candidates, key=order)}

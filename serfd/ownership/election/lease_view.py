@@ -1,4 +1,11 @@
-"""What a lease is told about the members: the candidates' view, and this node's own position."""
+"""Completes the `View` that a lease gets with what only this node knows about itself.
+
+A `View` names the voters of one key, and its candidates in order, best one first. `Candidates`
+builds it from the member list, so it is much the same on all members. But that list does not say
+whether this node can trust it, is booting, or has given up starting the resource. `lease_view` adds
+these facts. They decide whether and when this node asks for the lease, and never change the voters
+(leases.md §1).
+"""
 
 from typing import NamedTuple
 
@@ -12,13 +19,16 @@ class Position(NamedTuple):
 
     name: str
     trust: Trust
+    """How far this node can rely on its list of members."""
     quorum: int
+    """The votes that a holder needs; 0 if there is no quorum."""
     acts_alone: bool = False
-    """Whether it has met nobody since its start, and `alone_after` has passed."""
+    """Whether this node has met nobody since its start, and `alone_after` has passed."""
     is_booting: bool = False
-    """Whether it has started after a shutdown, and not all its checks have passed yet."""
+    """Whether this node has started after a shutdown, and not all its checks have passed yet."""
     population: int = 0
-    """The candidates and witnesses, if the quorum is meant to be a majority; otherwise 0."""
+    """The number of candidates and witnesses if the quorum is meant to be a majority; otherwise 0.
+    The lease reports a problem if they are too many for that."""
 
     @property
     def has_joined(self) -> bool:
@@ -29,13 +39,23 @@ class Position(NamedTuple):
 def lease_view(view: View, own: Position, *, is_held_back: bool, lacks_unfit_tag: bool) -> View:
     """Return the candidates' view of one key, completed by what only this node knows.
 
-    `is_held_back`: this node has given up. It leaves the key to a working holder, even if that
-    ranks lower, and waits for its turn when the key is free.
+    Args:
+        view: what the member list says about the key.
+        own: the facts about this node.
+        is_held_back: whether this node has given up starting the resource (`give_up_after`), and
+            has not succeeded since. It then leaves the key to a working holder, even one that comes
+            later in the order, and lets the others try first when the key is free.
+        lacks_unfit_tag: whether this node must say in its votes that it cannot serve the key,
+            because it does not set the tag `unfit-KEY`, or has no room for it.
     """
     order, settled = view.order, view.settled
-    if own.is_booting:  # it comes last among the unfit too
+    if own.is_booting:
+        # This node goes last, even among the unfit. n1 returns from a shutdown, and should not go
+        # before n2, which has kept running with one failed check (leases.md §10).
         order = tuple(sorted(order, key=lambda name: name == own.name))
     if is_held_back:
+        # Only a settled candidate replaces a holder by its place, so this node counts as unsettled.
+        # n1 comes first but cannot start the resource: it must not keep taking it away from n2.
         settled = {name for name in order if name != own.name and name in settled}
     return view._replace(
         order=order,

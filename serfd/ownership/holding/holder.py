@@ -231,7 +231,8 @@ class Holder:
         """Wait until a `gained` or `lost` that an earlier daemon left running ends or times out.
 
         Suppose that serfd on n1 is killed during a slow `gained`. If the next serfd ran `lost` at
-        once, `gained` would finish afterwards, and the resource would run on n1 and n2 for good.
+        once, `gained` would finish afterwards, and the resource would run on n1 and n2 for good
+        (leases.md §4, Exclusion).
         """
         if self._program_age() is None:
             return

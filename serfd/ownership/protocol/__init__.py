@@ -10,5 +10,6 @@
 
 These parts read the votes in `knowledge`, and `state` puts their answers together into phases.
 `session` is the way in: it adds the lease's users and the operator's `overrides`. `holder_state`
-decides when the resource is started and stopped.
+decides when the resource is started and stopped. `routine` skips most of a session's work while a
+holder only renews its lease.
 """

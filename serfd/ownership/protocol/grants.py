@@ -7,8 +7,8 @@ other members whose requests it got first and still keeps. A vote without rivals
 voter grants one member at a time (`gossip/leases/voter.py`). A *term* is the setting `lease`, four
 seconds by default, and `Terms` are all the settings of a lease.
 
-Why no two members run the resource (Exclusion), if all have the same voters and settings, and the
-quorum is a majority of those voters:
+Why no two members run the resource (leases.md §4, Exclusion), if all have the same voters and
+settings, and the quorum is a majority of those voters:
 
 1. A holds only for one term from the moment at which it *sent* a ballot, once each voter of a
    quorum has granted that ballot or a later one (`Grants`). If no later ballot has a quorum by
@@ -40,7 +40,11 @@ MARGIN = 1.05
 
 
 def request_duration(terms: Terms, *, may_be_starting: bool) -> float:
-    """Return for how many seconds the voters must keep a request."""
+    """Return for how many seconds the voters must keep a request.
+
+    n1 is cut off right after a ballot. It holds for a term, finishes its start, and then stops.
+    The voters must refuse n2 for all that time (leases.md §2).
+    """
     stopping = terms.allowance - terms.linger
     if may_be_starting:  # a start is not interrupted: the stop comes after it
         stopping += terms.start_max
@@ -73,6 +77,9 @@ def _is_reliable(vote: Vote, terms: Terms) -> bool:
 
     `vote.memory` says how many seconds it remembers, and `terms.memory` how long a request lasts.
     Unless it has heard from a holder since, it may have forgotten the longer request of a start.
+
+    n1 holds with the vote of n3, and cannot reach n2. n3 crashes, and is back at once. If its grant
+    counted, n2 would begin while n1 still holds (leases.md §3, "Restarts").
     """
     longest = terms.memory + (0.0 if vote.knows_holder else terms.start_max)
     return vote.memory >= longest
@@ -101,6 +108,7 @@ class Grants:
     def note_ballot(self, now: float, number: int, term: float) -> None:
         """Record a ballot that is about to be sent."""
         # A ballot replaces the request of those before it, so a shorter term shortens theirs too.
+        # Otherwise n1 would rely on an old grant when the voters already grant n2 (leases.md §4).
         self.sent = {
             earlier: Sent(at, min(until, now + term))
             for earlier, (at, until) in self.sent.items()

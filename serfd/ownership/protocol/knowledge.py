@@ -44,7 +44,11 @@ class Knowledge:
         """When the rivals in `own` have been silent for longer than a holder's request lasts."""
 
     def begin_round(self) -> None:
-        """Count only votes on later ballots."""
+        """Count only votes on later ballots.
+
+        n3 names no rival when n1 merely asks, and then grants the request of n2. n1 must not take
+        that earlier vote for a grant of its own bid (leases.md §3).
+        """
         self.since, self.first = self.now, self.number + 1
 
     def note_ballot(self) -> None:
@@ -112,6 +116,11 @@ class Knowledge:
         return [replace(vote, rivals=tuple(self.rivals_in(vote))) for vote in votes]
 
     def _counts(self, vote: Vote) -> bool:
+        """Whether a vote counts. That of an unwell member does only if it knows the resource.
+
+        n4 has nothing to do with the resource, but matches `tags` except for its health. As a
+        fourth voter, it could give n1 a quorum of 2 while n2 has one with n3 (leases.md §1).
+        """
         if vote.voter not in self.view.unwell or not self.terms.quorum:
             return True
         return vote.release is Release.V0_4 and vote.role is not Role.STRANGER

@@ -45,7 +45,7 @@ class NoQuorum:
         is declared failed, and n2 takes over. The ballots of n1 have still arrived, so the voters
         grant them. n2 ignores a failed rival, and takes the same votes for grants of its own. If
         both announced the work, neither might do it. Only n2's own vote counts: if n2 is out of
-        reach, it may not be doing the work either.
+        reach, it may not be doing the work either (leases.md §6).
         """
         known = self._known
         holders = (vote for vote in known.answering if vote.holder == vote.voter)
@@ -60,6 +60,8 @@ class NoQuorum:
         """Whether a voter that has not granted may be the only one to know of a holder.
 
         A member waits for all living voters at first, and then for those that are likely to hold.
+        n1 holds when n2 starts, whose own voter knows no request yet. If that one grant were
+        enough, both would hold on a healthy network (leases.md §3, "Without a majority").
         """
         known, succession = self._known, self._succession
         if self._has_majority():
@@ -120,6 +122,8 @@ class NoQuorum:
 
         The one that gives way is the one that has just woken from a stall, or the one that most
         voters refuse, or else the one that comes later in the order, once the other has settled.
+        n1 was alone while n2 held with the vote of n3. When they meet, two of three voters refuse
+        n1, so it stops (leases.md §3, "Without a majority").
         """
         known = self._known
         if self._has_majority():

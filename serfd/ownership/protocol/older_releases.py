@@ -85,7 +85,8 @@ class OlderReleases:
 
         A member of 0.3.0 keeps asking the voters while membership elects it, and cannot ask for a
         handover in any other way. One of 0.2.0 does not even bid: it may hold while nobody has a
-        request, and goes on until a newcomer has settled.
+        request, and goes on until a newcomer has settled. If membership elects n1, which runs
+        0.2.0, then n2 must not hold even though all voters grant its request (leases.md §5).
         """
         known, view = self._known, self._known.view
         if view.elected != known.name and (release := self.release_of(view.elected)) is not None:

@@ -1,6 +1,19 @@
 """`Overrides`: how a move and a drain change the order that membership gives the candidates.
 
-Neither can make two members hold: they only say who asks for the lease, and who gives it back.
+The *order* lists the candidates for a resource, best one first. It says who requests a free lease
+first, and who may ask the holder to hand over. Suppose that it is n1, n2, n3, and that n1 holds.
+
+- A *move* sends the resource to a member that the operator names. That member is *chosen*. If n3 is
+  chosen, its ballots say so, and the order becomes n3, n1, n2 on every voter. n3 asks n1 to hand
+  over, and stays first for as long as it holds.
+- A *drain* frees a member for maintenance. If n1 is drained, it waits until n2 or n3 answers that
+  it could take over. Then n1 takes itself out of its own order, and so lets go. Its votes tell the
+  others not to wait for it.
+- An *heir* is the lease that replaces the holder's in a reload. If the drained n1 holds for lack of
+  a successor, its heir may take the resource again, so that the reload causes no outage.
+
+None of these can make two members hold, because the next holder still needs the voters' grants
+(leases.md §10). All times are in seconds on the lease's clock.
 """
 
 import math
@@ -18,17 +31,20 @@ class Overrides:
     def __init__(self, state: LeaseState) -> None:
         self._state = state
         self.drained_at = math.inf
-        """Since when this node is drained."""
+        """When this node's drain began; infinite if it is not drained."""
         self._is_unheard = False
-        """Whether a candidate may have missed in this drain that this node takes nothing."""
+        """Whether another candidate may not know that this node is drained, because it has failed
+        to answer at some time in this drain. See `wants_unfit_tag`."""
         self.has_leader = False
         """Whether the resource follows another one, to which moves and drains apply instead."""
         self._wanted_until = -math.inf
         """Until when this node tries to get the resource because it was chosen."""
         self._holds_by_choice = False
+        """Whether this node holds the lease because it was chosen."""
         self._inherits_until = -math.inf
+        """Until when this lease is an heir, unless it holds earlier."""
         self._chosen, self._chosen_until = "", -math.inf
-        """The chosen member, according to this node's own voter."""
+        """The chosen member, according to this node's own voter, and when that news expires."""
 
     @property
     def is_drained(self) -> bool:
@@ -36,20 +52,24 @@ class Overrides:
         return self.drained_at < math.inf
 
     def needs_unfit_tag(self, view: View) -> bool:
-        """Whether this node is drained, and must tell candidates of 0.3.0 not to elect it."""
+        """Whether this node is drained, and must tell candidates of 0.3.0 not to elect it.
+
+        n2 runs 0.3.0, which cannot read a drain from votes. It takes over from n1 only when it sees
+        the tag `unfit-KEY` on n1.
+        """
         older = self._state.older
         return self.is_drained and older.need_unfit_tag(view) and not older.ignore_unfit_tag(view)
 
     def wants_unfit_tag(self, view: View) -> bool:
-        """Whether this node is drained, and should say so through membership as a precaution.
+        """Whether this node is drained, and should say so with the tag `unfit-KEY` too.
 
-        Its votes say so too, but they do not reach a candidate behind a broken link. Without a
-        majority, that one would wait for this node for ever.
+        n1 is drained while its link to n2 is down, so n2 never gets a vote that says so. Without a
+        majority, n2 would wait for the better n1 for ever. Gossip brings it the tag through n3.
         """
         return self.is_drained and self._is_unheard and not self._state.older.ignore_unfit_tag(view)
 
     def choose(self, until: float) -> None:
-        """Make this node try to get the resource until then."""
+        """Make this node the target of a move, which ends at `until` unless it holds by then."""
         self._wanted_until = until
 
     def is_chosen(self, now: float) -> bool:
@@ -57,16 +77,17 @@ class Overrides:
         return self._holds_by_choice or now < self._wanted_until
 
     def inherit(self, until: float) -> None:
-        """Let a drain treat this node as the holder until then: only a reload made it let go."""
+        """Make this lease an heir, which a drain treats as the holder, until the time `until`."""
         self._inherits_until = until
 
     def is_heir(self, now: float) -> bool:
-        """Whether `inherit` still applies, and this node does not hold yet."""
+        """Whether this node held until a recent reload, and has not taken the lease again yet."""
         return now < self._inherits_until
 
     def note_phase(self, now: float) -> None:
         """Update what depends on the phase; call it after each step of the state."""
-        # This lasts for the whole drain: a bid that the tag has allowed must not take it away.
+        # The tag stays for the whole drain. If n1 removed it as soon as n2 bids, n2 would go back
+        # to waiting for n1.
         if not self.is_drained or self.has_leader:
             self._is_unheard = False
         elif self._state.may_be_in_the_way:
@@ -101,7 +122,11 @@ class Overrides:
         return view._replace(order=order, chosen=chosen)
 
     def _has_successor(self, view: View) -> bool:
-        """Whether another candidate has answered since the drain began, and would take over."""
+        """Whether another candidate has answered since the drain began, and would take over.
+
+        An earlier vote proves nothing: n2 may have been drained itself since. An unfit candidate
+        counts only if this node is unfit too.
+        """
         known = self._state.known
         return any(
             vote.role in _WILLING and known.heard[vote.voter].asked_at >= self.drained_at

@@ -66,7 +66,11 @@ class Session:
         return self._told is None
 
     def is_held(self, now: float) -> bool:
-        """Whether this member may run the resource, even if a step is overdue."""
+        """Whether this member may run the resource, even if a step is overdue.
+
+        n1 wakes from a stall during which n2 has taken over. Its plugin may ask before the lease's
+        timer fires, so the phase alone is not enough (leases.md §4, Exclusion).
+        """
         return self.state.phase is Phase.HOLDING and now < self.state.expiry
 
     def is_confirmed(self, now: float, since: float) -> bool:
@@ -150,7 +154,8 @@ class Session:
 
     def voted(self, now: float, vote: Vote) -> bool:
         """Take in a vote, or news from this node's own voter."""
-        # A witness must know leases: a plain ack would grant the requests of both n1 and n2.
+        # A witness must know leases: a plain ack would grant the requests of both n1 and n2
+        # (leases.md §5).
         if vote.voter in self.witnesses and vote.release is Release.V0_2:
             return False
         if vote.voter == self.state.known.name:

@@ -2,6 +2,38 @@
 
 `TRANSITIONS`, at the end of the file, lists every change of phase. Its conditions ask the other
 parts of this package; `grants` has the argument that only one member holds.
+
+Why does this member not take the resource?
+
+- It is not in its own order (`_is_candidate`). Its tags, health or role exclude it
+  (`Candidates.why_excluded`), it is drained (`Overrides.apply`), or it does not run what the
+  resource follows (`OwnedResource._view`).
+- It has not joined, or cannot trust its list of members (`_may_take`, from `lease_view`).
+- It leaves the resource to another member, for a reason that makes a holder let go (`is_wanted`).
+- Another member holds, and this one may not ask for a handover: it comes later, has not settled,
+  is unfit or has given up, or the resource is sticky (`Succession.may_replace`).
+- Nobody holds, and it is still waiting; see the last question.
+
+When does a holder let go?
+
+- It is no candidate any more, or its plugin stops. A drained holder remains a candidate until it
+  has a successor (`_is_candidate`).
+- A candidate that may replace it asks for the resource (`Succession.is_asked`).
+- It is unfit, and a fit candidate might not ask in time (`NoQuorum.leaves_it_to_fit_rival`).
+- A member of 0.2.0 or 0.3.0 is about to take the resource (`OlderReleases.left_to`).
+- No quorum has granted a ballot for a term (`has_expired`).
+- Without a majority, it has met a second holder and gives way (`NoQuorum.is_outvoted`).
+
+What does the next holder wait for, in this order?
+
+1. The end of the last holder's request. That member withdraws it when nothing may be running and
+   no restart is awaited (`has_stopped`, `HolderState`); otherwise it expires (`_duration`).
+2. The votes of a quorum that cannot have forgotten a request (`grants.may_begin`). Without a
+   majority, also the votes of members that may be holding (`NoQuorum.awaits_vote`).
+3. Its turn after the better candidates (`Succession.bid_time`), and the grants of its bid.
+4. With the lease in hand, the comparison by `rank`, and the stop of a resource that a reload has
+   replaced (`OwnedResource._is_held_back`). Last, a program that an earlier daemon has left
+   running (`Holder._await_earlier_program`).
 """
 
 import math
@@ -250,7 +282,11 @@ class LeaseState:
         return self.known.now >= self._bid_time()
 
     def is_free(self) -> bool:
-        """Whether this member wants the resource, and the votes show that nobody else has it."""
+        """Whether this member wants the resource, and the votes show that nobody else has it.
+
+        This must be true twice: before the bid, and of the votes on the bid. n1 and n2 both find
+        the lease free, but only one of their requests comes first with a quorum (leases.md §3).
+        """
         known = self.known
         if not self._may_take() or self.rivals:
             return False
@@ -267,7 +303,11 @@ class LeaseState:
         return not self.is_wanted
 
     def has_expired(self) -> bool:
-        """Whether no quorum has granted a ballot of the last term."""
+        """Whether no quorum has granted a ballot of the last term.
+
+        n1 is cut off, so nobody can tell it to stop. It must stop by its own clock before the
+        voters drop its request and grant that of n2 (leases.md §4, Exclusion).
+        """
         return self.known.now >= self.expiry
 
     def is_outvoted(self) -> bool:
@@ -275,7 +315,11 @@ class LeaseState:
         return self._no_quorum.is_outvoted()
 
     def has_stopped(self) -> bool:
-        """Whether nothing that began under the lease is running any more."""
+        """Whether nothing that began under the lease is running any more.
+
+        Only then is the request withdrawn. n2 starts one round trip later, so n1 must not withdraw
+        it while `lost` still runs, or has failed within `timeout` (leases.md §4, Exclusion).
+        """
         return not (self._has_held and (self.work or self.known.now < self._kept_until))
 
     # Phases.
@@ -411,6 +455,8 @@ class LeaseState:
         stuck = self.stuck_until - self.known.now
         if not self.known.terms.quorum:
             return max(self._no_quorum.request_duration(), stuck)
+        # A bid covers the start already: n1 starts as soon as it wins, and may be cut off before
+        # another ballot tells n2 and n3 of that (leases.md §2).
         may_be_starting = self.phase is Phase.BIDDING or self.work is Work.STARTING
         return max(request_duration(self.known.terms, may_be_starting=may_be_starting), stuck)
 

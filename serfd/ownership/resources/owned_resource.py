@@ -233,7 +233,7 @@ class OwnedResource:
         """Return the time at which this resource stops even if its followers still run.
 
         Suppose that n1 is cut off, and the `lost` of a follower hangs. n2 starts the leader after
-        `allowance` all the same, so n1 must have stopped the leader by then.
+        `allowance` all the same, so n1 must have stopped the leader by then (leases.md §8).
         """
         if self._is_out_of_time:
             return -math.inf
@@ -268,7 +268,11 @@ class OwnedResource:
             each._update()
 
     def _abandoned(self) -> None:
-        """Stop the resource without waiting for its followers, because the plugin is ending."""
+        """Stop the resource without waiting for its followers, because the plugin is ending.
+
+        If serfd on n1 ended while it waits for a slow follower, nothing would ever stop the leader
+        there, and n2 would start a second copy (leases.md §8).
+        """
         if self._lease.view.is_closed:
             self._is_out_of_time = True
             self._update()
@@ -370,7 +374,11 @@ class OwnedResource:
                 each.callback(None)
 
     def _use_lease(self) -> None:
-        """Keep the lease in use while this resource is about to start, or a follower may run."""
+        """Keep the lease in use while this resource is about to start, or a follower may run.
+
+        On n1, the `lost` of a follower has failed. If n1 gave the leader's lease back, n2 would
+        start the leader while a part of the group may still run on n1 (leases.md §8).
+        """
         is_about_to_start = self._lease.is_held and not self._reported
         followers = [holder for part in self._parts()[1:] for holder in part._holders]
         is_following = any(part._reported for part in self._parts()[1:]) or any(
@@ -411,7 +419,7 @@ class OwnedResource:
         """Start the resource again, once the voters know that it is starting.
 
         Suppose that n1 is cut off, and begins a slow `gained`. The voters have only its short
-        request, so they would let n2 start before n1 has got to `lost`.
+        request, so they would let n2 start before n1 has got to `lost` (leases.md §2).
         """
         since = self._agent.reactor.seconds()
         while self.is_wanted:

@@ -71,6 +71,8 @@ async def _release(things: Sequence[OwnedThing]) -> None:
         for thing in things:
             await thing.settled()
     except CancelledError:
+        # serfd on n1 may now end while any of these stops still runs, not only the awaited one.
+        # The voters must keep n2 waiting for each of them (leases.md §4, Exclusion).
         for thing in things:
             thing.owners.abandon()
         raise
