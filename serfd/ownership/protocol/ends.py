@@ -1,6 +1,9 @@
 """The ends of requests that a member passes on to voters that have missed them.
 
-Without these, a successor waits until such a request expires.
+Without these, a successor waits until such a request expires. An end cannot cause two holders,
+because it names a ballot, and a voter ends only requests with a lower number. n2 gives the lease
+back and later takes it again: the old end, if n1 passes it on late, leaves the new request standing
+(leases.md §2, `ended`).
 """
 
 from serfd.ownership.protocol.knowledge import Knowledge
