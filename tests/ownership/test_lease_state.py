@@ -327,3 +327,23 @@ def test_at_a_clusters_start_a_better_candidate_gets_its_time_when_the_last_vote
     assert world.run(1) == []
     world.cut = set()
     assert (world.run(1), len(world.starts)) == (["a"], 1)
+
+
+@pytest.mark.parametrize(("is_reserved", "running"), [(True, ["c"]), (False, [])])
+def test_the_last_candidate_bids_at_once_only_if_it_replaces_its_own_lease(is_reserved, running):
+    world = World()
+    world.states["c"].known.view = View(tuple(NAMES), tuple(NAMES), NAMES, is_reserved=is_reserved)
+    world.step("c")
+    assert world.run(0.1) == running
+
+
+def test_a_holder_is_not_confirmed_while_a_member_that_has_replaced_it_holds():
+    world = World(quorum=0)
+    world.want("a")
+    world.run(5)
+    assert world.states["a"].is_confirmed(0)
+    world.is_split = True
+    world.states["b"].known.view = View(tuple(NAMES), ("b",), NAMES, failed=("a",))
+    world.step("b")
+    assert world.run(5) == ["a", "b"]
+    assert not world.states["a"].is_confirmed(0)
