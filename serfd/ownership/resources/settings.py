@@ -106,8 +106,7 @@ class ResourceSettings(OwnedSettings, frozen=True, kw_only=True):
     """The resource moves to another candidate if starting it has failed for this long; 0: never."""
 
     wait_for_restart: Seconds = Seconds(0.0)
-    """How long other members leave the resource to a holder whose serfd has stopped in good
-    order."""
+    """How long other members leave the resource to a holder whose serfd has stopped cleanly."""
 
     assume_restart: bool = False
     """Whether `wait_for_restart` also holds for members that were stopped when the holder went
