@@ -100,3 +100,38 @@ def test_a_rebuild_fetches_a_wheel_again_that_was_compiled_for_another_python(ad
 def test_another_installation_is_told_its_own_command():
     with pytest.raises(Failure, match=r"for the Debian package.* install httpx"):
         install("httpx")
+
+
+@pytest.mark.parametrize(
+    ("record", "error"),
+    [('{"version": 1', "is damaged"), ('{"version": 2}', "a later release")],
+)
+def test_packages_whose_record_cannot_be_read_stay_as_they_are(added, record, error):
+    generation = added.folder.with_name("1")
+    generation.mkdir(parents=True)
+    (generation / "requested.json").write_text(record)
+    added.folder.symlink_to("1")
+    with pytest.raises(Failure, match=f"{error}.*\nNothing was changed"):
+        packages.change_packages("rebuild", [])
+    assert (added.folder / "requested.json").read_text() == record
+
+
+def test_a_library_that_is_named_by_its_url_comes_from_there(added, tmp_path):
+    wheel(tmp_path / "index", "library", "1", {"library": "ORIGIN = 'index'"})
+    private = wheel(tmp_path / "private", "library", "1", {"library": "ORIGIN = 'url'"})
+    install(wheel(tmp_path, "mine", "1", {"mine": ""}, needs=[f"library @ {private.as_uri()}"]))
+    assert (added.site / "library.py").read_text() == "ORIGIN = 'url'"
+
+
+def test_a_first_installation_that_is_interrupted_during_its_check_is_undone(
+    added, tmp_path, monkeypatch
+):
+    def check():
+        if added.versions():
+            raise KeyboardInterrupt
+        return packages._Checked(True, set(), "")
+
+    monkeypatch.setattr(packages, "_check", check)
+    with pytest.raises(KeyboardInterrupt):
+        install(wheel(tmp_path, "mine", "1", {"mine": ""}))
+    assert [it.name for it in (tmp_path / "added").iterdir()] == ["lock"]
