@@ -51,7 +51,6 @@ def test_a_burst_sent_through_serfd_reaches_every_agent_once_and_serfd_in_order(
     kinds |= dict.fromkeys([f"s{i}" for i in range(real)], "serf")
     six = agents.cluster(kinds)
     streams = {name: Records(agent, "user") for name, agent in six.items()}
-    # A stream opens some time after its request.
     send(six["d0"], {"Name": "first"})
     for records in streams.values():
         records.wait("the first event", lambda record: record["Name"] == "first")

@@ -19,7 +19,7 @@ from tests.releases.changed_tests import changed_files
 from tests.releases.sources import ROOT, extract
 
 PRODUCT = ["serfd", "plugins", "client", "conf", "packaging"]
-MENDED = ["tests/interop/load_balancers.py"]
+MENDED = ["tests/system/processes.py", "tests/interop/load_balancers.py"]
 """Helpers that made the release's tests fail at times, or that do not move a path of today's
 templates into the test's folder. Today's replace them. Each release empties this list."""
 LISTINGS = {
@@ -53,6 +53,7 @@ def main(commit, *arguments):
     """Each run has a tree of its own, since `make test-all` has two at a time."""
     (ROOT / "build").mkdir(exist_ok=True)
     with TemporaryDirectory(prefix="test-release-", dir=ROOT / "build") as folder:
+        Path(folder).chmod(0o755)  # or a test's unprivileged child would import today's tests
         return run_tests(commit, Path(folder, "tree"), arguments)
 
 

@@ -135,6 +135,8 @@ class Records:
         client = agent.client()
         self.received: list[dict[str, Any]] = []
         client.start("stream", {"Type": types})
+        # Serf subscribes a stream only after its reply, but before it reads the next request.
+        client.call("members")
         # The thread ends when the agent does.
         threading.Thread(target=self._read, args=(client,), daemon=True).start()
 
