@@ -44,7 +44,7 @@ OTHER_VERSIONS = lowest$(and $(NEWEST),+newest)
 CI_WAITING = test-programs test-daemons
 CI_STAGES = $(CI_COMPUTING)+$(OTHER_VERSIONS) / $(CI_WAITING)
 ALL_STAGES = $(CI_COMPUTING) test-release-compute test-seeds $(OTHER_VERSIONS) \
-	/ $(CI_WAITING) test-system test-release-wait / wheel test-systemd test-site
+	/ $(CI_WAITING) test-system test-systemd / wheel test-site test-release-wait
 NIGHTLY_STAGES = test-series sim+sweep sweep-outages sweep-shop \
 	lowest-rest$(and $(NEWEST),+newest-rest) $(and $(NEWEST_PROGRAMS),newest-programs)
 
