@@ -94,6 +94,8 @@ def test_a_group_is_handed_over_whenever_its_holder_is_restarted_or_upgraded(
         served_by("one")
     finally:
         three.run("systemctl stop load")
+        for machine in machines:  # pytest shows this after a failure
+            print(machine.run("journalctl -qb --unit serfd --output short-precise"))
 
     answered_at = [at for at, _ in logged(three, "_SYSTEMD_UNIT=load.service")]
     assert max(b - a for a, b in pairwise(answered_at)) < LEASE / 2
