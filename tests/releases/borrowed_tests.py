@@ -185,7 +185,12 @@ def lenient_import(module, globals=None, locals=None, fromlist=(), level=0):
     is_internal = module.partition(".")[0] in ("serfd", "plugins") and module not in PUBLIC
     if importer in ("tests", "scripts") and is_internal and fromlist and not level:
         return SimpleNamespace(**{name: find(f"{module}.{name}") for name in fromlist})
-    return _import(module, globals, locals, fromlist, level)
+    try:
+        return _import(module, globals, locals, fromlist, level)
+    except ModuleNotFoundError as error:
+        # Without this frame, since serfd takes the last one for the file that has the import.
+        error.__traceback__ = error.__traceback__.tb_next
+        raise
 
 
 def lenient_setattr(patch, target, *arguments, **keywords):
