@@ -17,7 +17,8 @@ PUSH = Path(__file__).parents[2] / "conf/examples/second-week/push"
 @pytest.fixture
 def push(agents, tmp_path):
     """Return a function that pushes to three hosts, of which the second is unfit."""
-    fit = agents.start("serfd", "n1", LOCAL, "-tag=health=warning", "-tag=note=unfit-once")
+    harmless = ("-tag=health=warning", "-tag=note=unfit-once", "-tag=unfit-backup=drained")
+    fit = agents.start("serfd", "n1", LOCAL, *harmless)
     unfit = agents.start("serfd", "n2", LOCAL, "-tag=unfit-db=1")
     scripts = {
         "push": PUSH.read_text().replace("patience=20", "patience=$PATIENCE"),
