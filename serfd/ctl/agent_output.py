@@ -120,8 +120,6 @@ def problem_rows(findings: Sequence[Mapping[str, Any]]) -> list[tuple[str, str]]
 
 def status_text(status: Mapping[str, Any], *, at_terminal: bool = False) -> str:
     """Format the agent's state for one screen."""
-    if at_terminal and status["problems"] and "findings" in status:
-        status = {**status, "problems": [f"{len(status['problems'])} error(s), listed below"]}
     rows = status_rows(status, at_terminal=at_terminal)
     rows += service_rows(status) + problem_rows(status.get("findings", ()))
     failed = status["failed"]

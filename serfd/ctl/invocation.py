@@ -80,6 +80,17 @@ def is_at_terminal() -> bool:
     return sys.stdout.isatty() and sys.stderr.isatty()
 
 
+def screen_width() -> int:
+    """Return the columns of the terminal that shows both streams, or 0 if there is none.
+
+    The terminal that Ansible or an unattended `ssh -tt` gives to a script has 0 columns too.
+    """
+    try:
+        return os.get_terminal_size().columns if is_at_terminal() else 0
+    except OSError:
+        return 0
+
+
 def wants_notices(given: Parsed) -> bool:
     """Whether a person reads the output. Scripts get no notices."""
     return is_at_terminal() and not wants_json(given)

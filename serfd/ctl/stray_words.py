@@ -11,7 +11,7 @@ import shlex
 from contextlib import ExitStack
 
 from serfd.ctl.command_table import TIPS
-from serfd.ctl.invocation import Failure, complain, connect, is_at_terminal, render, wants_notices
+from serfd.ctl.invocation import Failure, complain, connect, render, screen_width, wants_notices
 from serfd.ctl.output import address_text, member_name
 
 TYPE_CHECKING = False
@@ -64,7 +64,8 @@ def _leave_refusal(words: Sequence[str], own: str, reply: Mapping[str, Any]) -> 
         meant |= dict.fromkeys(spellings, own if address == addresses[own] else name)
     named = [meant.get(word) for word in words]
     other = next((name for name in named if name and name != own), "")
-    is_refused = set(named) != {own} if is_at_terminal() else other and own not in named
+    has_unknown = any(word not in meant and not _is_alias(word, own) for word in words)
+    is_refused = (other or has_unknown) if screen_width() else (other and own not in named)
     if not is_refused:
         return ""
     return (
@@ -74,9 +75,14 @@ def _leave_refusal(words: Sequence[str], own: str, reply: Mapping[str, Any]) -> 
     )
 
 
+def _is_alias(word: str, name: str) -> bool:
+    """Whether a word is localhost, or the agent's name with a domain added or removed."""
+    return word == "localhost" or word.startswith(f"{name}.") or name.startswith(f"{word}.")
+
+
 def _init_refusal(words: Sequence[str]) -> str:
     # In a script, a word without a dot or a colon is not taken for a host's name.
-    shape = r"[\w.:\[\]-]+" if is_at_terminal() else r"[\w\[-]*[.:][\w.:\]-]+"
+    shape = r"[\w.:\[\]-]+" if screen_width() else r"[\w\[-]*[.:][\w.:\]-]+"
     seeds = [word for word in words if re.fullmatch(shape, word) and not os.path.exists(word)]
     if not seeds:
         return ""

@@ -2,12 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import sys
-
-WIDTH = 80
-"""Columns of a terminal that does not report its size."""
-
 _HEADING = r"(?:\S[^:]*:)? *"
 _UNBROKEN = r"""(?x)
     \S*`[^`]*`\S*
@@ -24,15 +18,11 @@ or from "type" or "run", to the end of the clause.
 """
 
 
-def wrapped(text: str) -> str:
-    """Break long rows between words, and indent the rest below the row's value.
+def wrapped(text: str, width: int) -> str:
+    """Break rows of more than `width` columns between words, and indent the rest below the value.
 
     A command that is too long for a line is left to the terminal, which adds no newline to it.
     """
-    try:
-        width = os.get_terminal_size(sys.stdout.fileno()).columns or WIDTH
-    except OSError:
-        width = WIDTH
     return "".join(f"{it if len(it) <= width else _row(it, width)}\n" for it in text.splitlines())
 
 

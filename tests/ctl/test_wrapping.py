@@ -4,12 +4,10 @@ import pytest
 
 from serfd.ctl.wrapping import wrapped
 
-pytestmark = pytest.mark.usefixtures("capsys")  # hides the width of a real terminal
-
 
 def test_a_row_goes_on_below_its_value():
     words = " ".join(["drop-in"] * 9)
-    assert wrapped(f"Error:  {words} {words}\n") == f"Error:  {words}\n        {words}\n"
+    assert wrapped(f"Error:  {words} {words}\n", 80) == f"Error:  {words}\n        {words}\n"
 
 
 @pytest.mark.parametrize(
@@ -28,6 +26,6 @@ def test_a_row_goes_on_below_its_value():
 def test_a_command_stays_in_one_line_wherever_it_begins(command):
     for count in range(40):
         row = f"Error:  {'a ' * count}{command}; {'then wait ' * 9}\n"
-        assert command in wrapped(row)
-        assert wrapped(row).split() == row.split()
-        assert all(len(line) <= 80 or command in line for line in wrapped(row).splitlines())
+        assert command in wrapped(row, 80)
+        assert wrapped(row, 80).split() == row.split()
+        assert all(len(line) <= 80 or command in line for line in wrapped(row, 80).splitlines())

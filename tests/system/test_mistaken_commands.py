@@ -3,6 +3,7 @@
 A person learns what has really happened, and a script gets no notice.
 """
 
+import os
 import shlex
 import sys
 
@@ -69,7 +70,11 @@ MISTAKES = [
     ("plugins", 0, "Note: serfd could not load pager; serfctl status says why"),
     ("query -timeout 50ms -node wbe2 load", 0, "Note: there is no member 'wbe2'"),
     ("query -timeout 50ms -node old load", 0, "Note: old is not alive"),
-    ("query -timeout 50ms -tag rol=web load", 0, "Note: the query has reached nobody"),
+    (
+        "query -timeout 50ms -tag rol=web load",
+        0,
+        "Note: no member has acknowledged the query in time",
+    ),
     ("query -timeout 50ms load -json", 0, "Note: -json was sent as the payload"),
     ("query -timeout 50ms -node web1 load", 0, ""),
     ("reachability web2", 0, "ignored: web2"),
@@ -85,6 +90,10 @@ MISTAKES = [
     ("top -rpc-adr x", 1, "Did you mean -rpc-addr?"),
     ("version web2", 0, "ignored: web2"),
 ]
+
+
+# Ansible's `raw` and `script` run in a terminal without a size.
+SCRIPTS = pytest.mark.parametrize("script", [{"terminals": []}, {"columns": 0}], ids=str)
 
 
 @pytest.fixture(scope="module")
@@ -113,7 +122,8 @@ def typed(cluster, capsys, monkeypatch, tmp_path):
     """A function that runs a command line, and returns its exit status, stdout and stderr."""
     monkeypatch.chdir(tmp_path)
 
-    def typed(line, on=cluster["web1"], terminals=("stdout", "stderr")):
+    def typed(line, on=cluster["web1"], terminals=("stdout", "stderr"), columns=80):
+        monkeypatch.setattr(os, "get_terminal_size", lambda *_: os.terminal_size((columns, 0)))
         monkeypatch.setenv("SERF_RPC_ADDR", on.rpc_addr)
         for name in ("stdout", "stderr"):
             monkeypatch.setattr(getattr(sys, name), "isatty", lambda name=name: name in terminals)
@@ -152,16 +162,19 @@ def test_a_script_is_refused_too(typed, cluster, tmp_path, line):
 
 
 @pytest.mark.parametrize("line", ["leave now", "init -dir etc -bind 127.0.0.1 now"])
-def test_any_other_word_is_refused_only_at_a_terminal(typed, agents, line):
+@SCRIPTS
+def test_any_other_word_is_refused_only_at_a_terminal(typed, agents, line, script):
     solo = agents.start("serfd", "solo", LOCAL)
     assert typed(line, on=solo)[0] == 1
     ignored = f"serfctl {line.split()[0]}: ignored: now\n"
-    assert typed(line, on=solo, terminals=[])[::2] == (0, ignored)
+    code, _, err = typed(line, on=solo, **script)
+    assert (code, err.partition("Waiting for")[0]) == (0, ignored)
 
 
 def test_an_agent_leaves_when_given_its_own_name_and_address(typed, agents):
-    first = agents.cluster({"a": "serfd", "b": "serfd"}, LOCAL)["a"]
-    found = typed(f"leave a 127.0.0.1 127.0.0.1:{first.port}", on=first)
+    first = agents.cluster({"a.x": "serfd", "a.x.b": "serfd"}, LOCAL)["a.x"]
+    assert [typed(f"leave {other}", on=first)[0] for other in ("a.x.b", "a.y", "a.xy")] == [1] * 3
+    found = typed(f"leave a a.x a.x.example localhost 127.0.0.1 127.0.0.1:{first.port}", on=first)
     assert found[:2] == (0, "Graceful leave complete\n")
 
 
@@ -198,9 +211,10 @@ def test_only_the_wrong_way_to_undo_a_change_gets_a_notice(typed, change, mistak
     assert (code, "Note:" in err) == (0, False)
 
 
-def test_status_names_an_error_once_and_wraps_it_only_for_a_person(typed):
+@SCRIPTS
+def test_status_names_an_error_once_and_wraps_it_only_for_a_person(typed, script):
     screen = typed("status")[1]
     assert screen.count("ModuleNotFoundError") == 1
     assert all(len(line) <= 80 or " install " in line for line in screen.splitlines())
-    rows = typed("status", terminals=[])[1].splitlines()
+    rows = typed("status", **script)[1].splitlines()
     assert [it.split()[0] for it in rows if "ModuleNotFoundError" in it] == ["State:", "Error:"]

@@ -23,8 +23,8 @@ from serfd.ctl.invocation import (
     parse_tags,
     render,
     say,
+    screen_width,
     wants_json,
-    wants_notices,
     with_notice,
 )
 from serfd.ctl.output import json_text
@@ -162,7 +162,10 @@ def status(given: Parsed) -> str:
 
     def write(answers: tuple[Any, ...]) -> str:
         found.update(status_of(*answers))
-        return json_text(found) if as_json else status_text(found, at_terminal=sys.stdout.isatty())
+        shown = dict(found)
+        if screen_width() and found["problems"] and "findings" in found:
+            shown["problems"] = [f"{len(found['problems'])} error(s), listed below"]
+        return json_text(found) if as_json else status_text(shown, at_terminal=sys.stdout.isatty())
 
     say(_fitted(given, render(write, (stats, members, report, instances))))
     if found["problems"]:
@@ -185,11 +188,11 @@ def _cluster_status(given: Parsed, *, as_json: bool) -> str:
 
 def _fitted(given: Parsed, text: str) -> str:
     """Wrap a status for a person; a script gets each row in one line."""
-    if not wants_notices(given):
+    if wants_json(given) or not (width := screen_width()):
         return text
     from serfd.ctl.wrapping import wrapped
 
-    return wrapped(text)
+    return wrapped(text, width)
 
 
 def tags(given: Parsed) -> str:

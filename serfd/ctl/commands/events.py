@@ -82,7 +82,7 @@ def query(given: Parsed) -> str:
     unheard = [node for node in given.texts("node") if node not in acks and node not in responses]
     notice = find_notice(given, "absent_member", unheard) if unheard else ""
     if tags and want_ack and not (notice or acks or responses) and wants_notices(given):
-        notice = "the query has reached nobody; compare -tag with the tags in serfctl members"
+        notice = "no member has acknowledged the query in time; compare -tag with serfctl members"
     text = f"{totals}Total Responses: {len(responses)}\n"
     return with_notice(text, notice or _option_as_payload(given, "query"))
 
