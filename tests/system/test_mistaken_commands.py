@@ -9,6 +9,7 @@ import sys
 
 import pytest
 
+from serfd.client.errors import Refused
 from serfd.ctl.command_table import COMMANDS
 from serfd.ctl.main import main
 from tests.ctl.runs import KEY, UNKNOWN_KEY
@@ -218,3 +219,12 @@ def test_status_names_an_error_once_and_wraps_it_only_for_a_person(typed, script
     assert all(len(line) <= 80 or " install " in line for line in screen.splitlines())
     rows = typed("status", **script)[1].splitlines()
     assert [it.split()[0] for it in rows if "ModuleNotFoundError" in it] == ["State:", "Error:"]
+
+
+def test_a_join_without_the_right_is_not_blamed_on_the_address(typed, monkeypatch):
+    def deny(*_, **__):  # a real agent denies nothing to the user that it runs as
+        raise Refused("Permission denied: the user bin lacks the right 'admin', which 'join' needs")
+
+    monkeypatch.setattr("serfd.client.connection.Connection.join", deny)
+    code, _, err = typed("join {web2}")
+    assert (code, "lacks the right" in err, "Tip:" in err) == (1, True, False)

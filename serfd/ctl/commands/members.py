@@ -103,7 +103,7 @@ def join(given: Parsed) -> str:
         try:
             contacted = client.join(given.arguments, replay=given.flag("replay"))
         except Refused as error:
-            if not wants_notices(given):
+            if not wants_notices(given) or str(error).startswith("Permission denied"):
                 raise
             tip = "Tip: serfctl status on the other host shows the address and port to join."
             raise Failure(f"Error joining the cluster: {explain(error).rstrip()}\n{tip}") from None
