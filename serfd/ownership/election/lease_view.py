@@ -44,7 +44,9 @@ def lease_view(view: View, own: Position, *, is_held_back: bool, lacks_unfit_tag
         own: the facts about this node.
         is_held_back: whether this node has given up starting the resource (`give_up_after`), and
             has not succeeded since. It then leaves the key to a working holder, even one that comes
-            later in the order, and lets the others try first when the key is free.
+            later in the order, and lets the others try first when the key is free. The same fact is
+            set by `Owners.hold_back`, and read by the protocol as `View.has_given_up`. It outlasts
+            the minute for which a node that gives up is also unfit.
         lacks_unfit_tag: whether this node must say in its votes that it cannot serve the key,
             because it does not set the tag `unfit-KEY`, or has no room for it.
     """

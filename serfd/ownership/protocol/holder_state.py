@@ -68,6 +68,10 @@ class HolderState:
         The lease is not given back meanwhile. n1 hands a database over to n2, and needs 20 s to
         stop it. n1 renews its request for those 20 s, so n2 waits (leases.md §3, "stopping").
 
+        In the pause after a failed start this is false, although half of the resource may be up.
+        `is_starting` keeps the lease then. If n1 lets go in that pause, its release begins at once,
+        so n2 still waits for `lost`.
+
         Once a release has failed, its further attempts do not count here, and only `stuck_for`
         keeps the lease. If `lost` hung for two resources of a group on n1, one attempt would nearly
         always be in progress, and n2 would wait for ever.
@@ -78,7 +82,7 @@ class HolderState:
 
     @property
     def is_starting(self) -> bool:
-        """Whether the resource is being taken, or is about to be.
+        """Whether the resource is being taken, or is about to be, as after a failed start.
 
         The voters then keep this node's request for longer. n1 is cut off during a slow `gained`,
         and can run `lost` only after it. n2 must wait for both programs (leases.md §2).

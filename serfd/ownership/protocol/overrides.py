@@ -5,7 +5,7 @@ first, and who may ask the holder to hand over. Suppose that it is n1, n2, n3, a
 
 - A *move* sends the resource to a member that the operator names. That member is *chosen*. If n3 is
   chosen, its ballots say so, and the order becomes n3, n1, n2 on every voter. n3 asks n1 to hand
-  over, and stays first for as long as it holds.
+  over, and stays first for as long as it holds, unless it becomes *unfit*: unable to serve for now.
 - A *drain* frees a member for maintenance. If n1 is drained, it waits until n2 or n3 answers that
   it could take over. Then n1 takes itself out of its own order, and so lets go. Its votes tell the
   others not to wait for it.
@@ -63,8 +63,10 @@ class Overrides:
     def wants_unfit_tag(self, view: View) -> bool:
         """Whether this node is drained, and should say so with the tag `unfit-KEY` too.
 
-        n1 is drained while its link to n2 is down, so n2 never gets a vote that says so. Without a
-        majority, n2 would wait for the better n1 for ever. Gossip brings it the tag through n3.
+        n1 is drained while its link to n2 is down, so n2 never gets a vote that says so. If the
+        resource has no `quorum`, or one that is no majority of the voters, n2 cannot rule out that
+        the silent n1 holds, and would wait for ever (leases.md §3, "Without a majority"). Gossip
+        brings it the tag through n3.
         """
         return self.is_drained and self._is_unheard and not self._state.older.ignore_unfit_tag(view)
 
@@ -109,7 +111,13 @@ class Overrides:
         return self._chosen if now < self._chosen_until else ""
 
     def apply(self, now: float, view: View) -> View:
-        """Return what membership says, with a move and a drain taken into account."""
+        """Return `view`, which membership has given, with the order after a move and a drain.
+
+        A drained node leaves its own order, unless it holds and has no successor. The chosen member
+        goes first, but fitness counts for more: if n3 is chosen and then becomes unfit, it goes
+        first only among the unfit, so the fit n1 takes over. Choosing a member that is not in the
+        order has no effect.
+        """
         if self.has_leader:
             return view
         state, order, chosen = self._state, view.order, self.chosen(now)
