@@ -201,7 +201,7 @@ class Thing:
         unit = self.settings.unit
         if self._pending is not None:
             await self._review_start(self._pending)
-        if self._pending is not None and self._pending.counts_as_started is False:
+        if self._pending is not None and self._pending.keeps_failing:
             return unit
         return unit if unit and await self._unit_state() == "failed" else ""
 
@@ -239,7 +239,10 @@ class _PendingStart:
 
     def __init__(self) -> None:
         self.counts_as_started: bool | None = True
-        """True while the start is only slow, None after a failure, False if it keeps failing."""
+        """True while the start is only slow, and None after a failure. False if `keeps_failing`,
+        except during an attempt that has lasted since the previous look: that one may succeed."""
+        self.keeps_failing = False
+        """Whether the unit has failed again `RESTART_GRACE` seconds or more after it first did."""
         self._first_failed_at = math.inf
         self._restarts = 0
 
@@ -255,6 +258,9 @@ class _PendingStart:
         has_hit_start_limit = state == "failed" and not self.counts_as_started
         if is_pausing or restarts > self._restarts or has_hit_start_limit:
             self._first_failed_at = min(self._first_failed_at, now)
-            self.counts_as_started = None if now < self._first_failed_at + RESTART_GRACE else False
+            self.keeps_failing = now >= self._first_failed_at + RESTART_GRACE
+            self.counts_as_started = False if self.keeps_failing else None
+        elif self.keeps_failing and state == "activating":
+            self.counts_as_started = None
         self._restarts = restarts
         return True

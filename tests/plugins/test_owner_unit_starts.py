@@ -92,3 +92,28 @@ def test_a_long_unit_without_restarts_stays_even_if_it_fails_in_the_end(set_unit
     cluster.run(60)
     assert causes(cluster) == ["owner db is held, but its unit db.service has failed"]
     assert not (tmp_path / "n2").exists()
+
+
+def test_a_slow_attempt_after_many_failures_is_given_up_only_if_it_fails(set_unit, pair, tmp_path):
+    set_unit("activating", "auto-restart", 8, "exit-code")
+    cluster = pair(give_up_after="1m")
+    cluster.run(35)
+    set_unit("activating", "start", 9)
+    cluster.run(60)
+    assert not (tmp_path / "n2").exists()
+    assert causes(cluster) == CANNOT_START
+    set_unit("activating", "start", 10)
+    cluster.run(11)
+    assert (tmp_path / "n2").exists()
+
+
+@pytest.mark.parametrize(("check", "moves"), [("true", False), ("false", True)])
+def test_a_check_decides_whether_a_restarting_unit_moves(set_unit, pair, tmp_path, check, moves):
+    """A server of `Type=notify` that never notifies does serve, between systemd's timeouts."""
+    set_unit("activating", "start")
+    cluster = pair(give_up_after="5s", check=check)
+    for count in range(1, 4):
+        set_unit("activating", "start", count)
+        cluster.run(20)
+    assert (tmp_path / "n2").exists() is moves
+    assert moves or causes(cluster) == CANNOT_START

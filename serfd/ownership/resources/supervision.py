@@ -52,7 +52,7 @@ class Supervision:
             restart: starts the resource again.
             failed_unit: returns the name of the resource's unit if that has failed; else empty.
             has_started: returns False if systemd keeps failing to start that unit, and None while
-                that is not known yet. Each call of `failed_unit` may change the result.
+                a retry may still succeed. Each call of `failed_unit` may change the result.
             changed: is called when a test may have changed `is_working`.
         """
         self._agent, self._name, self._holder = agent, name, holder
@@ -73,8 +73,8 @@ class Supervision:
 
     @property
     def is_working(self) -> bool | None:
-        """Whether the unit has started and `check` passes; None while that is not known."""
-        return False if self._passes is False else self._has_started() and self._passes
+        """Whether `check` passes, or without one, whether the unit has started; None if unknown."""
+        return self._passes if self._check else self._has_started()
 
     def holder_changed(self) -> None:
         """Forget all results, and test the resource from now on if it is held."""
@@ -137,7 +137,7 @@ class Supervision:
             remedy = "remove the cause, which the log shows; serfd keeps starting it"
             cause = f"{subject} fails its check: {error}"
             problem = NodeProblem("owner", cause, remedy, subject=subject)
-        elif self._has_started() is False:
+        elif unit and not self._has_started():
             remedy = f"remove the cause, which systemctl status {unit} shows, and start the unit"
             cause = f"{subject} is held, but its unit {unit} cannot start"
             problem = NodeProblem("owner", cause, remedy, subject=subject)
