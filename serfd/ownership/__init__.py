@@ -10,6 +10,8 @@ package means docs/spec/leases.md. Each row imports only from the rows below it:
     leases/                       the protocol on a clock and a network
     protocol/                     the decisions, without I/O
 
+The top-level `holder` and `owned_resource` only keep the released paths of three classes alive.
+
 Words:
 
     resource    something that only one member should run: a unit, an address, a job. Some public
