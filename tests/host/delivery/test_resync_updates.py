@@ -166,3 +166,34 @@ def test_each_change_that_has_failed_between_successes_is_made_up_for(cluster, r
     cluster.run(300)
     set_roles(cluster, "g")
     assert roles.handled == ["b>c", "d>e", "a>f", "c>f", "e>f", "f>g"]
+
+
+@pytest.mark.parametrize("last", ["d", "a"])
+def test_a_success_between_failures_is_remembered_across_a_restart(cluster, roles, last):
+    roles.faults = dict.fromkeys(["a>b", "a>c"], refuse)
+    set_roles(cluster, "b", "c")
+    cluster.stop("n1")
+    set_roles(cluster, last)
+    for _ in range(2):
+        cluster.restart("n1")
+        cluster.run(100)
+        assert roles.handled == ["b>c", f"a>{last}", f"c>{last}"]
+
+
+def test_a_service_that_returns_after_a_restart_is_new_only_once(serf_cluster, tmp_path):
+    counts = []
+
+    class Announcer:
+        @hookimpl
+        def member_update(self, members, before):
+            counts.append((len(before[0].services), len(members[0].services)))
+
+    cluster = serf_cluster(1, resync_members=True, state_dir=tmp_path)
+    cluster.load(Announcer)
+    cluster.update_tags("n1", health="passing")
+    cluster.set_service("n1", "web", port=80)
+    counts.clear()
+    cluster.restart("n1", tags={})
+    cluster.update_tags("n1", health="passing")
+    cluster.run(60)
+    assert counts.count((0, 1)) == 1

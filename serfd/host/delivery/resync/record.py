@@ -51,6 +51,7 @@ class Stored(Struct, frozen=True):
     """The content of the file.
 
     A name has several rows while a change is incomplete. The first is what the plugin last handled.
+    Any other that a later row with its address replaces is a state in which the plugin has it too.
     """
 
     members: list[Row] = []
@@ -77,10 +78,13 @@ class Record:
         self._forgotten: dict[Place, Row] = {}
         """The rows that stay in the file only until the next delayed write."""
         self._unwritten: set[Place] = set()
+        self._held: dict[str, list[Row]] = {}
+        """By name, the states in which updates have left a member, while there are several."""
         for row in (self._file.read(Stored) or Stored()).members:
             member = _member_in(row)
-            self._put(place_of(member), row)
-            self._handled.setdefault(member.name, row)
+            first = self._handled.setdefault(member.name, row)
+            if (replaced := self._put(place_of(member), row)) and replaced is not first:
+                self._held.setdefault(member.name, []).append(replaced)
 
     # The places that the plugin may hold.
 
@@ -115,8 +119,8 @@ class Record:
         """
         is_lacking = False
         for each in members:
-            place, meta = place_of(each), encode_tags(each.tags, protocol=_PROTOCOL)
-            row = Row(as_bytes(each.name), each.addr, each.port, meta)
+            place = place_of(each)
+            row = _row_of(each)
             if (old := self._put(place, row)) is None:
                 old = self._forgotten.pop(place, None)
             if old is None:
@@ -153,8 +157,21 @@ class Record:
             _as_in(self._handled[member.name], member) if member.name in self._handled else member
         )
 
+    def note_held(self, name: str, states: Collection[Member]) -> None:
+        """Note the states in which updates have left a member; none if there is just one."""
+        if self._held.pop(name, None) or states:
+            self._write_later()
+        if states:
+            self._held[name] = list(map(_row_of, states))
+
+    def as_held(self, member: Member) -> list[Member]:
+        """Return `member` with the address and the tags of each state from `note_held`."""
+        return [_as_in(row, member) for row in self._held.get(member.name, ())]
+
     def is_unhandled(self, place: Place) -> bool:
         """Return whether the plugin has last handled this member with another address or tags."""
+        if place[0] in self._held:
+            return True
         handled, row = self._handled.get(place[0]), self._rows.get(place[0], {}).get(place)
         if handled is None or row is None or handled == row:
             return False
@@ -163,6 +180,7 @@ class Record:
 
     def forget_handled(self, name: str) -> None:
         """Note that the plugin's next update of this member has nothing to make up for."""
+        self.note_held(name, ())
         if self._handled.pop(name, None) is not None:
             self._write_later()
 
@@ -199,11 +217,17 @@ class Record:
         self._file.save_soon()
 
     def _stored(self) -> Stored:
-        held = chain.from_iterable(map(dict.values, self._rows.values()))
-        rows = [*self._forgotten.values(), *held]
-        if self._handled:
-            rows = list(dict.fromkeys([*self._handled.values(), *rows]))
+        plain = (rows.values() for name, rows in self._rows.items() if name not in self._held)
+        rows = [*self._forgotten.values(), *chain.from_iterable(plain)]
+        if self._handled or self._held:
+            rows = list(dict.fromkeys(chain(self._handled.values(), *self._held.values(), rows)))
+            rows += (row for name in self._held for row in self._rows.get(name, {}).values())
         return Stored(rows)
+
+
+def _row_of(member: Member) -> Row:
+    meta = encode_tags(member.tags, protocol=_PROTOCOL)
+    return Row(as_bytes(member.name), member.addr, member.port, meta)
 
 
 def _member_in(row: Row) -> Member:

@@ -202,12 +202,13 @@ class Resync:
         if not self.follows(event):
             return event
         kind, keys = event.kind, [_key(event.kind, each) for each in event.members]
+        self._current = call = Call(event, keys, self._ended)
         if kind is UPDATE:
+            call.from_record = {key for key in keys if key not in self._before}
             before = tuple(map(self._last_handled, event.before or event.members))
             if is_made_up:
-                event = MemberEvent(kind, event.members, before)
+                call.event = event = MemberEvent(kind, event.members, before)
             self._before |= {each.name: each for each in before}
-        self._current = call = Call(event, keys, self._ended)
         if is_made_up:
             self._made_up[kind] = call
         for member, key in zip(event.members, keys, strict=True):
@@ -434,7 +435,7 @@ class Resync:
                 failed.append(member)
             else:
                 self._repeats[kind].end(key)
-                if kind is not UPDATE or self._close_gaps(old, member):
+                if kind is not UPDATE or self._close_gaps(call, old, member):
                     self._handled(kind, member)
                 if self._is_settled(member.name):
                     del self._in_question[member.name]
@@ -444,18 +445,23 @@ class Resync:
             self._restore_successors(call.event)
         self._may_have_event = True
 
-    def _close_gaps(self, old: Member, new: Member) -> bool:
+    def _close_gaps(self, call: Call, old: Member, new: Member) -> bool:
         """Note an update's success; return whether the plugin now has the member only as `new`.
 
         For example, n2's change from role a to b fails, and that from b to c succeeds. The plugin
         still has n2 in role a too, so it needs a made-up update from a to c. If that fails, and
         so does the change from c to d, it needs one from a to d and one from c to d.
         """
-        held = [self._last_handled(old), *self._also_held.pop(new.name, ())]
+        further = self._also_held.pop(new.name, None) or self._record.as_held(old)
+        held = [self._last_handled(old), *further]
         stale = [it for it in held if _state_of(it) not in (_state_of(old), _state_of(new))]
         if stale:
             self._before[new.name] = stale[0]
             self._also_held[new.name] = [*stale[1:], new][-GAPS_MAX:]
+            if new.name in call.from_record and stale[0] is held[0]:
+                # The record has no services. Keeping those of `old` would repeat their change.
+                del self._before[new.name]
+        self._record.note_held(new.name, [*stale[:1], *self._also_held.get(new.name, ())])
         return not stale
 
     def _handled(self, kind: MemberEventKind, member: Member) -> None:
