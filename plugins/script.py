@@ -624,12 +624,13 @@ class Plugin:
     def _name_of(self, run: Run) -> str:
         """Return a script's name for problems, which reach chats: its program, without arguments.
 
-        Further handlers of the same program get a number, so that each has its own problem.
+        Further handlers of the same program get a number, so that each has its own problem. One
+        that is just the program comes first.
         """
         program = run.script if run.argv[0] == run.script else program_of(run.script)
         scripts = dict.fromkeys([*(each.script for each in self._handlers), run.script])
         alike = [each for each in scripts if program in (each, program_of(each))]
-        number = alike.index(run.script) + 1
+        number = sorted(alike, key=lambda each: each != program).index(run.script) + 1
         return program if number == 1 else f"{program} #{number}"
 
     def _is_configured(self, script: str) -> bool:

@@ -19,7 +19,10 @@ FORMER_MAX = 4096
 """The most secrets of earlier configurations that stay hidden after a reload."""
 
 _SUBSTITUTION = r"`[^`]*`|\$\((?:[^()]|\([^()]*\))*\)|\$\{[^}]*\}"
+_PREPARATION = r"cd\s+|\d*[<>]+[&\s]*"
+"""What makes the next word a directory to change to, or the target of a redirection."""
 _WORD = re.compile(
+    rf"(?:{_PREPARATION})?"
     rf"""(?:'[^']*'|"(?:{_SUBSTITUTION}|\\.|[^"\\])*+"|{_SUBSTITUTION}|\\.|[^\s;&|()<>])+"""
 )
 """One word of a shell's command line. Unlike `shlex`, this keeps `$(a command)` together."""
@@ -42,9 +45,13 @@ def without_secrets(text: str) -> str:
 
 
 def program_of(command: str) -> str:
-    """Return the first word of a command line that is no `NAME=value`; the others may be secret."""
+    """Return the first word of a command line after any `NAME=value`, `cd DIR` or redirection.
+
+    The other words may be secret.
+    """
     words: list[str] = _WORD.findall(command)
-    return next((each.strip("\"'") for each in words if not re.match(r"\w+=", each)), HIDDEN)
+    rest = (each for each in words if not re.match(rf"\w+=|{_PREPARATION}", each))
+    return next(rest, HIDDEN).strip("\"'")
 
 
 def remember_secrets(node: str, values: Iterable[str], *, is_reload: bool = False) -> None:

@@ -81,6 +81,8 @@ def test_the_warning_shows_no_secret_of_the_handler(serf_cluster, handler):
         'A="x\\" hunter2" B=x\\ hunter2 {}',
         "A=$(echo $(echo x) hunter2) B=`echo hunter2` {}",
         "A=hunter2; ({})&&hunter2",
+        "cd / && {} hunter2",
+        ">/dev/null 3>&1 4< /dev/null {} hunter2",
     ],
 )
 def test_the_warning_names_only_the_program(serf_cluster, handler, command):
@@ -106,6 +108,13 @@ def test_two_handlers_of_one_program_are_two_problems(serf_cluster, handler):
     assert len(set(causes_after(cluster, NOISY, NOISY, NOISY))) == 2
     causes_after(cluster, 'test "$1" = a')
     assert [each.subject for each in cluster.problems()] == [f"{handler} #2"]
+
+
+def test_a_handler_without_arguments_gets_no_number(serf_cluster, handler):
+    cluster = serf_cluster(1)
+    cluster.load("script", handlers=[f"user:other={handler} a", f"user={handler}"])
+    causes_after(cluster, NOISY, NOISY, NOISY)
+    assert [each.subject for each in cluster.problems()] == [str(handler)]
 
 
 def test_a_file_in_handlers_dir_is_named_in_full(serf_cluster, handler, tmp_path):
