@@ -73,24 +73,27 @@ def test_a_group_is_handed_over_whenever_its_holder_is_restarted_or_upgraded(
         machine.configure(SETTINGS)
         machine.run("systemctl start serfd")
 
-    def served_by(name: str) -> None:
-        """Wait until the client gets a new answer from there."""
+    def served_by(pattern: str) -> None:
+        """Wait until the client gets a new answer from a machine whose name matches."""
         since = len(logged(three, "_SYSTEMD_UNIT=load.service"))
         answers = "journalctl -qb --output cat _SYSTEMD_UNIT=load.service"
-        three.until(f"{answers} | tail -n +{since + 1} | grep -q {name}")
+        three.until(f"{answers} | tail -n +{since + 1} | grep -qE '{pattern}'")
 
     three.until("serfctl owner -move web -to one")
     three.run("systemctl start load")
     served_by("one")
     try:
         # Each machine is the holder when it is restarted; `three` is a standby at its upgrade.
+        # The order alone does not ensure that: a candidate that is a quarter of a second late
+        # loses its turn, and a sticky resource does not move back.
         for change in "systemctl restart serfd", UPGRADE:
             for machine in machines:
-                if change != UPGRADE:
-                    three.until(f"serfctl owner -move web -to {machine.name}")
-                    served_by(machine.name)
+                holder = one if change == UPGRADE and machine is three else machine
+                three.until(f"serfctl owner -move web -to {holder.name}")
+                served_by(holder.name)
                 machine.run(change)
                 machine.until("test $(serfctl members -status alive | wc -l) = 3")
+                served_by("one|two|three")  # without the help of the next move
         served_by("one")
     finally:
         three.run("systemctl stop load")
