@@ -305,6 +305,24 @@ def test_the_bundled_template_passes_requests_on_and_any_frontend_adds_one_addre
         assert ask(connection, headers=headers) == ["new", [*forged, CLIENT], None, "order"]
 
 
+@pytest.mark.parametrize("client", ["192.0.2.7", "2001:db8::7", "::ffff:192.0.2.7"])
+def test_no_client_can_forge_its_address_through_a_frontend_with_other_defaults(site, client):
+    site.use_bundled_template()
+    added = free_port()
+    site.template += (
+        "defaults\n mode http\n timeout client 30s\n option idle-close-on-response\n"
+        f"frontend mine\n bind 127.0.0.1:{added} accept-proxy\n default_backend web\n"
+    )
+    family = "TCP6" if ":" in client else "TCP4"
+    forged = {"X-Forwarded-For": "192.0.2.1"}
+    site.start(web="old")
+    connection = site.connect(port=added)
+    connection.send(f"PROXY {family} {client} {client} 1024 80\r\n".encode())
+    assert ask(connection, headers=forged)[:2] == ["old", ["192.0.2.1", client]]
+    site.reload(web="new")
+    assert ask(connection, headers=forged)[:2] == ["new", ["192.0.2.1", client]]
+
+
 def test_the_bundled_template_serves_an_idle_connection_in_a_graceful_stop(site):
     site.use_bundled_template()
     site.start(web="old")
