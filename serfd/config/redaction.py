@@ -19,7 +19,7 @@ FORMER_MAX = 4096
 """The most secrets of earlier configurations that stay hidden after a reload."""
 
 _SUBSTITUTION = r"`[^`]*`|\$\((?:[^()]|\([^()]*\))*\)|\$\{[^}]*\}"
-_PREPARATION = r"cd\s+|\d*[<>]+[&\s]*"
+_PREPARATION = r"cd[ \t]+(?:-[-LP][ \t]+)*|\d*[<>]+[&\s]*"
 """What makes the next word a directory to change to, or the target of a redirection."""
 _WORD = re.compile(
     rf"(?:{_PREPARATION})?"
@@ -50,7 +50,7 @@ def program_of(command: str) -> str:
     The other words may be secret.
     """
     words: list[str] = _WORD.findall(command)
-    rest = (each for each in words if not re.match(rf"\w+=|{_PREPARATION}", each))
+    rest = (each for each in words if not re.match(rf"\w+=|cd$|{_PREPARATION}", each))
     return next(rest, HIDDEN).strip("\"'")
 
 

@@ -82,6 +82,9 @@ def test_the_warning_shows_no_secret_of_the_handler(serf_cluster, handler):
         "A=$(echo $(echo x) hunter2) B=`echo hunter2` {}",
         "A=hunter2; ({})&&hunter2",
         "cd / && {} hunter2",
+        "cd\n{} hunter2",
+        "cd; {} hunter2",
+        "cd -P -- / && {} hunter2",
         ">/dev/null 3>&1 4< /dev/null {} hunter2",
     ],
 )
