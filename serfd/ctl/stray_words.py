@@ -64,7 +64,10 @@ def _leave_refusal(words: Sequence[str], own: str, reply: Mapping[str, Any]) -> 
         meant |= dict.fromkeys(spellings, own if address == addresses[own] else name)
     named = [meant.get(word) for word in words]
     other = next((name for name in named if name and name != own), "")
-    has_unknown = any(word not in meant and not _is_alias(word, own) for word in words)
+    unlisted = set(words) - {*meant, "localhost"}
+    has_unknown = any(
+        {meant[it] for it in meant if _is_alias(word, it)} != {own} for word in unlisted
+    )
     is_refused = (other or has_unknown) if screen_width() else (other and own not in named)
     if not is_refused:
         return ""
@@ -76,8 +79,8 @@ def _leave_refusal(words: Sequence[str], own: str, reply: Mapping[str, Any]) -> 
 
 
 def _is_alias(word: str, name: str) -> bool:
-    """Whether a word is localhost, or the agent's name with a domain added or removed."""
-    return word == "localhost" or word.startswith(f"{name}.") or name.startswith(f"{word}.")
+    """Whether a word is a member's name with a domain added or removed."""
+    return word.startswith(f"{name}.") or name.startswith(f"{word}.")
 
 
 def _init_refusal(words: Sequence[str]) -> str:

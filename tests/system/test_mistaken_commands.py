@@ -172,9 +172,16 @@ def test_any_other_word_is_refused_only_at_a_terminal(typed, agents, line, scrip
     assert (code, err.partition("Waiting for")[0]) == (0, ignored)
 
 
-def test_an_agent_leaves_when_given_its_own_name_and_address(typed, agents):
+@pytest.mark.parametrize("word", ["a", "a.x.b", "a.x.b.example"])
+def test_leave_refuses_a_name_that_fits_another_member_too(typed, agents, word):
     first = agents.cluster({"a.x": "serfd", "a.x.b": "serfd"}, LOCAL)["a.x"]
-    assert [typed(f"leave {other}", on=first)[0] for other in ("a.x.b", "a.y", "a.xy")] == [1] * 3
+    code, _, err = typed(f"leave {word}", on=first)
+    assert (code, "nothing was done" in err) == (1, True)
+
+
+def test_an_agent_leaves_when_given_its_own_name_and_address(typed, agents):
+    first = agents.cluster({"a.x": "serfd", "b.x": "serfd"}, LOCAL)["a.x"]
+    assert [typed(f"leave {other}", on=first)[0] for other in ("b", "a.y", "a.xy")] == [1] * 3
     found = typed(f"leave a a.x a.x.example localhost 127.0.0.1 127.0.0.1:{first.port}", on=first)
     assert found[:2] == (0, "Graceful leave complete\n")
 
