@@ -19,8 +19,8 @@ FORMER_MAX = 4096
 """The most secrets of earlier configurations that stay hidden after a reload."""
 
 _SUBSTITUTION = r"`[^`]*`|\$\((?:[^()]|\([^()]*\))*\)|\$\{[^}]*\}"
-_PREPARATION = r"cd[ \t]+(?:-[-LP][ \t]+)*|\d*[<>]+[&\s]*"
-"""What makes the next word a directory to change to, or the target of a redirection."""
+_PREPARATION = r"cd[ \t]+(?:-[-LP][ \t]+)*|\d*[<>]+[&\s]*|\|\|\s*(?:exit[ \t]+|(?=exit\b))"
+"""What makes the next word a directory for `cd`, a redirection's target, or part of `|| exit`."""
 _WORD = re.compile(
     rf"(?:{_PREPARATION})?"
     rf"""(?:'[^']*'|"(?:{_SUBSTITUTION}|\\.|[^"\\])*+"|{_SUBSTITUTION}|\\.|[^\s;&|()<>])+"""
