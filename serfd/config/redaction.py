@@ -50,7 +50,7 @@ def program_of(command: str) -> str:
     The other words may be secret.
     """
     words: list[str] = _WORD.findall(command)
-    rest = (each for each in words if not re.match(rf"\w+=|cd$|{_PREPARATION}", each))
+    rest = (each for each in words if not re.match(rf"\w+\+?=|cd$|{_PREPARATION}", each))
     return next(rest, HIDDEN).strip("\"'")
 
 

@@ -84,6 +84,7 @@ def test_the_warning_shows_no_secret_of_the_handler(serf_cluster, handler):
         "cd / && {} hunter2",
         "cd\n{} hunter2",
         "cd; {} hunter2",
+        "A+=hunter2; {}",
         "cd / || exit 1; {} hunter2",
         "cd / || exit\n{} hunter2",
         "cd -P -- / && {} hunter2",
