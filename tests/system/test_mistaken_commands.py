@@ -223,7 +223,9 @@ def test_only_the_wrong_way_to_undo_a_change_gets_a_notice(typed, change, mistak
 def test_status_names_an_error_once_and_wraps_it_only_for_a_person(typed, script):
     screen = typed("status")[1]
     assert screen.count("ModuleNotFoundError") == 1
-    assert all(len(line) <= 80 or " install " in line for line in screen.splitlines())
+    # A command or a single word, such as a long temporary path, stays whole.
+    prose = [it for it in screen.splitlines() if " install " not in it]
+    assert [it for it in prose if len(it) > 80 and len(it.split()) > 1] == []
     rows = typed("status", **script)[1].splitlines()
     assert [it.split()[0] for it in rows if "ModuleNotFoundError" in it] == ["State:", "Error:"]
 
