@@ -5,7 +5,7 @@ PYTHON ?= $(shell for p in python3.11 python3.12 python3.13 python3.14 python3.1
 	$$p -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$p && break; done)
 BIN := .venv/bin
 # The latest release.
-RELEASE ?= c5207f57
+RELEASE ?= e3d93521
 # The releases that `make test-deb` upgrades. A plugin may need a directory that 0.4.0 did not create.
 UPGRADED ?= 1c5f72d9 $(RELEASE)
 # The newest Python that serfd supports. If it is empty, the stages that need it are left out.

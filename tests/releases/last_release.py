@@ -19,7 +19,7 @@ from tests.releases.changed_tests import changed_files
 from tests.releases.sources import ROOT, extract
 
 PRODUCT = ["serfd", "plugins", "client", "conf", "packaging"]
-MENDED = ["tests/system/processes.py", "tests/interop/load_balancers.py"]
+MENDED = []
 """Helpers that made the release's tests fail at times, or that do not move a path of today's
 templates into the test's folder. Today's replace them. Each release empties this list."""
 LISTINGS = {

@@ -18,7 +18,7 @@ import pytest
 import serfd
 from serfd import client
 from tests.releases.job_runs import runs_in
-from tests.releases.sources import ROOT, code_of
+from tests.releases.sources import COMMITS, ROOT, code_of
 from tests.system.processes import agents, all_see_exactly, free_port, until, until_is
 
 __all__ = ["agents"]
@@ -311,7 +311,7 @@ class Cluster:
             until_is(f"the events that {node.name} handled", handled, self.events)
 
 
-@pytest.mark.parametrize("old", ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"])
+@pytest.mark.parametrize("old", list(COMMITS)[2:])
 def test_a_rolling_upgrade_with_a_rollback_of_one_node_loses_nothing(agents, tmp_path, old):
     cluster = Cluster(agents, tmp_path, old)
     n1, n2, _, _, n5 = cluster.nodes
