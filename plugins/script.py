@@ -226,7 +226,7 @@ class FailingScripts:
         self._in_a_row[run.script] = count = self._in_a_row.get(run.script, 0) + 1
         if count >= FAILURES_MAX:
             cause = f"script '{shown}' keeps failing, last for {run.event}: {redacted(why)}"
-            remedy = "correct the script and reload serfd; the log has its output"
+            remedy = "see its output in the log; after a fix, run serfctl reload"
             self._problems.set(
                 run.script, NodeProblem("script", cause, remedy, subject=shown, due_to=self._due_to)
             )

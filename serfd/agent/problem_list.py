@@ -37,7 +37,7 @@ _STREAM_ERRORS = {
     "without a label": ("label", "knows no labels", "remove cluster_label, which Serf lacks"),
     "answer was complete": _CLOSED,
     "reset by peer": _CLOSED,
-    "failed to resolve": ("seed", "has no address", "correct the join list, or the name in DNS"),
+    "failed to resolve": ("seed", "has no address", "fix the join list, or the name in DNS"),
 }
 """The kind, cause and remedy of a failed TCP exchange, by a part of the error's text. That text may
 come from another kind of agent, such as Serf."""

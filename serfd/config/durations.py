@@ -26,9 +26,7 @@ def decode_duration(kind: type, value: object) -> Seconds:
     if isinstance(value, Seconds):
         return kind(value)
     if not isinstance(value, str):
-        raise ValueError(
-            f"found {value!r}, expected a duration in quotes like '500ms', '10s', '5m' or '24h'"
-        )
+        raise ValueError('must be a duration, such as "5s"')
     return kind(parse_duration(value, signed=kind is SignedSeconds))
 
 

@@ -64,6 +64,20 @@ def read(
     return Tables(tables)
 
 
+def with_line(source: str, place: str) -> str:
+    """Return `FILE:LINE` if `source` is a TOML file that sets `place`; otherwise only `source`."""
+    from serfd.config import toml
+
+    try:
+        # A pipe is never opened again: that would wait forever for a writer.
+        if os.path.isfile(source):
+            text = user_files.read_text(source, size_max=FILE_SIZE_MAX)
+            return f"{source}:{toml.line_of(text, place)}"
+    except (OSError, ValueError, LookupError):
+        pass  # the file is JSON, or has changed, or the error is not about one key
+    return source
+
+
 def _files(paths: Sequence[str | os.PathLike[str]]) -> list[str]:
     files: list[str] = []
     for path in [os.fspath(path) for path in paths]:

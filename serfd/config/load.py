@@ -45,9 +45,18 @@ _FOR_TOP_LEVEL = ("agent", "node", "cluster", "serf", "serfd", "server", "genera
 _FORMS = {
     **dict.fromkeys(("bind", "advertise", "rpc_addr"), '. It takes "HOST:PORT"'),
     "tags": '. Write a table, as in tags = { role = "web" }',
+    "services": ". Write a table [services.ID] for each instance",
     "plugins": ". Write a table [plugins.NAME] for each plugin, or set drop_in_dir to their folder",
 }
 """The advice for a value of the wrong type, by its setting."""
+
+
+class _InvalidSetting(ValueError):
+    """An error about the setting at `place`, such as `gossip.probe_interval`."""
+
+    def __init__(self, message: str, place: str = "") -> None:
+        super().__init__(message)
+        self.place = place
 
 
 def load(
@@ -55,7 +64,7 @@ def load(
 ) -> Config:
     """Read, merge and check the configuration; for the arguments see `files.read`.
 
-    Raises ConfigError, which names the file, the key, what was found and what was expected.
+    Raises ConfigError, which names the file, the line, the key, and what the key must be.
     """
     return check(files.read(paths, flags=flags))
 
@@ -76,7 +85,7 @@ def convert(table: Mapping[str, Any], kind: type[T]) -> T:
     try:
         return msgspec.convert(table, kind, dec_hook=decode_duration)
     except msgspec.ValidationError as error:
-        raise ValueError(_explain(error, table, kind)) from None
+        raise _explain(error, table, kind) from None
 
 
 def _convert(table: dict[str, Any], source: str) -> Config:
@@ -87,11 +96,11 @@ def _convert(table: dict[str, Any], source: str) -> Config:
         table = {**table, "gossip": {**held, **gossip}}
     try:
         return convert(table, Config)
-    except ValueError as error:
+    except _InvalidSetting as error:
         text = str(error)
         for secret in _secrets_in(table):
             text = text.replace(repr(secret), HIDDEN)
-        raise ConfigError(f"{source}: {text}") from None
+        raise ConfigError(f"{files.with_line(source, error.place)}: {text}") from None
 
 
 def _secrets_in(value: object) -> Iterator[str]:
@@ -106,23 +115,31 @@ def _secrets_in(value: object) -> Iterator[str]:
             yield from _secrets_in(each)
 
 
-def _explain(error: msgspec.ValidationError, table: Mapping[str, Any], kind: type) -> str:
+def _explain(
+    error: msgspec.ValidationError, table: Mapping[str, Any], kind: type
+) -> _InvalidSetting:
     """Return the error with the value that was found, or all unknown keys, each with a hint."""
     invalid = msgspec_errors.parse(error, table, kind, decode_duration)
     place = invalid.place
     if invalid.unknown_key:
         # The search does not see into a conversion that the settings make themselves.
         found = msgspec_errors.unknown_keys(table, kind) or [(invalid.unknown_key, place)]
-        return unknown_keys.all_of(found, lambda each: _explain_key(*each, table, kind))
+        text = unknown_keys.all_of(found, lambda each: _explain_key(*each, table, kind))
+        key, place = found[0]
+        return _InvalidSetting(text, f"{place}.{key}")
+    is_secret = bool(_SECRETS.match(place))
+    text = invalid.sentence(place, is_secret=is_secret)
     if not invalid.is_wrong_value:
-        return invalid.what + (f" - at `{place}`" if place else "")
-    shown = "" if _SECRETS.match(place) else f", found {invalid.found!r}"
+        # The checks that a table makes of itself begin their errors with the key.
+        key = re.split(r"[ :.]", invalid.what)[0]
+        is_named = isinstance(invalid.found, Mapping) and key in invalid.found
+        return _InvalidSetting(text, f"{place}.{key}" if is_named else place)
     above, _, key = place.rpartition(".")
     is_astray = is_misplaced(key) if above == "tags" else above and key in SECRET_SETTINGS
-    hint = f". {ABOVE_TABLES}" if is_astray else invalid.list_hint(is_secret=not shown)
+    hint = f". {ABOVE_TABLES}" if is_astray else invalid.list_hint(is_secret=is_secret)
     if kind is Config and not hint:
         hint = _FORMS.get("plugins" if above == "plugins" else place, "")
-    return f"{invalid.what}{shown} - at `{place}`{hint}"
+    return _InvalidSetting(text + hint, place)
 
 
 def _explain_key(key: str, place: str, table: Mapping[str, Any], kind: type) -> str:

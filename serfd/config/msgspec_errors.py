@@ -1,4 +1,4 @@
-"""msgspec's validation errors in parts, because msgspec itself has only a sentence for them."""
+"""msgspec's validation errors in parts, and reworded for people who write TOML."""
 
 import re
 from bisect import bisect_left
@@ -10,8 +10,21 @@ import msgspec
 from msgspec import inspect
 
 from serfd.errors import ConfigError
+from serfd.text import cut
 
 _STEP = re.compile(r"\[[^]]+\]|[^.[]+")
+_EXPECTED = re.compile(r"Expected `([^`]*)`(.*?)(?:, got `?([^`]*)`?)?", re.DOTALL)
+"""Matches the error for a wrong value; the groups are the types, a constraint and what came."""
+_TYPES = {
+    "str": "a string",
+    "int": "an integer",
+    "float": "a number",
+    "bool": "a boolean",
+    "array": "a list",
+    "object": "a table",
+    "null": "null",
+}
+_BOUNDS = {">=": "at least", "<=": "at most", ">": "more than", "<": "less than"}
 
 
 class Invalid(NamedTuple):
@@ -32,6 +45,22 @@ class Invalid(NamedTuple):
     def is_wrong_value(self) -> bool:
         """Whether a value has the wrong type or is out of range."""
         return self.what.startswith("Expected")
+
+    def sentence(self, subject: str, *, is_secret: bool) -> str:
+        """Return the error in TOML's words: `port must be an integer, not the string '80'`.
+
+        Args:
+            subject: how the sentence names the place; empty for the whole table.
+            is_secret: whether to leave out a value that has the wrong type or is out of range.
+        """
+        if self.missing_key:
+            return f"missing key {self.missing_key!r}" + (f" in {subject}" if subject else "")
+        what = self.what
+        if expected := _EXPECTED.fullmatch(what):
+            what = _requirement(*expected.groups(""), found=None if is_secret else self.found)
+        if what.startswith("must "):
+            return f"{subject or 'the value'} {what}"
+        return f"{subject}: {what}" if subject else what
 
     def list_hint(self, *, is_secret: bool) -> str:
         """Return a sentence with an example if a string stands for a list of them; otherwise ""."""
@@ -114,6 +143,22 @@ def unknown_keys(table: Mapping[str, Any], kind: type) -> list[tuple[str, str]]:
                 pass
 
     return list(within(table, inspect.type_info(kind), ""))
+
+
+def _requirement(types: str, constraint: str, got: str, *, found: object) -> str:
+    """Reword the groups of `_EXPECTED`. The value `found` is shown if it is a string or number."""
+    shown = cut(repr(found)) if type(found) in (str, int, float) else ""
+    constraint = re.sub(r"(?<= )[<>]=?(?= -?\d)", lambda sign: _BOUNDS[sign[0]], constraint)
+    if constraint.startswith(" of length"):
+        return f"must have a length of{constraint.removeprefix(' of length')}"
+    if constraint.startswith((" at ", " more ", " less ")):
+        return f"must be{constraint}" + (f", not {shown}" if shown else "")
+    words = {**_TYPES, "bool": "true or false"}
+    allowed = " or ".join(words.get(it, f"a {it}") for it in types.split(" | ") if it != "null")
+    if got:
+        kind = _TYPES.get(got, f"a {got}")
+        shown = f"the {kind.split()[-1]} {shown}" if shown else kind
+    return f"must be {allowed or 'null'}{constraint}" + (f", not {shown}" if shown else "")
 
 
 def _shortened(value: Any, steps: Sequence[Any], count: int) -> Any:

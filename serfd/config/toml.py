@@ -12,6 +12,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from tomli import TOMLDecodeError
+
 DEPTH_MAX = 32
 """Tables and lists inside each other."""
 TABLES_MAX = 200_000
@@ -21,6 +23,21 @@ _TOO_DEEP = (
     f"not a configuration: its tables and lists are nested too deeply, more than {DEPTH_MAX} levels"
 )
 _TOO_LARGE = "not valid TOML: a number is larger than 64 bits"
+_FAULTS = {
+    "Invalid value": "invalid value (quote strings; write true and false in lower case)",
+    r"(Illegal|Found invalid) character '\\n'|Unterminated string|Expected \"'": (
+        "the string has no closing quote"
+    ),
+    "Cannot overwrite a value|Duplicate inline table key": "this key is already set",
+    "Cannot declare": "this table is already declared; move its keys to the first declaration",
+    "Expected newline": "unexpected text after the value or [table] (quote strings)",
+    "Expected '=' after": "expected key = value",
+    "Invalid statement": "expected key = value, a [table] or a # comment",
+    "Unclosed array": "the list lacks a comma, quotes around a string, or its closing ]",
+    "Unclosed inline": "the table lacks a comma, quotes around a string, or its closing }",
+    "Unescaped|Invalid hex": "invalid escape (write \\\\ for a backslash, or use single quotes)",
+}
+"""What an error says, by a pattern for the beginning of the parser's message."""
 # Closing quotes are optional, so that no text is scanned twice.
 _STRING_OR_COMMENT = (
     r'(?s)"{3}.*?(?:"{3,5}|\Z)|"[^"\n]*"?'
@@ -36,7 +53,7 @@ def read(text: str) -> dict[str, Any]:
     try:
         table = tomli.loads(text)
     except tomli.TOMLDecodeError as error:
-        raise ValueError(f"not valid TOML: {error}{syntax_hint(error.doc, error.pos)}") from None
+        raise ValueError(f"not valid TOML: {_explain(error)}") from None
     except RecursionError:
         raise ValueError(_TOO_DEEP) from None
     except ValueError:
@@ -44,6 +61,22 @@ def read(text: str) -> dict[str, Any]:
         raise ValueError(_TOO_LARGE) from None
     _check_values(table, 0)
     return table
+
+
+def line_of(text: str, place: str) -> int:
+    """Return the number of the line that has the last key of a place such as `checks[0].http`.
+
+    Raises LookupError or ValueError if the text does not set that key.
+    """
+    *above, key = re.findall(r"[^][.]+", re.sub(r"(\[\d+\])+$", "", place))
+    # The parser keeps no positions. So each mention of the key gets its line's number as a suffix,
+    # and the parser shows which of them lands at the place.
+    mention = re.compile(rf"""(?<![\w-]){re.escape(key)}(?=["']?\s*[].=])""")
+    lines = enumerate(text.split("\n"), 1)
+    table: Any = read("\n".join(mention.sub(rf"\g<0>--{number}", line) for number, line in lines))
+    for step in above:
+        table = table[int(step) if isinstance(table, list) else step]
+    return min(int(each.removeprefix(f"{key}--")) for each in table if each.startswith(f"{key}--"))
 
 
 def key_text(key: str) -> str:
@@ -66,6 +99,20 @@ def value_text(value: object) -> str:
             return f"{{{', '.join(entries)}}}"
         case _:
             return str(value)  # Python writes numbers, dates and times as TOML does
+
+
+def _explain(error: TOMLDecodeError) -> str:
+    """Return the line and column of a syntax error, and what to change there."""
+    text, at = error.doc, error.pos
+    if unclosed := re.fullmatch('Expected "(\'+)"', error.msg):
+        at = text.rfind(unclosed[1])  # the parser points at the end of the file
+    hint = syntax_hint(text, at)
+    reworded = (
+        words for start, words in _FAULTS.items() if not hint and re.match(start, error.msg)
+    )
+    fault = next(reworded, error.msg[0].lower() + error.msg[1:] + hint)
+    line, column = text.count("\n", 0, at) + 1, at - text.rfind("\n", 0, at)
+    return f"line {line}, column {column}: {fault}"
 
 
 def _check_outline(text: str) -> None:

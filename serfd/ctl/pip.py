@@ -88,7 +88,7 @@ class Pip:
             said = "\n".join(f"  {line}" for line in done.stdout.splitlines()[-40:])
             if "(constraint)" in said:
                 said += "\nThe constraints are the versions of serfd's own libraries."
-            raise Failure(f"pip has failed:\n{said}")
+            raise Failure(f"pip failed:\n{said}")
 
 
 def _url(origin: dict[str, Any]) -> str:

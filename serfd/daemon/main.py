@@ -181,7 +181,7 @@ HELP = options.usage(
 )
 _NO_FILE = (
     "serfd: no file was read, so this checks only the defaults. "
-    "For the service's files, type: serfd --config-dir /etc/serfd --check"
+    "For the service's files, run: serfd --config-dir /etc/serfd --check"
 )
 _REPEAT_AFTER = 0.01
 """Seconds after which a signal is sent again whose exception Python has ignored."""

@@ -45,7 +45,7 @@ def unknown_rpc_users(config: Config) -> Iterator[NodeProblem]:
         except (KeyError, ValueError):
             yield _warning(
                 f"rpc_users names {name!r}, which does not exist on this host now",
-                "correct the name, unless its service creates it later",
+                "fix the name, unless its service creates it later",
             )
 
 

@@ -162,7 +162,7 @@ def _is_usable(path: Path) -> bool:
 
 
 def _chown(user: int, paths: list[Path]) -> str:
-    return f"as root, type {shlex.join(['chown', '-R', _name_of(user), *map(str, paths)])}"
+    return f"as root, run {shlex.join(['chown', '-R', _name_of(user), *map(str, paths)])}"
 
 
 def _name_of(user: int) -> str:

@@ -190,6 +190,8 @@ def resolve_address(key: str, text: str, *, default_port: int) -> tuple[str, int
 
     A missing host means 0.0.0.0. Raises ConfigError.
     """
+    if "://" in text:
+        raise UnavailableError(f"{key} must be HOST:PORT, not a URL")
     host, port = split_service(text, key=key)
     return _resolve_host(key, host or ANYWHERE), _resolve_port(key, port or str(default_port))
 
@@ -242,7 +244,10 @@ def _bind(key: str, host: str, port: int, kind: socket.SocketKind) -> socket.soc
         from serfd.effects import Address  # takes 5 ms and is needed only after a failure
 
         what = "TCP" if kind == socket.SOCK_STREAM else "UDP"
-        hint = "; another agent may be running" if error.errno == errno.EADDRINUSE else ""
+        hint = {
+            errno.EADDRINUSE: "; another agent may be running",
+            errno.EADDRNOTAVAIL: "; this host has no such address",
+        }.get(error.errno or 0, "")
         raise UnavailableError(
             f"cannot listen on {Address(host, port)} ({what}, {key}): "
             f"{os.strerror(error.errno or 0)}{hint}{permission_hint(error)}"

@@ -124,7 +124,7 @@ class TrustRule:
                 self._since = self._context.time.now
             if Due.ISOLATED not in self._context.timers:
                 self._context.log.warning(
-                    "Isolated: no other member is alive; %d are looked for",
+                    "Isolated: no other member is alive; looking for %d",
                     self._search.sought,
                 )
                 self._context.timers.set(Due.ISOLATED, self._context.time.now + LOG_INTERVAL)

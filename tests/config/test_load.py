@@ -1,6 +1,8 @@
 """What a configuration may contain, how sources are merged, and the errors of invalid ones."""
 
 import base64
+import os
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -25,6 +27,10 @@ def error_of(*paths: Path, flags: Mapping[str, Any] | None = None) -> str:
     with pytest.raises(ConfigError) as raised:
         load(paths, flags=flags)
     return str(raised.value)
+
+
+def without_line(error):
+    return re.sub(r"(?<=\.toml):\d+", "", error)
 
 
 # One file.
@@ -81,58 +87,56 @@ PLUGINS = "Write a table [plugins.NAME] for each plugin, or set drop_in_dir to t
         ("[dns]", "unknown key 'dns'. That is a plugin: write [plugins.dns]"),
         ("[hosts]", "unknown key 'hosts'. That is a plugin: write [plugins.hosts]"),
         # Wrong types.
-        ('protocol = "5"', "Expected `int`, got `str`, found '5' - at `protocol`"),
-        ("protocol = true", "Expected `int`, got `bool`, found True - at `protocol`"),
+        ('protocol = "5"', "protocol must be an integer, not the string '5'"),
+        ("protocol = true", "protocol must be an integer, not a boolean"),
         (
             'start_join = "a"',
-            "Expected `array`, got `str`, found 'a' - at `start_join`. Write a list, as in [\"a\"]",
+            "start_join must be a list, not the string 'a'. Write a list, as in [\"a\"]",
         ),
-        ('start_join = ["a", 5]', "Expected `str`, got `int`, found 5 - at `start_join[1]`"),
-        ("[tags]\nok = 'x'\nn = 5", "Expected `str`, got `int`, found 5 - at `tags.n`"),
-        ("[tags.role]\na = 'b'", "Expected `str`, got `object`, found {'a': 'b'} - at `tags.role`"),
-        ("gossip = 5", "Expected `object`, got `int`, found 5 - at `gossip`"),
+        ('start_join = ["a", 5]', "start_join[1] must be a string, not the integer 5"),
+        ("[tags]\nok = 'x'\nn = 5", "tags.n must be a string, not the integer 5"),
+        ("[tags.role]\na = 'b'", "tags.role must be a string, not a table"),
+        ("gossip = 5", "gossip must be a table, not the integer 5"),
         (
             "[plugins.ok]\n[plugins]\nx = 5",
-            f"Expected `object`, got `int` - at `plugins.x`. {PLUGINS}",
+            f"plugins.x must be a table, not an integer. {PLUGINS}",
         ),
-        ("plugins = 5", f"Expected `object`, got `int` - at `plugins`. {PLUGINS}"),
+        ("plugins = 5", f"plugins must be a table, not an integer. {PLUGINS}"),
         (
             "[gossip]\npacket_size_max = 1e3",
-            "Expected `int`, got `float`, found 1000.0 - at `gossip.packet_size_max`",
+            "gossip.packet_size_max must be an integer, not the number 1000.0",
         ),
         # Out of range.
-        ("protocol = 9", "Expected `int` <= 5, found 9 - at `protocol`"),
-        ("protocol = 1", "Expected `int` >= 2, found 1 - at `protocol`"),
-        ("retry_max_attempts = -1", "Expected `int` >= 0, found -1 - at `retry_max_attempts`"),
+        ("protocol = 9", "protocol must be at most 5, not 9"),
+        ("protocol = 1", "protocol must be at least 2, not 1"),
+        ("retry_max_attempts = -1", "retry_max_attempts must be at least 0, not -1"),
         (
             "[gossip]\npacket_size_max = 511",
-            "Expected `int` >= 512, found 511 - at `gossip.packet_size_max`",
+            "gossip.packet_size_max must be at least 512, not 511",
         ),
         (
             "[gossip]\npacket_size_max = 65001",
-            "Expected `int` <= 65000, found 65001 - at `gossip.packet_size_max`",
+            "gossip.packet_size_max must be at most 65000, not 65001",
         ),
         # Durations.
         (
             "retry_interval = 30",
-            "found 30, expected a duration in quotes like '500ms', '10s', '5m' or '24h' - at "
-            "`retry_interval`",
+            'retry_interval must be a duration, such as "5s"',
         ),
         (
             '[gossip]\nprobe_interval = "2 sec"',
-            "'2 sec' is not a duration like '500ms', '10s', '5m' or '24h' - at "
-            "`gossip.probe_interval`",
+            "gossip.probe_interval: '2 sec' is not a duration like '500ms', '10s', '5m' or '24h'",
         ),
         ('hook_timeout = "0s"', "hook_timeout must be longer than 0"),
         ('reconnect_interval = "0"', "reconnect_interval must be longer than 0"),
-        ('[gossip]\ngossip_interval = "0"', "gossip_interval must be longer than 0 - at `gossip`"),
+        ('[gossip]\ngossip_interval = "0"', "gossip: gossip_interval must be longer than 0"),
         (
             '[gossip]\nprobe_timeout = "1s"',
-            "probe_timeout (1s) must be shorter than probe_interval (1s) - at `gossip`",
+            "gossip: probe_timeout (1s) must be shorter than probe_interval (1s)",
         ),
         (
             'profile = "wan"\n[gossip]\nprobe_interval = "2s"',
-            "probe_timeout (3s) must be shorter than probe_interval (2s) - at `gossip`",
+            "gossip: probe_timeout (3s) must be shorter than probe_interval (2s)",
         ),
         # Strings with their own syntax.
         (
@@ -187,13 +191,13 @@ PLUGINS = "Write a table [plugins.NAME] for each plugin, or set drop_in_dir to t
         *(
             (
                 f'[rpc_tls]\n{key} = "x"',
-                "certificate and private_key belong together: give both, or neither - at `rpc_tls`",
+                "rpc_tls: certificate and private_key belong together: give both, or neither",
             )
             for key in ("certificate", "private_key")
         ),
         (
             '[rpc_tls]\nclient_authority = "x"',
-            "client_authority needs a certificate and a private_key - at `rpc_tls`",
+            "rpc_tls: client_authority needs a certificate and a private_key",
         ),
         (
             '[rpc_tls]\ncertficate = "x"',
@@ -243,19 +247,67 @@ PLUGINS = "Write a table [plugins.NAME] for each plugin, or set drop_in_dir to t
             f'encrypt_key = "{KEY}"\nkeyring_file = "keys.json"',
             "encrypt_key and keyring_file exclude each other: give one",
         ),
-        # Not TOML.
-        ("bind = ", "not valid TOML: Invalid value (at end of document)"),
-        (
-            "protocol = 5\nprotocol = 4",
-            "not valid TOML: Cannot overwrite a value (at end of document)",
-        ),
     ],
 )
 def test_an_error_names_the_file_the_key_the_value_and_what_was_expected(
     tmp_path: Path, text: str, error: str
 ) -> None:
     path = write(tmp_path / "serfd.toml", text)
-    assert error_of(path) == f"{path}: {error}"
+    assert without_line(error_of(path)) == f"{path}: {error}"
+
+
+@pytest.mark.parametrize(
+    ("text", "line"),
+    [
+        ("# protocol = 3\nzone = 'protocol = 3'\nprotocol = 9", 3),
+        ("\r\n\r\n'protocol' = 9\r\n", 3),
+        ("[services.a]\nport = 1\n[services.b]\nport = '2'\n[services.c]\nport = 3", 4),
+        ("[[services.a.checks]]\ntcp = 'a:1'\n[[services.a.checks]]\ntcp = 1", 4),
+        ("\nservices.a = { check = { htp = '/' } }", 2),
+        ("\nretry_join = [\n'a',\n5]", 2),
+        ("\n[plugin.a]\n[plugin.b]", 2),
+        ("zone = 'a'\nlog_level = 'LOUD'", 2),
+        ("[gossip]\n\nprobe_timeout = '5s'", 3),
+        ("\n[rpc_tls]\nprivate_key = 'a'", 2),
+    ],
+)
+def test_an_error_names_the_line_of_its_key(tmp_path, text, line):
+    path = write(tmp_path / "serfd.toml", text)
+    assert error_of(path).startswith(f"{path}:{line}: ")
+
+
+def test_an_error_in_a_pipe_names_no_line_because_that_would_read_it_again():
+    reading, writing = os.pipe()
+    with open(reading, "rb"):
+        with open(writing, "w") as pipe:
+            pipe.write("protocol = 9")
+        path = f"/dev/fd/{reading}"
+        assert error_of(path) == f"{path}: protocol must be at most 5, not 9"
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        ("a = True", "1, column 5: invalid value (quote strings; write true and false in lower"),
+        ("a = “b”", "1, column 5: invalid value (found LEFT DOUBLE QUOTATION MARK)"),
+        ('a = "b\nc = 1', "1, column 7: the string has no closing quote"),
+        ('a = "b', "1, column 7: the string has no closing quote"),
+        ("a = 'b\nc = 1\n", "1, column 5: the string has no closing quote"),
+        ("a = 'b\nc = 'd'", "1, column 7: the string has no closing quote"),
+        ("a = 1\na = 2", "2, column 6: this key is already set"),
+        ("[a]\n[a]", "2, column 3: this table is already declared"),
+        ("a = 10.0.0.1", "1, column 9: unexpected text after the value or [table] (quote strings)"),
+        ("a: 1", "1, column 2: expected key = value"),
+        ("; a", "1, column 1: expected key = value, a [table] or a # comment"),
+        ("a = ['b' 'c']", "1, column 10: the list lacks a comma"),
+        ("a = {b = 1 c = 2}", "1, column 12: the table lacks a comma"),
+        ('a = "\\d+"', "1, column 8: invalid escape (write \\\\ for a backslash"),
+        ("[a\n", "1, column 3: expected ']' at the end of a table declaration"),
+    ],
+)
+def test_a_syntax_error_has_its_place_and_says_what_to_change(tmp_path, text, error):
+    path = write(tmp_path / "serfd.toml", text)
+    assert error_of(path).startswith(f"{path}: not valid TOML: line {error}")
 
 
 def test_a_file_that_does_not_exist_is_named(tmp_path: Path) -> None:
@@ -305,12 +357,12 @@ def test_a_secret_setting_among_the_tags_is_rejected_with_advice(
 ) -> None:
     error = (
         f"tags: a tag named {name!r} would show this secret setting to the whole cluster. "
-        "Settings belong above the first [table] of the file - at `tags`"
-    ).removesuffix(" - at `tags`")
+        "Settings belong above the first [table] of the file"
+    )
     text = f'[tags]\nrole = "web"\n{name} = "SECRET"' if kind == "toml" else ""
     text = text or f'{{"tags": {{"{name}": "SECRET"}}}}'
     path = write(tmp_path / f"serfd.{kind}", text)
-    assert error_of(path) == f"{path}: {error}"
+    assert without_line(error_of(path)) == f"{path}: {error}"
     assert error in error_of(flags={"tags": {name: "SECRET"}})
 
 
@@ -326,9 +378,9 @@ def test_other_tags_with_names_of_settings_are_accepted_and_listed() -> None:
     [
         (
             "[tags]\nstart_join = ['a']",
-            "Expected `str`, got `array`, found ['a'] - at `tags.start_join`",
+            "tags.start_join must be a string, not a list",
         ),
-        ("[tags]\nencrypt_key = ['a']", "Expected `str`, got `array` - at `tags.encrypt_key`"),
+        ("[tags]\nencrypt_key = ['a']", "tags.encrypt_key must be a string, not a list"),
         ("[gossip]\nrpc_auth = 'a'", "unknown key 'rpc_auth' in [gossip]"),
     ],
 )
@@ -337,7 +389,7 @@ def test_the_error_of_a_setting_in_the_wrong_table_says_where_it_belongs(
 ) -> None:
     path = write(tmp_path / "serfd.toml", text)
     advice = ". Settings belong above the first [table] of the file"
-    assert error_of(path) == f"{path}: {error}{advice}"
+    assert error_of(path) == f"{path}:2: {error}{advice}"
 
 
 @pytest.mark.parametrize(
@@ -439,8 +491,8 @@ def test_options_take_precedence_over_files(tmp_path: Path) -> None:
 def test_of_several_sources_the_invalid_one_is_named(tmp_path: Path) -> None:
     good = write(tmp_path / "good.toml", "protocol = 4")
     bad = write(tmp_path / "bad.toml", "protocol = 6")
-    error = "Expected `int` <= 5, found 6 - at `protocol`"
-    assert error_of(good, bad) == f"{bad}: {error}"
+    error = "protocol must be at most 5, not 6"
+    assert error_of(good, bad) == f"{bad}:1: {error}"
     assert error_of(good, flags={"protocol": 6}) == f"command line: {error}"
 
 
@@ -477,4 +529,4 @@ def test_values_in_a_file_take_precedence_over_the_profile_of_an_option(tmp_path
 @pytest.mark.parametrize("key", ["reconnect_interval", "tombstone_timeout", "hook_timeout"])
 def test_most_durations_may_not_have_a_sign(tmp_path: Path, key: str) -> None:
     path = write(tmp_path / "serfd.toml", f'{key} = "-1s"')
-    assert error_of(path).startswith(f"{path}: '-1s' is not a duration like ")
+    assert error_of(path).startswith(f"{path}:1: {key}: '-1s' is not a duration like ")

@@ -1,9 +1,10 @@
 """The parts of msgspec's validation errors."""
 
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 import pytest
+from msgspec import Meta
 
 from serfd.config.msgspec_errors import Invalid, parse
 
@@ -62,3 +63,34 @@ def test_the_table_of_an_unknown_value_is_named_with_the_allowed_ones(wrong):
     error = invalid({"named": named, "name": "a"})
     assert error.place == f"named.{wrong}.rights[1]"
     assert error.what == "'Write' is unknown, expected one of read, write"
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "requirement"),
+    [
+        (int | None, "3", "be an integer, not the string '3'"),
+        (str | list[str], {}, "be a string or a list, not a table"),
+        (bool, 1, "be true or false, not the integer 1"),
+        (str, None, "be a string, not null"),
+        (Annotated[float, Meta(gt=0)], 0.0, "be more than 0.0, not 0.0"),
+        (Annotated[int, Meta(ge=-1)], -2, "be at least -1, not -2"),
+        (Annotated[list[int], Meta(min_length=1)], [], "have a length of at least 1"),
+        (Annotated[str, Meta(pattern="^a$")], "b", "be a string matching regex '^a$', not 'b'"),
+    ],
+)
+def test_a_wrong_value_is_described_in_the_words_of_toml(kind, value, requirement):
+    settings = msgspec.defstruct("Settings", [("a", kind)])
+    with pytest.raises(msgspec.ValidationError) as raised:
+        msgspec.convert({"a": value}, settings)
+    error = parse(raised.value, {"a": value}, settings)
+    assert error.sentence("a", is_secret=False) == f"a must {requirement}"
+
+
+def test_of_a_secret_only_the_type_is_shown():
+    assert invalid({"name": 4711}).sentence("a", is_secret=True) == (
+        "a must be a string, not an integer"
+    )
+
+
+def test_a_missing_key_is_named_with_its_table():
+    assert invalid({}).sentence("[a]", is_secret=False) == "missing key 'name' in [a]"

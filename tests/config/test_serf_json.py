@@ -162,9 +162,9 @@ def test_a_file_is_read_as_serf_reads_it(tmp_path: Path, text: str, config: Conf
         ('{"mdns": {"disable_ipv4": 1}}',
          "mdns.disable_ipv4: found a number, expected true or false"),
         # Invalid values.
-        ('{"protocol": 6}', "Expected `int` <= 5, found 6 - at `protocol`"),
-        ('{"retry_interval": "30"}', "'30' is not a duration like '500ms', '10s', '5m' or '24h' - "
-         "at `retry_interval`"),
+        ('{"protocol": 6}', "protocol must be at most 5, not 6"),
+        ('{"retry_interval": "30"}', "retry_interval: '30' is not a duration like '500ms', '10s', "
+         "'5m' or '24h'"),
         ('{"node_name": "a\\u0000b"}', "node_name contains a NUL character"),
         ('{"tags_file": "t", "role": "web"}', "Tags config not allowed while using tag files: "
          "found tags_file and the tag 'role'"),

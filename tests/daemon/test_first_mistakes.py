@@ -17,7 +17,7 @@ def error_of(path: Path, text: str) -> str:
     path.write_text(text)
     with pytest.raises(ConfigError) as raised:
         load([path])
-    return str(raised.value).removeprefix(f"{path}: ")
+    return str(raised.value).partition(": ")[2]
 
 
 def test_all_unknown_keys_of_a_file_are_named_at_once(tmp_path):
@@ -100,7 +100,8 @@ def test_each_setting_is_found_despite_a_missing_letter():
         ("retry_join = '10.0.0.1:7946'", 'Write a list, as in ["10.0.0.1:7946"]'),
         ("retry_join = 'a, b'", 'Write a list, as in ["...", "..."]'),
         ("[services.a]\ntags = 'v1'", 'Write a list, as in ["v1"]'),
-        ("[services.a]\nchecks = 'x'", "at `services.a.checks`"),
+        ("[services.a]\nchecks = 'x'", "services.a.checks must be a table or a list, not a string"),
+        ("[[services]]", "Write a table [services.ID] for each instance"),
     ],
 )
 def test_a_setting_in_the_wrong_form_gets_the_right_one(tmp_path, text, ending):

@@ -130,7 +130,7 @@ def test_another_one_is_a_problem_until_the_remedy_is_followed(serf_cluster, sta
         cluster.run(2 * LOOK_INTERVAL)
     [problem] = node.problems()
     assert f"cannot write to {state}/owner" in problem.cause
-    subprocess.run(problem.remedy.removeprefix("as root, type "), shell=True, check=True)
+    subprocess.run(problem.remedy.removeprefix("as root, run "), shell=True, check=True)
     with as_nobody():
         cluster.run(2 * LOOK_INTERVAL)
     assert not node.problems()
@@ -155,7 +155,7 @@ def test_a_check_and_the_services_log_name_the_chown_for_roots_files(state, capl
     assert not list(foreign_directories(config))
     (state / file).touch(0o644 if file == "snapshot" else 0o600)
     [warning] = foreign_directories(config)
-    assert warning.endswith(f"type chown -R nobody {state}/{file}")
+    assert warning.endswith(f"run chown -R nobody {state}/{file}")
     with as_nobody(), minding_owners(config):
         assert warning in caplog.text
 
@@ -165,7 +165,7 @@ def test_for_many_files_the_chown_names_state_dir(state):
     for number in range(6):
         (state / str(number)).touch(0o600)
     [warning] = foreign_directories(Config(state_dir=str(state)))
-    assert warning.endswith(f"type chown -R nobody {state}")
+    assert warning.endswith(f"run chown -R nobody {state}")
 
 
 @as_root

@@ -78,7 +78,7 @@ def test_the_worst_check_counts(start):
     [
         ({"prot": 80}, "unknown key 'prot' in [services.web]; did you mean 'port'?"),
         ({"check": {"htp": ""}}, "in [services.web.check]; did you mean 'http'?"),
-        ({"port": 70_000}, "found 70000 - at `services.web.port`"),
+        ({"port": 70_000}, "services.web.port must be at most 65535, not 70000"),
         ({"address": "db:80"}, "address is 'db:80'"),
         ({"tags": ["a\nb"]}, "tags contains 'a\\nb'"),
         ({"check": {"tcp": "db"}}, "[services.web]: check 'service:web': tcp is 'db'"),

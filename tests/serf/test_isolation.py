@@ -49,7 +49,7 @@ def test_a_node_is_isolated_from_the_last_failure_until_a_member_is_back(logged:
     assert logged() == []
     one.hear(Dead(1, "n3", "n9"))
     assert isolated(one) == "true"
-    assert logged() == [("WARNING", "Isolated: no other member is alive; 2 are looked for")]
+    assert logged() == [("WARNING", "Isolated: no other member is alive; looking for 2")]
     one.now = 90.0
     one.hear(OneNode.alive("n3", 2), source="n3")
     assert isolated(one) == "false"
@@ -66,7 +66,7 @@ def test_isolation_is_logged_every_ten_minutes_and_counts_members_that_were_reap
     one.run_until(3.5 * LOG_INTERVAL)
     assert one.statuses() == {"n1": "alive"}
     assert isolated(one) == "true"
-    line = ("WARNING", "Isolated: no other member is alive; 1 are looked for")
+    line = ("WARNING", "Isolated: no other member is alive; looking for 1")
     assert logged() == [line] * 4
 
 

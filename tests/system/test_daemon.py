@@ -43,12 +43,12 @@ def startup_error(*options, cwd=None, status=78):
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("node_name = ", "not valid TOML: Invalid value (at "),
+        ("node_name = ", "not valid TOML: line 1, column 13: invalid value"),
         ("nod_name = 'a'", "unknown key 'nod_name'; did you mean 'node_name'?"),
         ("[gossip]\nprobe = 1", "unknown key 'probe' in [gossip]"),
         ("log_level = 'LOUD'", "log_level 'LOUD' is unknown, expected one of TRACE, DEBUG,"),
-        ("tags = ['web']", "Expected `object`, got `array`, found ['web'] - at `tags`"),
-        ("protocol = 9", "Expected `int` <= 5, found 9 - at `protocol`"),
+        ("tags = ['web']", "tags must be a table, not a list"),
+        ("protocol = 9", "protocol must be at most 5, not 9"),
         ("[gossip]\nprobe_interval = '1 s'", "'1 s' is not a duration like '500ms', '10s'"),
         ("[gossip]\nprobe_timeout = '2s'", "must be shorter than probe_interval (1s)"),
         ("advertise = '127.0.0.1:99999'", "'99999' is not a port, expected 0 to 65535"),
@@ -61,7 +61,7 @@ def test_an_error_in_the_file_is_reported_with_the_file_and_what_was_expected(
 ):
     (tmp_path / "serfd.toml").write_text(text)
     line = startup_error(*ANYWHERE, "--config", "serfd.toml", cwd=tmp_path)
-    assert line.startswith("serfd.toml: ")
+    assert line.startswith(("serfd.toml:1: ", "serfd.toml:2: ", "serfd.toml: not valid TOML"))
     assert reason in line
     assert "c2hvcnQ=" not in line
     # --check reports the same, before a daemon is restarted.

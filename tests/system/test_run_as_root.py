@@ -61,7 +61,7 @@ def test_a_service_that_cannot_open_roots_new_file_names_the_chown(state):
         [sys.executable, "-c", AS_NOBODY, *options], capture_output=True, text=True, timeout=LIMIT
     )
     assert "failed to open snapshot" in done.stderr
-    assert done.stderr.endswith(f"as root, type chown -R nobody {state}/snapshot\n")
+    assert done.stderr.endswith(f"as root, run chown -R nobody {state}/snapshot\n")
 
 
 def test_root_without_cap_fowner_replaces_another_users_file(state):

@@ -63,7 +63,7 @@ def change_packages(action: str, packages: Sequence[str]) -> str:
     if "PYTHONPATH=" in _service("Environment"):
         report += "The service sets PYTHONPATH, whose packages come first: systemctl edit serfd\n"
     if fault:
-        raise Failure(f"{report}Correct the configuration, then restart serfd:\n{fault}")
+        raise Failure(f"{report}Fix the configuration, then restart serfd:\n{fault}")
     if is_code_replaced:
         report += _restart(report)
     if tables:
@@ -130,5 +130,5 @@ def _restart(report: str) -> str:
     if _service("ActiveState") not in ("active", "activating", "reloading"):
         return "A serfd that is running keeps the old code until you restart it.\n"
     if subprocess.call(command):
-        raise Failure(f"{report}`{shlex.join(command)}` has failed: see journalctl -u serfd")
+        raise Failure(f"{report}`{shlex.join(command)}` failed: see journalctl -u serfd")
     return "Restarted serfd, which had the old code.\n"

@@ -77,7 +77,7 @@ def _install(plan: Plan, machine: Machine) -> str:
     # Even without changes, because an earlier call may have been interrupted before this.
     is_running = os.path.isdir(_BOOTED_BY_SYSTEMD)
     if is_running and subprocess.run(["systemctl", "daemon-reload"], check=False).returncode:
-        raise Failure("The files are written, but `systemctl daemon-reload` has failed")
+        raise Failure("The files are written, but `systemctl daemon-reload` failed")
     if not changes:
         return f"{_notes(plan, machine)}Nothing had to be changed.\n"
     done = "".join(f"{escape_line(path)}: {what}\n" for path, what in changes.items())
