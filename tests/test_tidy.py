@@ -253,8 +253,9 @@ def test_the_changelog_has_an_entry_for_this_version() -> None:
 
 
 def test_only_further_cases_of_a_test_are_left_out_of_ci() -> None:
-    """`make ci` skips the mark `series`, except in the Makefile's REGRESSIONS."""
-    run_anyway = re.search(r"^REGRESSIONS = (.*)", (ROOT / "Makefile").read_text(), re.M)[1].split()
+    """`make ci` skips the mark `series`, except in the REGRESSIONS of tests/stages.mk."""
+    stages = (ROOT / "tests/stages.mk").read_text()
+    run_anyway = re.search(r"^REGRESSIONS = (.*)", stages, re.M)[1].split()
     whole = re.compile(r"^\s*(@|pytestmark = .*)pytest\.mark\.series", re.M)
     marked = [it for it in ROOT.glob("tests/**/*.py") if whole.search(it.read_text())]
     names = [str(each.relative_to(ROOT)) for each in marked]

@@ -1,0 +1,174 @@
+# The stages of `make test`, `make ci` and the longer runs; docs/internals/stages.md describes them.
+# The Makefile includes this file, so paths are relative to the repository.
+
+# The newest Python that serfd supports. If it is empty, the stages that need it are left out.
+NEWEST ?= $(or $(wildcard build/python/bin/python),python3.15)
+# The folder with the newest releases of other programs, which .ci/run fills. Without it, their stage is left out.
+NEWEST_PROGRAMS ?= $(wildcard $(CURDIR)/build/newest-programs/bin)
+
+# Tests that compute take all cores, up to eight. Tests that wait for real programs have stages of their own,
+# and come first for the CPU, because a real failure detector takes a slow member for a dead one.
+REPORT = --durations 5
+COMPUTE = $(REPORT) -n logical --maxprocesses 8 --dist worksteal
+WAIT = $(REPORT) -n 4 --dist loadfile
+NO_PROGRAMS = not daemon and not interop and not long
+FAST = -m "$(NO_PROGRAMS) and not slow and not series"
+FEW_EXAMPLES = --hypothesis-profile fast
+# `make check` and `make test` leave repetitions to `make ci`, which runs the same stages in full.
+check test: export BRIEF = --brief $(FEW_EXAMPLES)
+# `make test-all` leaves out the RELEASE's files that today's tests repeat. `make test-release` runs them too.
+test-all: export CHANGED = --changed
+# The files that use a mark. To collect all tests would take each of pytest's processes several seconds.
+marked = $(sort $(shell grep -rlw --include 'test_*.py' 'mark\.$(1)' tests))
+# Of those, the ones that are not marked `long` or `interop` as a whole.
+short = $(shell grep -LE '^pytestmark = .*mark\.(long|interop)' $(call marked,$(1)))
+
+# The stages, which scripts/stages runs in turn. Targets that are joined by + run at the same time, and so
+# do the lanes that a / separates. `wheel` and `test-site` share a lane, because both build in dist.
+# `newest` starts some real daemons, so it comes last in its lane, when the other lanes leave it the most CPU.
+TEST_STAGES = test-fast+static test-daemons
+CI_COMPUTING = test-fast+static test-slow test-regressions
+OTHER_VERSIONS = lowest$(and $(NEWEST),+newest)
+CI_WAITING = test-programs test-daemons
+CI_STAGES = $(CI_COMPUTING)+$(OTHER_VERSIONS) / $(CI_WAITING)
+ALL_STAGES = $(CI_COMPUTING) test-release-compute test-seeds $(OTHER_VERSIONS) \
+	/ $(CI_WAITING) test-system test-systemd / wheel test-site test-release-wait
+NIGHTLY_STAGES = test-series sim+sweep sweep-outages sweep-shop \
+	lowest-rest$(and $(NEWEST),+newest-rest) $(and $(NEWEST_PROGRAMS),newest-programs)
+
+# What `make ci` takes from the long tests. `make test-all` runs the others, or else `make test-nightly`.
+REGRESSIONS = tests/lease_search tests/sim/test_regressions.py tests/sweep/test_regressions.py
+PROGRAMS = tests/client/test_real_agents.py tests/system/test_pages.py tests/system/test_walk_through.py \
+	$(patsubst %,tests/interop/test_%.py,consul dns foreign_command_lines http mixed_answers \
+	mixed_encryption mixed_events mixed_membership reloaded_haproxy service_templates)
+# The tests of the code that calls third-party packages, and of the code that differs between Pythons.
+LIBRARY_TESTS = tests/checks tests/config tests/discovery tests/http tests/net tests/subprocesses \
+	tests/host/loading/test_checking.py tests/host/delivery/test_journal.py tests/host/api/test_specs.py \
+	tests/plugins/test_metrics_plugin.py tests/plugins/test_template.py tests/plugins/test_template_limits.py \
+	tests/rpc/test_messages.py tests/rpc/test_request_buffer.py tests/rpc/test_tls.py tests/serf/test_patterns.py \
+	tests/wire/test_golden.py tests/wire/test_gomsgpack.py tests/wire/test_sealing.py \
+	tests/test_library_faults.py tests/test_tx.py \
+	tests/plugins/test_runner.py::test_a_crontab_entry_follows_the_clocks_of_its_time_zone
+PYTHON_TESTS = tests/host/child tests/http tests/net tests/subprocesses tests/client/test_aio.py \
+	tests/client/test_tls.py tests/ctl/test_invocation.py tests/host/loading/test_hook_caller.py \
+	tests/host/interpreter tests/system/test_plugin_workers.py \
+	tests/system/test_plugin_logging.py tests/storage/test_outdated_files.py tests/testing/test_own_clock.py \
+	tests/test_aio.py tests/test_text.py tests/test_user_files.py \
+	tests/ctl/commands/test_plugin_try.py::test_no_line_has_the_secret_that_a_hook_or_its_thread_raises
+# The tests that give other programs our templates, or configurations from the manual.
+CONFIGURATION_TESTS = $(patsubst %,tests/interop/test_%.py,alertmanager ansible dns http keepalived load_balancers \
+	prometheus redis reloaded_haproxy service_templates verified_reloads)
+
+# .ci/run puts the programs here that Debian lacks, or that must not be installed.
+export PATH := $(PATH):/lib/systemd:$(CURDIR)/build/programs/bin:$(CURDIR)/build/resolved/lib/systemd:$(CURDIR)/build/resolved/usr/lib/systemd
+
+# Some containers set this. Then every run of pytest would compile all tests again.
+unexport PYTHONDONTWRITEBYTECODE
+
+# Simulated daemons store their files with fsync, and on a disk a test spends up to half its time waiting
+# for that. Tests also run programs from their folders, which a container's /dev/shm does not allow.
+IN_MEMORY := $(shell findmnt --noheadings --output OPTIONS /dev/shm 2>/dev/null | grep -q noexec || \
+	{ test -w /dev/shm && echo /dev/shm; })
+check test-fast test-slow test-regressions test-series test-release-compute test-release-series sweep sweep-outages \
+	sweep-shop lowest lowest-rest newest newest-rest: export TMPDIR := $(or $(TMPDIR),$(IN_MEMORY),/tmp)
+
+# The order of sets is the same in every run of the tests.
+test-%: export PYTHONHASHSEED = 1
+check lowest lowest-rest newest newest-rest: export PYTHONHASHSEED = 1
+
+.PHONY: test-nightly compiled test-fast test-daemons test-slow test-regressions test-programs test-series \
+	test-seeds test-system test-release test-release-compute test-release-series test-release-wait test-systemd \
+	coverage coverage-report lowest lowest-rest newest newest-rest newest-programs
+
+test-nightly: .venv/dev  ## the tests again, with further seeds and with other versions of Python and packages
+	@scripts/stages $(NIGHTLY_STAGES)
+
+# Otherwise each of the processes that start together would compile all tests.
+compiled: .venv/dev
+	@$(BIN)/pytest --collect-only --quiet --quiet | tail -n 1
+
+test-fast: .venv/dev
+	$(BIN)/pytest $(COMPUTE) $(FAST) $(BRIEF)
+
+test-daemons: .venv/dev
+	@$(BIN)/pytest $(WAIT) -m "daemon and not interop and not long and not series" $(BRIEF) $(MEASURED) $(call short,daemon)
+
+test-slow: .venv/dev
+	$(BIN)/pytest $(COMPUTE) -m "slow and $(NO_PROGRAMS) and not series"
+
+test-regressions: .venv/dev
+	$(BIN)/pytest $(COMPUTE) -m series $(REGRESSIONS)
+
+test-programs: .venv/dev
+	$(BIN)/pytest $(WAIT) -m "interop or long" $(PROGRAMS)
+
+test-series: .venv/dev  ## the further seeds of simulated clusters
+	$(BIN)/pytest $(COMPUTE) -m series $(REGRESSIONS:%=--ignore %)
+
+test-seeds:
+	$(MAKE) sim SEEDS=50
+	$(MAKE) sweep SEEDS=20
+	$(MAKE) sweep-outages SEEDS=10
+	$(MAKE) sweep-shop SEEDS=10
+
+test-system: .venv/dev  ## the long system tests, and those beside other programs, that `make ci` leaves out
+	$(BIN)/pytest $(WAIT) -m "interop or long" $(PROGRAMS:%=--ignore %) --ignore tests/systemd
+
+test-release: .venv/dev  ## all of the RELEASE's tests of public behaviour against today's code
+	@scripts/stages test-release-compute test-release-series / test-release-wait
+
+test-release-compute: .venv/dev
+	$(BIN)/python -m tests.releases.last_release $(RELEASE) $(CHANGED) $(COMPUTE) -m "$(NO_PROGRAMS) and not series"
+
+test-release-series: .venv/dev
+	$(BIN)/python -m tests.releases.last_release $(RELEASE) $(COMPUTE) -m "$(NO_PROGRAMS) and series"
+
+test-release-wait: .venv/dev
+	$(BIN)/python -m tests.releases.last_release $(RELEASE) $(CHANGED) $(WAIT) -m "not ($(NO_PROGRAMS))"
+
+test-systemd: .venv/dev  ## the tests of the service under a real systemd, in containers; needs root
+	SERFD_INTEROP=required $(BIN)/pytest $(REPORT) tests/systemd  # one process, which installs serfd once
+
+# The measurement slows the code, so a test of time or memory may fail. The report is written anyway.
+coverage coverage-report: export SERFD_ROOT = $(CURDIR)
+coverage coverage-report: export COVERAGE_RCFILE = $(CURDIR)/tests/coverage.toml
+coverage: .venv/dev  ## the branch coverage of test-fast, test-slow and test-daemons, including their daemons
+	rm -rf build/coverage
+	-COVERAGE_PROCESS_START="$$COVERAGE_RCFILE" MEASURED="-o pythonpath=. -p tests.measured_daemons" \
+		scripts/stages test-fast test-slow / test-daemons
+	@$(MAKE) --no-print-directory coverage-report
+
+# Also reports a run that was ended with Ctrl-C.
+coverage-report: .venv/dev
+	$(BIN)/coverage report
+	$(BIN)/coverage html
+
+lowest: .venv-lowest/dev  ## the tests that touch third-party packages, with their lowest allowed versions
+	.venv-lowest/bin/pytest $(REPORT) $(FEW_EXAMPLES) -m "$(NO_PROGRAMS) and not series" $(LIBRARY_TESTS)
+
+lowest-rest: .venv-lowest/dev
+	.venv-lowest/bin/pytest $(REPORT) $(FEW_EXAMPLES) -m "$(NO_PROGRAMS) and not series" \
+		$(LIBRARY_TESTS:%=--deselect %) --ignore tests/sim --ignore tests/test_site.py
+	.venv-lowest/bin/pytest $(REPORT) tests/system/test_rpc_ways.py tests/system/test_plugins.py
+
+newest: .venv-newest/dev  ## the tests of what differs between Pythons, on another one: make newest NEWEST=python3.15
+	.venv-newest/bin/pytest $(REPORT) $(FEW_EXAMPLES) -m "not interop and not long and not series" $(PYTHON_TESTS)
+
+newest-rest: .venv-newest/dev
+	.venv-newest/bin/pytest $(REPORT) $(FEW_EXAMPLES) $(FAST) $(PYTHON_TESTS:%=--deselect %) --ignore tests/test_site.py
+	.venv-newest/bin/pytest $(REPORT) -m daemon tests/system/test_plugin*.py tests/host
+
+newest-programs: .venv/dev  ## our templates and the manual's configurations, with the programs in NEWEST_PROGRAMS=folder
+	$(if $(NEWEST_PROGRAMS),,$(error name a folder with programs in NEWEST_PROGRAMS, or let .ci/run install them))
+	PATH="$(abspath $(NEWEST_PROGRAMS)):$$PATH" $(BIN)/pytest $(WAIT) $(CONFIGURATION_TESTS)
+
+.venv-lowest/dev: .venv/run scripts/lowest.py
+	$(PYTHON) -m venv --clear .venv-lowest
+	$(BIN)/python scripts/lowest.py > .venv-lowest/constraints.txt
+	.venv-lowest/bin/pip install --quiet --constraint .venv-lowest/constraints.txt --editable '.[dev]'
+	@touch $@
+
+.venv-newest/dev: pyproject.toml
+	$(NEWEST) -m venv --clear .venv-newest
+	.venv-newest/bin/pip install --quiet --editable '.[dev]'
+	@touch $@
