@@ -12,7 +12,7 @@ deb release: export SOURCE_DATE_EPOCH ?= $(shell git log -1 --format=%ct 2>/dev/
 
 .PHONY: lock wheel deb release test-deb test-site test-container
 
-lock: .venv/dev  ## update the versions in packaging/requirements.txt
+lock: .venv/run  ## update the versions in packaging/requirements.txt
 	$(BIN)/pip install --quiet uv
 	$(BIN)/uv pip compile --quiet --universal --generate-hashes --upgrade --python-version 3.11 \
 		--extra cron --extra grpc --extra metrics --extra patterns --extra template --extra tls \

@@ -173,7 +173,7 @@ def settings(example: str) -> str:
 def _other_settings() -> str:
     """Return a list of links to the pages that have tables of settings."""
     root = Path(__file__).parents[1]
-    pages = {*settings_tables.pages_with_tables(), *(root / name for name in _OTHER_TABLES)}
+    pages = {*settings_tables.find_pages(), *(root / name for name in _OTHER_TABLES)}
     # A link without a text shows the title of its page.
     return "\n".join(f"- [](/{page.relative_to(root)})" for page in sorted(pages))
 

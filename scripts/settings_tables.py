@@ -24,10 +24,15 @@ _REMARK = re.compile(r"^\| `(\w+)` \|.*?( <!-- \+ -->.*) \|$", re.M)
 _HEAD = "| key | default | |\n|---|---|---|\n"
 
 
-def pages_with_tables() -> dict[Path, str]:
-    """Return the content that each page with such a table should have."""
+def find_pages() -> dict[Path, str]:
+    """Return the present text of each page with such a table. This imports no plugin."""
     texts = {page: page.read_text(encoding="utf-8") for page in sorted(_DOCS.rglob("*.md"))}
-    return {page: _TABLE.sub(_table, text) for page, text in texts.items() if _TABLE.search(text)}
+    return {page: text for page, text in texts.items() if _TABLE.search(text)}
+
+
+def pages_with_tables() -> dict[Path, str]:
+    """Return the content that each page with such a table should have. This needs all extras."""
+    return {page: _TABLE.sub(_table, text) for page, text in find_pages().items()}
 
 
 def _table(found: re.Match[str]) -> str:

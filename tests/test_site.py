@@ -68,6 +68,19 @@ def test_the_generated_pages_are_current() -> None:
         assert page.read_text(encoding="utf-8") == content, f"{page.name}: run `make reference`"
 
 
+def test_the_pages_that_sphinx_generates_need_no_extra() -> None:
+    """`make deb` builds the man pages in an environment that lacks these modules."""
+    program = """if True:
+        import runpy, sys
+        sys.modules.update(dict.fromkeys(sys.argv[1:]))
+        for name, write in runpy.run_path("docs/site/conf.py")["REFERENCE"].items():
+            print(write(open(f"{name}.toml").read()))
+    """
+    extras = ["cronsim", "h2", "OpenSSL", "prometheus_client", "re2", "service_identity"]
+    page = subprocess.check_output([sys.executable, "-c", program, *extras], cwd=ROOT, text=True)
+    assert "- [](/docs/plugins/metrics.md)" in page
+
+
 def test_the_start_page_leads_to_every_page() -> None:
     linked = {
         (index.parent / target).resolve()
