@@ -28,6 +28,7 @@ help:  ## list these commands
 
 run: .venv/run  ## start a daemon from conf/serfd.toml, with the plugins in plugins.d; Ctrl-C leaves the cluster and ends it
 	@mkdir -p plugins.d
+	@echo 'Starting serfd with conf/serfd.toml and the plugins in plugins.d. Ctrl-C stops it.'
 	@exec $(BIN)/serfd --config conf/serfd.toml --drop-in-dir plugins.d
 
 demo: .venv/run  ## three daemons on loopback: join, fail, leave; LIVE=1 continues, to be watched in a browser
@@ -77,21 +78,24 @@ types: .venv/dev
 
 # The environment. The file `run` marks that serfd is installed in it, `docs` that Sphinx is too, and `dev`
 # the same of the development tools. The environment is rebuilt when pyproject.toml is newer.
+# If google-re2 has no wheel, serfd is installed without `patterns`: building it needs a C++ toolchain.
 
 .venv/run: pyproject.toml
 	@"$(PYTHON)" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || { \
 		echo 'serfd needs Python 3.11 or newer$(and $(PYTHON),; `$(PYTHON)` is not).' \
 		'Install it, or specify its path: make PYTHON=...' >&2; exit 1; }
-	$(PYTHON) -m venv --clear .venv
-	# If google-re2 has no wheel, install without `patterns`: building it needs a C++ toolchain.
-	$(BIN)/pip install --quiet --only-binary google-re2 --editable '.[patterns]' || \
+	@echo 'Installing serfd and its libraries into .venv. This can take a minute.'
+	@$(PYTHON) -m venv --clear .venv
+	@$(BIN)/pip install --quiet --only-binary google-re2 --editable '.[patterns]' || \
 		$(BIN)/pip install --quiet --editable .
 	@touch $@
 
 .venv/docs: .venv/run docs/site/requirements.txt
-	$(BIN)/pip install --quiet --requirement docs/site/requirements.txt
+	@echo 'Installing Sphinx into .venv.'
+	@$(BIN)/pip install --quiet --requirement docs/site/requirements.txt
 	@touch $@
 
 .venv/dev: .venv/docs
-	$(BIN)/pip install --quiet --editable '.[dev]'
+	@echo 'Installing the development tools into .venv. This can take a few minutes.'
+	@$(BIN)/pip install --quiet --editable '.[dev]'
 	@touch $@
