@@ -47,7 +47,7 @@ def project_files() -> Iterator[Path]:
         if top.name in made or (top.name.startswith(".") and top.name not in {".ci", ".gitignore"}):
             continue
         for path in [top] if top.is_file() else top.rglob("*"):
-            if path.is_file() and not made.intersection(path.parts):
+            if path.is_file() and not made.intersection(path.relative_to(ROOT).parts):
                 yield path
 
 
