@@ -1,4 +1,4 @@
-# Searches for faults, and measurements; docs/internals/how-we-test.md and benchmarks.md describe them.
+# Searches for faults, and measurements; docs/internals/how-we-test.md describes them.
 # The Makefile includes this file, so paths are relative to the repository.
 
 .PHONY: sim sim-nightly sweep sweep-outages sweep-shop lease-search experiments mutants bench bench-release \
