@@ -74,10 +74,16 @@ def test_a_newcomer_gets_from_the_clone_to_a_service_and_can_remove_it(machine: 
     machine.run(f"{in_service} touch /var/lib/serfd/mine /tmp/mine")
     machine.fails(f"{in_service} touch /srv/mine")
     machine.fails("test -e /tmp/mine")
+    assert machine.run("stat -c '%a %U' /var/lib/serfd/roster.txt") == "600 serfd\n"
+    machine.run("test -s /var/lib/serfd/web1.snapshot")
+    # git and ssh look for their settings in the home that the user database names.
+    machine.run("touch ~serfd/.gitconfig")
+    machine.run(f"{in_service} test -e ~serfd/.gitconfig")
 
-    machine.run(installing("systemctl disable") + installing("userdel"))
+    machine.run(installing("systemctl disable") + installing("rm -rf /etc/serfd"))
     assert machine.run("find /etc /opt /run /usr/bin /var/lib -name 'serf*'") == ""
-    machine.fails("getent passwd serfd || getent group serfd")
+    # The user may own files elsewhere, so its uid must not become free.
+    machine.run("getent passwd serfd; getent group serfd")
 
 
 @pytest.mark.skipif("SERFD_DEB" not in os.environ, reason="needs the package: make test-deb")
