@@ -96,6 +96,9 @@ _SERFCTL = """\
 serfctl controls a running daemon over RPC. `serfctl help COMMAND` prints the help of a command,
 which calls the daemon *the agent*, as Serf does.
 
+At a terminal, `serfctl status` wraps its lines. It also does so under `ssh -t`. In a script, use
+`-json`.
+
 ## Commands
 
 %s
