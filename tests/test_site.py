@@ -88,8 +88,7 @@ def test_the_start_page_leads_to_every_page() -> None:
         for target in re.findall(rf"^[{line}] \[.*?\]\((.*?)\)", index.read_text(), re.MULTILINE)
     }
     written = {*ROOT.glob("*.md"), *ROOT.glob("[a-z]*/README.md"), *ROOT.glob("docs/**/*.md")}
-    pointers = {page for page in written if page.read_text().startswith("# Moved\n")}
-    assert written - linked - pointers == {START}, "add a line for each page to docs/README.md"
+    assert written - linked == {START}, "add a line for each page to docs/README.md"
 
 
 @pytest.mark.slow

@@ -75,8 +75,6 @@ def page(app, name, text):
         text[0] = REFERENCE[name](text[0])
     elif path.suffix != ".md":
         text[0] = "---\norphan: true\n---\n" + reference_pages.source(path, text[0])
-    elif text[0].startswith("# Moved\n"):
-        text[0] = "---\norphan: true\n---\n" + text[0]
     else:
         # Files are pages here: [docs/upgrading.md](...) becomes a link to "upgrading".
         text[0] = re.sub(r"\[(?:docs/)?([\w/-]+)\.md\]\(", r"[\1](", text[0])
