@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from cluster import Agent, Streams, agents, both, row, say, until
+from cluster import Agent, Streams, agents, row, say, until
 
 from serfd.config.settings import Config
 from serfd.sim.cluster import Cluster
@@ -21,16 +21,12 @@ sys.path.append(str(Path(__file__).resolve().parents[1]))
 def fail_after(quick: bool) -> None:
     """One of 10 agents, with `fail_after = "1s"`, is killed: time until all others report it."""
     what = "`fail_after` 1 s, kill to failed on all of 10"
-    with (
-        tempfile.NamedTemporaryFile("w", suffix=".toml") as config,
-        agents("serf", 9) as serf,
-        agents("serfd", 9) as serfd,
-    ):
+    with tempfile.NamedTemporaryFile("w", suffix=".toml") as config, agents("serfd", 9) as serfd:
         print('fail_after = "1s"', file=config, flush=True)
-        kills = {"serf": _kills(serf), "serfd": _kills(serfd, f"-config-file={config.name}")}
-        row(what, *both(lambda kind: next(kills[kind]), 3 if quick else 7, what), "s", "≤ 0.2")
+        kills = _kills(serfd, f"-config-file={config.name}")
+        row(what, None, list(itertools.islice(kills, 3 if quick else 7)), "s", "≤ 1 s")
         if not quick:
-            took = list(itertools.islice(kills["serfd"], 100))
+            took = list(itertools.islice(kills, 100))
             row(f"{what}, p99 of {len(took)}", None, _p99(took), "s", "≤ 1 s")
 
 
