@@ -50,6 +50,17 @@ def test_a_state_that_arrives_before_the_join_repeats_nothing():
     assert sorted(handled(process)) == ["new", "new?"]
 
 
+@pytest.mark.parametrize(("snapshots", "again"), [(False, ["old"]), (True, [])])
+def test_without_a_join_list_only_a_snapshot_keeps_old_events_from_being_repeated(snapshots, again):
+    cluster = make(2, 1, snapshots=snapshots)
+    send(cluster, "n1", "old")
+    cluster.run(30)  # Gossip about it ends.
+    process = cluster.restart("n0", rejoin=False)
+    cluster.run_until(cluster.all_list_all, 100)
+    cluster.run(60)
+    assert handled(process) == again
+
+
 @pytest.mark.parametrize(
     ("appended", "new"),
     [
