@@ -40,6 +40,8 @@ class Invalid(NamedTuple):
     missing_key: str = ""
     takes_strings: bool = False
     """Whether the value at that place should be a list of strings."""
+    known_keys: tuple[str, ...] = ()
+    """With `unknown_key`, the keys that the table at that place may have."""
 
     @property
     def is_wrong_value(self) -> bool:
@@ -106,6 +108,8 @@ def parse(
     unknown = re.fullmatch(r"Object contains unknown field `(.*)`", what)
     missing = re.fullmatch(r"Object missing required field `(.*)`", what)
     items = _types_at(inspect.type_info(kind), [*steps, 0]) if "Expected `array" in what else []
+    tables = _types_at(inspect.type_info(kind), steps) if unknown else []
+    fields = (each for it in tables if isinstance(it, inspect.StructType) for each in it.fields)
     return Invalid(
         what,
         "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in steps)[1:],
@@ -113,6 +117,7 @@ def parse(
         unknown_key=unknown[1] if unknown is not None else "",
         missing_key=missing[1] if missing is not None else "",
         takes_strings=any(isinstance(it, inspect.StrType | inspect.LiteralType) for it in items),
+        known_keys=tuple(each.encode_name for each in fields),
     )
 
 

@@ -106,7 +106,7 @@ def _explain(error: TOMLDecodeError) -> str:
     text, at = error.doc, error.pos
     if unclosed := re.fullmatch('Expected "(\'+)"', error.msg):
         at = text.rfind(unclosed[1])  # the parser points at the end of the file
-    hint = syntax_hint(text, at)
+    hint = " (end lines with LF or CRLF)" if text.startswith("\r", at) else syntax_hint(text, at)
     reworded = (
         words for start, words in _FAULTS.items() if not hint and re.match(start, error.msg)
     )

@@ -27,6 +27,14 @@ _GUESSES = {
     "encrypt_key": "encrypt|encryption|secret|(encryption|secret|gossip|cluster)?key",
 }
 """For a setting, a pattern of what people write in its place, in lower case and without `_`."""
+_GUESSES_IN_TABLES = {
+    "http": "url|https",
+    "url": "ur[il]s?|endpoint",
+    "command": "cmd|exec|script",
+    "cron": "schedule|crontab",
+    "listen": "bind|port|addr|address",
+}
+"""The same for the keys of checks and plugins. A guess counts only in a table that has the key."""
 NO_LOG_FILE = "serfd writes no log file: redirect its output, or use"
 
 
@@ -52,6 +60,9 @@ def meant(key: str, known: Collection[str]) -> str:
         for setting, pattern in _GUESSES.items():
             if re.fullmatch(pattern, key.replace("_", "")):
                 return setting if setting in known else ""
+    for setting, pattern in _GUESSES_IN_TABLES.items():
+        if setting in known and re.fullmatch(pattern, key):
+            return setting
     words = set(key.split("_"))
     # `snapshot` is short for one setting, but `timeout` could be any of five.
     partial = [it for it in known if words < {*it.split("_")} or words > {*it.split("_")}]

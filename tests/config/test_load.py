@@ -302,6 +302,7 @@ def test_an_error_in_a_pipe_names_no_line_because_that_would_read_it_again():
         ("a = ['b' 'c']", "1, column 10: the list lacks a comma"),
         ("a = {b = 1 c = 2}", "1, column 12: the table lacks a comma"),
         ('a = "\\d+"', "1, column 8: invalid escape (write \\\\ for a backslash"),
+        ("a = 1\rb = 2", "1, column 6: expected newline or end of document after a statement (end"),
         ("[a\n", "1, column 3: expected ']' at the end of a table declaration"),
     ],
 )

@@ -94,3 +94,7 @@ def test_of_a_secret_only_the_type_is_shown():
 
 def test_a_missing_key_is_named_with_its_table():
     assert invalid({}).sentence("[a]", is_secret=False) == "missing key 'name' in [a]"
+
+
+def test_an_unknown_key_comes_with_the_keys_of_its_table():
+    assert invalid({"name": "a", "named": {"b": {"x": 1}}}).known_keys == ("number", "rights")

@@ -101,6 +101,8 @@ def test_each_setting_is_found_despite_a_missing_letter():
         ("retry_join = 'a, b'", 'Write a list, as in ["...", "..."]'),
         ("[services.a]\ntags = 'v1'", 'Write a list, as in ["v1"]'),
         ("[services.a]\nchecks = 'x'", "services.a.checks must be a table or a list, not a string"),
+        ("[services.a.check]\nurl = 'x'", "did you mean 'http'?"),
+        ("[services.a.check]\nscript = 'x'", "did you mean 'command'?"),
         ("[[services]]", "Write a table [services.ID] for each instance"),
     ],
 )

@@ -14,13 +14,14 @@ from pathlib import Path
 import pytest
 
 from serfd.denials import REMEDY
-from serfd.errors import ConfigError
+from serfd.errors import ConfigError, UnavailableError
 from serfd.net.sockets import (
     bind_gossip,
     bind_tcp,
     bind_unix,
     find_group,
     resolve_address,
+    rpc_address,
 )
 from serfd.net.transport import peer_address
 from tests.programs import lacking
@@ -107,6 +108,13 @@ def test_an_address_of_another_host_is_reported(host):
     with pytest.raises(ConfigError) as failed:
         bind_gossip(host, 7946)
     assert str(failed.value).startswith(f"cannot listen on {shown}:7946 (TCP, bind): ")
+    assert ":" in host or str(failed.value).endswith("; this host has no such address")
+
+
+@pytest.mark.parametrize("url", ["http://127.0.0.1:7373", "tcp://localhost"])
+def test_a_url_is_no_address(url):
+    with pytest.raises(UnavailableError, match=r"^rpc_addr must be HOST:PORT, not a URL$"):
+        rpc_address(url)
 
 
 def test_a_port_can_be_reused_immediately_after_connections(port):
