@@ -44,8 +44,10 @@ from serfd.hooks import (
 from serfd.hooks._bundled import (
     FAILURES_MAX,
     follow_reloads,
+    note_handlers,
     problem_id,
     program_of,
+    public_command,
     redacted,
     resync_of,
 )
@@ -360,7 +362,8 @@ class Plugin:
 
     @hookimpl
     def start(self) -> None:
-        """Tell `resync_members` which changes of members have scripts."""
+        """Tell the log the handlers, and `resync_members` which changes of members have scripts."""
+        note_handlers(self._agent, [each.script for each in self._handlers])
         if (resync := resync_of(self._agent)) is None:
             return
         scripts = {
@@ -572,7 +575,7 @@ class Plugin:
                 name = f"query: {run.what.name}"
                 log.warning("Failed to respond to query %r: %s", name, error)
                 if isinstance(error, AnswerTooLong):
-                    self._agent.failed(f"script '{run.script}': {error}")
+                    self._agent.failed(f"script '{self._public_name(run)}': {error}")
         if run.ended is not None and not run.ended.called:  # it is cancelled at the deadline
             run.ended.callback(None)
 
@@ -596,7 +599,7 @@ class Plugin:
         finally:
             if slow.active():
                 slow.cancel()
-        self._agent.metrics.sample(f"invoke.{script}", result.seconds)
+        self._agent.metrics.sample(f"invoke.{self._public_name(run)}", result.seconds)
         log.debug("Event '%s' script output: %s", run.event, _text(result.stdout))
         run.has_succeeded = ended_well = result.status == 0 and not result.timed_out
         lost_answer = result.stdout if run.event == "query" and not ended_well else b""
@@ -620,6 +623,11 @@ class Plugin:
         # The waiting runs of a handler that a reload has removed leave no warning behind.
         if counts and self._is_configured(run.script):
             self._failing.failed(run, shown, why)
+
+    def _public_name(self, run: Run) -> str:
+        """Return a script's name for metrics: its command line, unless that may hold a secret."""
+        is_public = run.argv[0] == run.script or public_command(run.script) == run.script
+        return run.script if is_public else redacted(self._name_of(run))
 
     def _name_of(self, run: Run) -> str:
         """Return a script's name for problems, which reach chats: its program, without arguments.
@@ -647,7 +655,12 @@ def parse_handler(spec: str) -> Handler:
     filters = tuple((before or "*").split(","))
     for item in filters:
         if item not in _FILTERS and not item.startswith(("user:", "query:")):
-            raise ValueError(f"Invalid event script: Event '{item}' invoking '{script}'")
+            if public_command(spec) != spec:  # a refused reload shows this error to all readers
+                item, script = public_command(item), "<hidden>"
+            raise ValueError(
+                f"Invalid event script: Event '{item}' invoking '{script}'; the events are "
+                f"{', '.join(_FILTERS)}"
+            )
     return Handler(filters, script)
 
 

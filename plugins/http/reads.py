@@ -22,7 +22,7 @@ from serfd.hooks import (
     prometheus_instances,
     why_not_ready,
 )
-from serfd.hooks._bundled import expected_instances
+from serfd.hooks._bundled import expected_instances, public_log, public_stats
 
 from .access import Right
 from .change_listing import ChangeListing
@@ -87,7 +87,8 @@ class Reads:
 
     def stats(self, call: Call) -> HttpAnswer:
         """Return the figures of `serfctl info`."""
-        return answer_json(self._agent.stats())
+        stats = self._agent.stats()
+        return answer_json(stats if call.caller.right >= Right.ADMIN else public_stats(stats))
 
     def plugins(self, call: Call) -> HttpAnswer:
         """Return the figures of `serfctl plugins`."""
@@ -234,6 +235,8 @@ class Reads:
 
         def begin(stream: HttpStream) -> Callable[[], object]:
             def write(lines: Sequence[str]) -> None:
+                if call.caller.right < Right.ADMIN:
+                    lines = public_log(self._agent, lines)
                 stream.write(
                     b"".join(form.record("log", json_of({"line": each})) for each in lines)
                 )

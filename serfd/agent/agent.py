@@ -32,6 +32,7 @@ from serfd.events import (
 from serfd.gossip.leases.votes import Ballot, Vote, Votes
 from serfd.gossip.questions import Answered, Question, Questioner
 from serfd.logs.ring import LogRing
+from serfd.logs.secret_handlers import SecretHandlers
 from serfd.net.resolve import resolve
 from serfd.problems import Diagnosis, NodeProblem
 from serfd.serf.keys import KeyResult
@@ -125,6 +126,11 @@ class Agent(RunningNode):
             self, order_messages.TOPIC, order_messages.Ask, order_messages.Reply,
             lambda *question: self.orders.reply(*question),
         )  # fmt: skip
+
+    @cached_property
+    def secret_handlers(self) -> SecretHandlers:
+        """The event handlers whose arguments in the log are only for the right `admin`."""
+        return SecretHandlers()
 
     @cached_property
     def drains(self) -> "Drains":

@@ -13,6 +13,8 @@ from urllib.parse import quote, quote_plus
 HIDDEN = "<hidden>"
 URL = re.compile(r"://([^\s/?#]*@)?([^\s/?#]*)(\S*)")
 """Matches a URL from the end of its scheme; the groups are the user, the host and the rest."""
+SECRET_NAME = re.compile(r"token|secret|passw|key|auth(?!ority)", re.IGNORECASE)
+"""What the name of a setting or an option contains if its value is probably a secret."""
 LENGTH_MIN = 8
 """Characters of the shortest value that is hidden. Shorter ones occur in texts by chance."""
 FORMER_MAX = 4096
@@ -26,6 +28,8 @@ _WORD = re.compile(
     rf"""(?:'[^']*'|"(?:{_SUBSTITUTION}|\\.|[^"\\])*+"|{_SUBSTITUTION}|\\.|[^\s;&|()<>])+"""
 )
 """One word of a shell's command line. Unlike `shlex`, this keeps `$(a command)` together."""
+_LOGIN_OPTION = re.compile(r"""[\s'"]-(?:a[\s=]+|[pu]\s*)[^\s-]""")
+"""An option with a password, as in `redis-cli -a WORD`, `mysql -pWORD` and `curl -u NAME:WORD`."""
 
 _secrets: dict[str, list[str]] = {}
 """By the node's name, since the testing kit runs several daemons in one process."""
@@ -52,6 +56,15 @@ def program_of(command: str) -> str:
     words: list[str] = _WORD.findall(command)
     rest = (each for each in words if not re.match(rf"\w+\+?=|cd$|{_PREPARATION}", each))
     return next(rest, HIDDEN).strip("\"'")
+
+
+def public_command(command: str) -> str:
+    """Return a command line; if it shows a sign of a secret, only its program."""
+    # In `sh /opt/rotate-keys.sh`, no value follows the word that suggests a secret.
+    without_last_path = re.sub(r"\s\.?/[\w./-]+$", "", command)
+    if "://" in command or SECRET_NAME.search(without_last_path) or _LOGIN_OPTION.search(command):
+        return URL.sub(_host_in_sentence, program_of(command))
+    return command
 
 
 def remember_secrets(node: str, values: Iterable[str], *, is_reload: bool = False) -> None:

@@ -9,10 +9,9 @@ from msgspec import Struct, json
 from msgspec.structs import asdict
 
 from serfd.config.durations import Seconds
-from serfd.config.redaction import HIDDEN, URL, host_only, program_of
+from serfd.config.redaction import HIDDEN, SECRET_NAME, URL, host_only, program_of
 from serfd.config.settings import SECRET_SETTINGS, Config
 from serfd.config.toml import key_text, value_text
-from serfd.host.loading.secret_names import SECRET_NAME
 from serfd.text import escape_line
 
 Sources: TypeAlias = Sequence[tuple[str, Mapping[str, Any]]]
@@ -52,7 +51,7 @@ def hidden_values(config: Config) -> Iterator[str]:
     public: set[str] = set()
     files: list[str] = []
     hidden: list[tuple[tuple[str, ...], str, str]] = []
-    for path, value in _settings((), _table(config)):
+    for path, value in all_settings(config):
         if isinstance(value, dict):
             public.update(path[-1:])
             continue
@@ -70,6 +69,11 @@ def hidden_values(config: Config) -> Iterator[str]:
             is_in_path = part in files or ("/" in part and any(part in file for file in files))
             if part not in shown and not is_in_path:
                 yield part
+
+
+def all_settings(config: Config) -> Iterator[tuple[tuple[str, ...], object]]:
+    """Yield each table and each value of a configuration, with the keys that lead to it."""
+    return _settings((), _table(config))
 
 
 def _has_handlers(path: tuple[str, ...], config: Config) -> bool:

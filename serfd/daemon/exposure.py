@@ -7,8 +7,8 @@ import stat
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from serfd.config.redaction import SECRET_NAME
 from serfd.config.settings import Config
-from serfd.host.loading.secret_names import SECRET_NAME
 from serfd.user_files import read_text
 
 _URL_WITH_PASSWORD = re.compile(r"\w+://[^/]*:[^/]*@")

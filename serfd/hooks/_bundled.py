@@ -17,10 +17,11 @@ from serfd.agent.outages.values import UNMET
 from serfd.agent.services.withdrawals import VERSION_UNKNOWN
 from serfd.agent.view import may_act
 from serfd.agent.view.may_act import Situation
-from serfd.config.redaction import program_of, redacted
+from serfd.config.redaction import program_of, public_command, redacted
 from serfd.gossip.pacing import LAN_ANSWER_TIME
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.host.hook_calls import FAILURES_MAX
+from serfd.logs.secret_handlers import public_stats
 from serfd.problem_ids import (
     due_to_any,
     is_due_to_absence,
@@ -54,10 +55,14 @@ __all__ = [
     "is_due_to_absence",
     "is_outdated",
     "may_act",
+    "note_handlers",
     "note_job",
     "note_template",
     "problem_id",
     "program_of",
+    "public_command",
+    "public_log",
+    "public_stats",
     "redacted",
     "resource_subject",
     "request",
@@ -116,6 +121,16 @@ def resync_of(agent: PluginAgent) -> "Resync | None":
 def follow_reloads(agent: PluginAgent, listener: Callable[[], None]) -> None:
     """Call `listener` at each reload until the plugin stops, even if its settings are the same."""
     agent._while_running(lambda: agent._agent.watches.reload_listeners.add(listener))
+
+
+def note_handlers(agent: PluginAgent, commands: list[str]) -> None:
+    """Tell `public_log` the command lines of event handlers, before the log quotes them."""
+    agent._agent.secret_handlers.remember(commands)
+
+
+def public_log(agent: PluginAgent, lines: Iterable[str]) -> list[str]:
+    """Return lines of the log without those arguments of event handlers that may be secret."""
+    return agent._agent.secret_handlers.hidden_in(list(lines))
 
 
 def expected_instances(agent: PluginAgent) -> Mapping[str, int]:

@@ -25,6 +25,7 @@ from serfd.client.protocol import INVALID_TOKEN, IPC_VERSION, REPLY_SIZE_MAX
 from serfd.errors import CommandError
 from serfd.events import QueryAnswer, Status
 from serfd.logs.formats import LEVELS
+from serfd.logs.secret_handlers import public_stats
 from serfd.problems import Reloaded, printable
 from serfd.rpc.messages import (
     I32,
@@ -95,6 +96,10 @@ class Session(Protocol):
     @property
     def seq(self) -> int:
         """The sequence number, `Seq`, that the client gave the current request."""
+
+    @property
+    def is_admin(self) -> bool:
+        """Whether the client has the right `admin`."""
 
     async def admit(self) -> None:
         """Complete the handshake, and give the client the right that it has without a token."""
@@ -276,7 +281,8 @@ def stop(session: Session, seq: int) -> None:
 
 def stats(session: Session) -> Body:
     """Return the node's facts and counters by section, as `serfctl info` shows them."""
-    return session.agent.stats()
+    found = session.agent.stats()
+    return found if session.is_admin else public_stats(found)
 
 
 def plugins(session: Session) -> Body:

@@ -230,6 +230,11 @@ class RpcConnection(Protocol):
         """The Seq of the request that is being served."""
         return self._header.seq
 
+    @property
+    def is_admin(self) -> bool:
+        """Whether the client has the right `admin`."""
+        return self._right is Right.ADMIN
+
     async def admit(self) -> None:
         """Complete the handshake, and give the client the right that it has without a token."""
         caller = self._caller
@@ -258,7 +263,7 @@ class RpcConnection(Protocol):
 
     async def wait_to_authenticate(self) -> None:
         """Wait until a key that the client shows may be checked."""
-        if self._right is Right.ADMIN:
+        if self.is_admin:
             return
         clock = self._clients.clock
         until = clock.seconds() + self._clients.throttle.delay(self.source, clock.seconds())
@@ -272,7 +277,7 @@ class RpcConnection(Protocol):
 
     def wrong_key(self) -> None:
         """Log that the client showed a wrong key, and slow down its source."""
-        if self._right is not Right.ADMIN:
+        if not self.is_admin:
             self._clients.throttle.wrong_key(self.source, self._clients.clock.seconds())
         self._clients.complain("wrong key", "%s sent a wrong key", self.peer)
 

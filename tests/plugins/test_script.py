@@ -65,7 +65,14 @@ def test_a_handler_consists_of_filters_and_a_script(spec, filters, command):
 def test_an_invalid_filter_is_reported(spec, text):
     with pytest.raises(ConfigError) as caught:
         Running(spec)
-    assert str(caught.value) == f"plugin 'script': {text}"
+    assert f"{text}; the events are *, member-join, " in str(caught.value)
+
+
+@pytest.mark.parametrize("spec", ["join=page -p s3same", "curl http://s3same@a/?b=s3same"])
+def test_the_error_for_a_filter_shows_no_secret(spec):
+    with pytest.raises(ConfigError, match="Invalid event script") as caught:
+        Running(spec)
+    assert "s3same" not in str(caught.value)
 
 
 @pytest.mark.parametrize("table", [{"concurrency": 0}, {"queue": 0}, {"timeout": "-1s"}])

@@ -188,3 +188,12 @@ def test_accounts_come_from_the_systems_database():
     assert read_account(0).name == "root"
     assert "root" in read_account(0).groups
     assert read_account(4_000_000_123) == Account("4000000123")
+
+
+def test_only_an_admin_sees_the_secret_of_a_handler(host, agent, monkeypatch):
+    handlers = ["user=page --token s3same", "query=units reload nginx"]
+    monkeypatch.setattr(agent, "_config", Config(event_handlers=handlers))
+    daemon = host()
+    for user, shown in (SHOP, "page"), (ADA, "page --token s3same"):
+        _, stats = daemon.client(user).ask("stats")
+        assert stats["event_handlers"] == {"user:": shown, "query:": "units reload nginx"}

@@ -1,0 +1,41 @@
+"""Hides the arguments of event handlers from clients without the right `admin`."""
+
+from collections.abc import Iterable, Mapping
+
+from serfd.bounded import BoundedMap
+from serfd.config.redaction import FORMER_MAX, public_command, redacted
+from serfd.text import escape_line
+
+
+class SecretHandlers:
+    """The handlers whose command lines may hold a secret.
+
+    Those that a reload has removed stay here, because the log's last lines still quote them.
+    """
+
+    def __init__(self) -> None:
+        self._programs: BoundedMap[str, str] = BoundedMap(FORMER_MAX)
+        """Each handler's program, by its command line; both as the log quotes them."""
+
+    def remember(self, commands: Iterable[str]) -> None:
+        """Note those of the command lines that show a sign of a secret."""
+        for command in commands:
+            if (program := public_command(command)) != command:
+                self._programs.renew(f"'{escape_line(command)}'", f"'{escape_line(program)}'")
+
+    def hidden_in(self, lines: Iterable[str]) -> list[str]:
+        """Return lines of the log with only the program of each such handler."""
+        longest_first = sorted(self._programs, key=len, reverse=True)
+
+        def hidden(line: str) -> str:
+            command = next((each for each in longest_first if each in line), None)
+            # The rest of the line may be the handler's output, which can repeat an argument.
+            return redacted(line.replace(command, self._programs[command])) if command else line
+
+        return list(map(hidden, lines))
+
+
+def public_stats(stats: Mapping[str, dict[str, str]]) -> dict[str, dict[str, str]]:
+    """Return the agent's `stats` with only the program of each handler that may hold a secret."""
+    handlers = {event: public_command(it) for event, it in stats["event_handlers"].items()}
+    return {**stats, "event_handlers": handlers}
