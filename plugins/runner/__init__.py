@@ -106,6 +106,13 @@ class Plugin:
         self._programs: Programs
         self._schedule: Schedule
         self._requests: Requests
+        for name, job in settings.jobs.items():
+            if len(job.cron.split()) == 6:
+                agent.logger.warning(
+                    "the cron of job %r has six fields, so the first counts as seconds; a crontab "
+                    "entry has five, such as '30 3 * * *'",
+                    name,
+                )
 
     @staticmethod
     @hookimpl

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from serfd import __version__
 from serfd.agent.joining import SHORTEST_WAIT, malformed_targets
 from serfd.config.settings import Config
+from serfd.daemon.lone_variables import lone_variables
 from serfd.effects import Address
 from serfd.events import ip_text
 from serfd.logs import setup as logs
@@ -118,7 +119,7 @@ def warn_of_settings(config: Config) -> None:
         _log.warning("Deprecation warning: 'role' has been replaced with 'tags'")
     if config.retry_interval < SHORTEST_WAIT:
         _log.warning("'RetryInterval' is too low. Setting to %gs", SHORTEST_WAIT)
-    for warning in malformed_targets(config):
+    for warning in (*malformed_targets(config), *lone_variables(config)):
         _log.warning("%s", warning)
     if config.broadcast_timeout < BROADCAST_TIMEOUT_MIN:
         _log.warning("'BroadcastTimeout' is too low. Setting to %gs", BROADCAST_TIMEOUT_MIN)

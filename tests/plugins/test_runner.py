@@ -859,3 +859,10 @@ def test_a_short_secret_is_refused_without_being_shown(serf_cluster):
 def test_a_job_that_cannot_work_is_an_error(serf_cluster, job, message):
     with pytest.raises(ConfigError, match=message):
         serf_cluster(1).load("runner", jobs={"work": job})
+
+
+@pytest.mark.parametrize(("cron", "warnings"), [("30 3 * * * *", 1), ("30 3 * * *", 0)])
+def test_a_sixth_field_of_cron_is_a_warning(serf_cluster, cron, warnings):
+    cluster = serf_cluster(1)
+    cluster.load("runner", jobs={"work": {"command": ["true"], "cron": cron}})
+    assert cluster.log.count("the cron of job 'work' has six fields") == warnings
