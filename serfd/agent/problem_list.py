@@ -228,7 +228,9 @@ class ProblemList:
             cause = "the machine keeps serfd off the CPU for over 100 ms at a time"
             yield NodeProblem("stall", cause, "reduce the machine's load, or raise its CPU quota")
         score = self._node.memberlist.health_score
-        if score > HEALTH_SCORE_FINE and not is_slowness_explained:
+        # Only an answered probe lowers the score, so a node that is alone keeps its last one.
+        is_current = self._node.memberlist.table.anyone_else
+        if score > HEALTH_SCORE_FINE and is_current and not is_slowness_explained:
             cause = f"health score {score}: it is slow, or its network loses packets"
             remedy = f"check the machine's load; {_DOCTOR}"
             yield NodeProblem("slow", cause, remedy, "error", subject="health score")
