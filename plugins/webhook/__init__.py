@@ -98,6 +98,9 @@ class Plugin:
         timeout: Seconds = Seconds(10.0)
         """Seconds after which an attempt to post counts as failed."""
 
+        also_accepted: tuple[Annotated[int, Meta(ge=300, le=599)], ...] = ()
+        """Statuses besides 200 to 299 with which the receiver confirms a post, such as `[302]`."""
+
         rate: Annotated[float, Meta(ge=0.1, le=1000)] = 10.0
         """The most requests per second; after a pause, one second's worth may be sent together."""
 
@@ -146,6 +149,7 @@ class Plugin:
             secret=settings.secret,
             timeout=settings.timeout,
             rate=settings.rate,
+            also_accepted=settings.also_accepted,
         )
         self._peers: Peers | None = None
         self._once: Once | None = None

@@ -2,9 +2,10 @@
 
 import hmac
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from datetime import UTC, datetime
 from functools import partial
+from http import HTTPStatus
 from typing import NamedTuple, Protocol, TypeAlias, TypeVar
 
 from twisted.internet.defer import Deferred, TimeoutError
@@ -35,6 +36,10 @@ TOO_LONG = (400, 413, 422)
 """The statuses with which receivers refuse a text for its length."""
 BUSY = (429, 502, 503, 504)
 """The statuses of a rate limit, or of a receiver that is down. They say nothing about the text."""
+SEE_OTHER = (302, 303)
+"""The redirects with which a receiver may point to the result of a post that it has handled."""
+MOVED = (301, 307, 308)
+"""The redirects that ask for the same post at another address."""
 
 T = TypeVar("T")
 Check: TypeAlias = Callable[[Report], Awaitable[Report | None]]
@@ -82,6 +87,7 @@ class Poster:
         secret: str,
         timeout: float,
         rate: float,
+        also_accepted: Collection[int],
     ) -> None:
         self.format = format_
         self._agent = agent
@@ -89,6 +95,7 @@ class Poster:
         self._secret = secret
         self._timeout = timeout
         self._rate = rate
+        self._also_accepted = also_accepted
         self._bucket = Bucket(rate, burst=max(rate, 1.0))
         self._not_before = -math.inf
         """The receiver has asked for no request before this time on the reactor's clock."""
@@ -265,6 +272,13 @@ class Poster:
         cause = f"{plugin}: {self._target.name} does not accept posts ({reply.problem})"
         if reply.is_retryable:
             remedy = "check that the receiver runs, and that this machine can reach it"
+        elif reply.status in SEE_OTHER:
+            remedy = (
+                f"serfd follows no redirect; if the posts do arrive, set also_accepted = "
+                f"[{reply.status}] in [plugins.{plugin}], and otherwise fix url"
+            )
+        elif reply.status in MOVED:
+            remedy = f"serfd follows no redirect; set url in [plugins.{plugin}] to its target"
         else:
             remedy = f"check url, headers, and format or body in [plugins.{plugin}]"
         self._problem.set(NodeProblem("webhook", cause, remedy, subject=plugin))
@@ -322,9 +336,10 @@ class Poster:
         agent, started = self._agent, self._agent.reactor.seconds()
         headers = {"Idempotency-Key": id_, **signature(self._secret, body)}
         try:
-            return await self._request(
+            reply = await self._request(
                 deadline, lambda post: agent.in_thread(post.run, body, headers)
             )
+            return HttpReply("", HTTPStatus.OK) if reply.status in self._also_accepted else reply
         finally:
             agent.metrics.sample("seconds", agent.reactor.seconds() - started)
 

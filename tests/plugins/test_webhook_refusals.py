@@ -235,3 +235,28 @@ def test_the_first_post_of_an_alert_counts_as_posted(start, receiver):
         1,
         repeated,
     )
+
+
+def test_a_status_in_also_accepted_confirms_a_post(start, receiver):
+    cluster, report = start({"also_accepted": [302]})
+    receiver.answer = (302, {"Location": "/result"})
+    report(outage("db"))
+    cluster.run(60)
+    assert len(receiver.requests) == 1
+    assert [each.kind for each in cluster.problems()] == ["job"]
+
+
+@pytest.mark.parametrize(
+    ("status", "advice"),
+    [
+        (302, "set also_accepted = [302] in [plugins.webhook]"),
+        (308, "set url in [plugins.webhook]"),
+    ],
+)
+def test_the_remedy_for_a_redirect_depends_on_its_kind(start, receiver, status, advice):
+    cluster, report = start({})
+    receiver.answer = (status, {"Location": "/elsewhere"})
+    report(outage("db"))
+    cluster.run(60)
+    (remedy,) = (each.remedy for each in cluster.problems() if each.kind == "webhook")
+    assert advice in remedy
