@@ -36,6 +36,15 @@ def test_serfctl_advises_no_name_of_this_project(package):
         change_packages("install", ["httpx", package])
 
 
+def test_a_plugins_file_is_not_looked_up_as_a_package(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "hello.py").touch()
+    with pytest.raises(Failure, match=r"^hello\.py is a file, not a package\. .* drop_in_dir"):
+        change_packages("install", ["httpx", "hello.py"])
+    with pytest.raises(Failure, match=r"install web\.py$"):
+        change_packages("install", ["web.py"])
+
+
 @pytest.mark.parametrize("package", ["serfd-casualties", "./serfd", "serfd[tls] @ file:///serfd"])
 def test_other_packages_and_sources_get_their_command(package):
     with pytest.raises(Failure, match="In this installation, use"):

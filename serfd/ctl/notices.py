@@ -9,16 +9,17 @@ from __future__ import annotations
 
 import re
 from fnmatch import fnmatchcase
+from itertools import pairwise
 from shlex import quote
 
-from serfd.address import split_address
+from serfd.address import is_port, split_address
 from serfd.ctl.output import address_text, member_name
 from serfd.ctl.service_output import some_names
 from serfd.text import nearest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping
+    from collections.abc import Collection, Iterable, Mapping, Sequence
     from typing import Any
 
     from serfd.client.connection import Connection
@@ -37,8 +38,20 @@ def mistaken_filter(client: Connection, status: str, name: str) -> str:
     return ""
 
 
-def fruitless_join(client: Connection, addresses: Iterable[str]) -> str:
-    """After a successful join, say so if the agent has met only itself or a namesake."""
+def detached_port(addresses: Sequence[str]) -> str:
+    """Say so if a space stands for the colon between a host and its port."""
+    for host, port in pairwise(addresses):
+        if is_port(port):
+            is_bare_ipv6 = host.count(":") > 1 and not host.startswith("[")
+            whole = f"[{host}]:{port}" if is_bare_ipv6 else f"{host}:{port}"
+            return f"{port} was taken for another host; for that port, join {whole}"
+    return ""
+
+
+def fruitless_join(client: Connection, addresses: Sequence[str]) -> str:
+    """After a successful join, say so if it has not made the agent a member that others reach."""
+    if notice := detached_port(addresses):
+        return notice
     members = _members(client)
     own = members.pop(name := _own_name(client))
     ip, port = split_address(address_text(own), default_port=0, key="address")
@@ -49,7 +62,8 @@ def fruitless_join(client: Connection, addresses: Iterable[str]) -> str:
     if targets <= {(host, port) for host in hosts}:
         return f"{name} has only contacted itself: join the address of another member"
     if any(each["Status"] == "alive" for each in members.values()):
-        return ""
+        found = (it for it in client.call("problems")["Problems"] if it["kind"] == "loopback")
+        return next((f"{it['cause']}; {it['remedy']}" for it in found), "")
     return (
         f"{name} is still alone. If the other agent is also called {name}, change its node_name "
         "and restart it; if the address leads to this agent, join another one"

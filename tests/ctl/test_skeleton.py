@@ -92,7 +92,7 @@ def test_an_invalid_plugin_name_is_refused(run, tmp_path, name):
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.parametrize("argv", ["plugin", "plugin new", "plugin old notes", "plugin new a b"])
+@pytest.mark.parametrize("argv", ["plugin", "plugin new", "plugin new a b"])
 def test_invalid_arguments_print_the_help(run, argv):
     code, out, err = run(*argv.split())
     assert (code, out) == (1, "")
@@ -115,3 +115,9 @@ def test_a_file_that_cannot_be_written_is_reported(run, tmp_path):
     name = "n" * 300
     code, _, err = run("plugin", "new", "-dir", str(tmp_path), name)
     assert (code, err) == (1, f"Cannot write {tmp_path}/{name}.py: File name too long\n")
+
+
+def test_an_unknown_action_is_named(run):
+    code, out, err = run("plugin", "test", "notes.py")
+    assert (code, out) == (1, "")
+    assert err.startswith("The action 'test' is unknown; use new, try, ")

@@ -105,7 +105,10 @@ def join(given: Parsed) -> str:
         except Refused as error:
             if not wants_notices(given) or str(error).startswith("Permission denied"):
                 raise
-            tip = "Tip: serfctl status on the other host shows the address and port to join."
+            from serfd.ctl.notices import detached_port
+
+            usual = "serfctl status on the other host shows the address and port to join"
+            tip = f"Tip: {detached_port(given.arguments) or usual}."
             raise Failure(f"Error joining the cluster: {explain(error).rstrip()}\n{tip}") from None
     if as_json:
         return json_text({"contacted": contacted})

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from serfd import installation
 from serfd.ctl.added_packages import Change, Generation, changing
-from serfd.ctl.commands.init import CONFIG_DIR, STATE_DIR
+from serfd.ctl.commands.init import CONFIG_DIR, DROP_IN_DIR, STATE_DIR
 from serfd.ctl.invocation import Failure, Misuse
 from serfd.ctl.pip import Pip
 from serfd.errors import EXIT_DROP_INS, DropInsRefused
@@ -31,6 +31,13 @@ def change_packages(action: str, packages: Sequence[str]) -> str:
     """Carry out `install`, `remove` or `rebuild`; return what has changed, and the next step."""
     if bool(packages) == (action == "rebuild"):
         raise Misuse("install and remove need a package, and rebuild takes none.")
+    for each in packages if action == "install" else ():
+        # pip would ignore the file, and fetch the package of that name, as there is one for web.py.
+        if each.endswith(".py") and os.path.isfile(each):
+            raise Failure(
+                f"{each} is a file, not a package. Copy it into drop_in_dir, which for the service "
+                f"is {CONFIG_DIR}/{DROP_IN_DIR}, and run serfctl reload."
+            )
     if not installation.is_debian_package():
         if action == "install" and any(map(installation.is_own_name, packages)):
             raise Failure(

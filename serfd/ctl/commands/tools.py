@@ -53,9 +53,11 @@ def plugin(given: Parsed) -> str:
         from serfd.ctl.commands.packages import change_packages
 
         return change_packages(action, given.arguments[1:])
+    if action not in ("new", ""):
+        raise Misuse(f"The action {action!r} is unknown; use new, try, install, remove or rebuild.")
     from serfd.ctl import skeleton
 
-    if len(given.arguments) != 2 or action != "new":
+    if len(given.arguments) != 2:
         raise Misuse("new and a name must be specified.")
     name, directory = given.arguments[1], given.text("dir")
     # serfd has the same rule for the file's name and the table [plugins.NAME].
