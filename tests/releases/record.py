@@ -33,6 +33,7 @@ HAS_OUTAGES = HAS_WITHDRAWALS and serfd.__version__ != "0.5.0"
 HAS_BRAKES = HAS_OUTAGES and serfd.__version__ != "0.6.0"
 HAS_RESYNC = HAS_BRAKES and serfd.__version__ != "0.7.0"
 HAS_PATHS = HAS_RESYNC and serfd.__version__ != "0.8.0"
+HAS_STATES = HAS_PATHS and serfd.__version__ != "0.9.0"
 KEYS = ["MDEyMzQ1Njc4OWFiY2RlZg==", "ZmVkY2JhOTg3NjU0MzIxMA=="]
 RUNNER = """
 [plugins.runner]
@@ -371,6 +372,27 @@ def record_incomplete_move(folder):
         shutil.rmtree(other)
 
 
+class PickyListener(Listener):
+    @hookimpl
+    def member_update(self, before):
+        if before[0].tags.get("role") == "a":
+            raise OSError("the pool a is down")
+
+
+def record_incomplete_updates(folder):
+    """n1 stops at second 100. Its plugin has n2 in the roles a and c, and a job has failed."""
+    jobs = {"backup": {"command": ["false"], "cron": "1 0 * * *"}}
+    with SerfCluster(2, state_dir=str(folder)) as cluster, cluster.errors_allowed():
+        cluster.load("runner", jobs=jobs)
+        cluster.update_tags("n2", role="a")
+        cluster.load(PickyListener, "listener", resync_members=True)
+        cluster.update_tags("n2", role="b")
+        cluster.update_tags("n2", role="c")
+        cluster.run(100 - cluster.now)
+        cluster.stop()
+    shutil.rmtree(folder / "n2", ignore_errors=True)
+
+
 def record_deploy_with_exception(folder):
     """n1 stops at second 100. It has installed version 7 in a deploy that left out n2."""
     from serfd.ctl.commands.run import excepting, request
@@ -547,4 +569,6 @@ if __name__ == "__main__":
         if HAS_PATHS:
             record_incomplete_move(stored / "move")
             record_deploy_with_exception(stored / "excepted")
+        if HAS_STATES:
+            record_incomplete_updates(stored / "states")
         shutil.copytree(stored, HERE / "stored")

@@ -556,3 +556,25 @@ def test_a_deploy_keeps_its_exceptions(restarted, tmp_path):
     cluster.stop()
     (record,) = read_state(tmp_path / "state/runner/deploys")["records"].values()
     assert (record["result"], record["excepted"]) == ("succeeded", ["n2"])
+
+
+@since("0.10.0")
+def test_a_plugin_gets_an_update_from_each_recorded_state(restarted):
+    roles = []
+
+    class Listener:
+        @hookimpl
+        def member_update(self, before):
+            roles.extend(each.tags.get("role") for each in before)
+
+    restarted("states", {Listener: {"resync_members": True}}).run(60)
+    assert roles == ["a", "c"]
+
+
+@since("0.10.0")
+def test_the_remedy_for_a_failed_job_names_its_last_failed_run(restarted, stored):
+    jobs = {"backup": {"command": ["false"], "cron": "1 0 * * *"}}
+    cluster = restarted("states", {"runner": {"jobs": jobs}})
+    cluster.run(5)
+    (run,) = (stored / "states/runner/runs").iterdir()
+    assert any(run.name in each.remedy for each in cluster.problems())
