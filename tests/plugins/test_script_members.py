@@ -296,6 +296,37 @@ def test_a_script_that_has_failed_for_an_update_runs_again(serf_cluster, balance
     assert balancer.lines("updates") == ["n3", "web"]
 
 
+def test_scripts_run_once_however_many_updates_they_have_missed(serf_cluster, balancer):
+    cluster = serf_cluster(3)
+    note = f"member-update=cd {balancer.folder}; test ! -e broken && cut -f1,3 >> updates"
+    cluster.load("script", handlers=[*balancer.handlers, note], resync_members=True)
+    balancer.broken.touch()
+    with cluster.errors_allowed():
+        for name, role in product(("n2", "n3"), "ab"):
+            cluster.update_tags(name, role=role)
+        cluster.fail("n3")
+    balancer.broken.unlink()
+    cluster.run(120)
+    assert (balancer.lines("updates"), balancer.lines("pages")) == (["b", "n2"], ["n3"])
+
+
+def test_a_move_during_a_restart_reaches_both_a_pair_and_a_script_for_updates(
+    serf_cluster, tmp_path
+):
+    cluster = serf_cluster(3)
+    filters = "member-join,member-leave", "member-update"
+    cluster.load("script", handlers=noting(tmp_path, *filters), resync_members=True)
+    old = cluster.member("n3").ip
+    cluster.stop("n1")
+    (tmp_path / filters[0]).unlink()
+    cluster.restart("n3", new_address=True)
+    cluster.restart("n1")
+    cluster.run(60)
+    new = cluster.member("n3").ip
+    calls = [[line for line in noted(tmp_path, each) if " n3 " in line] for each in filters]
+    assert calls == [[f"leave n3 {old}", f"join n3 {new}"], [f"update n3 {new}"]]
+
+
 def test_an_owed_failure_at_an_old_address_pages_nobody_again(serf_cluster, balancer):
     cluster = serf_cluster(3)
     remove = f"member-leave,member-failed=test ! -e {balancer.broken}"

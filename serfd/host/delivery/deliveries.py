@@ -237,7 +237,7 @@ class Deliveries:
         self._handling = delivery = mailbox.take()
         event = delivery.pending
         if type(event) is MemberEvent:
-            event = self._resync.hook_begins(event, is_made_up=False)
+            self._resync.hook_begins(event, is_made_up=False)
         call = call_for(event)
         if self._logs_events:
             self._log_call(call)
@@ -267,18 +267,19 @@ class Deliveries:
         """Deliver an event that the plugin has missed or failed to handle.
 
         It bypasses the mailbox, and `_resync` repeats it if need be. So a failure does not make the
-        plugin rest, and the event counts as lost only if it is set aside.
+        plugin rest, and the event never counts as lost.
         """
 
         def ended(result: HookResult) -> None:
             self._policy.made_up_event_ended(call.hook, result, self._tally.last_error)
-            if is_set_aside := self._count_crash(result):
-                self._drop(event, has_crashed=True, is_followed=False)
-            has_succeeded = result.outcome is Outcome.DONE or is_set_aside
+            if self._count_crash(result):
+                self._drop(event, has_crashed=True, is_followed=True)
+            has_succeeded = result.outcome is Outcome.DONE
             self._resync.hook_ended(has_succeeded=has_succeeded, retry_in=result.retry_in)
             self.resume()
 
-        self._handling = event = self._resync.hook_begins(event, is_made_up=True)
+        self._handling = event
+        self._resync.hook_begins(event, is_made_up=True)
         call = call_for(event)
         _ = self.call(call, self._hook_timeout).addCallback(ended)
 
@@ -317,7 +318,7 @@ class Deliveries:
     def _failed(self, delivery: Delivery, result: HookResult) -> None:
         hook, now = hook_of(delivery.pending), self._clock.seconds()
         is_repeated = self._policy.event_failed(hook, result, self._tally.last_error, now)
-        is_set_aside = self._count_crash(result) and not is_repeated and not self.has_given_up
+        self._count_crash(result)
         if self.has_given_up:  # `give_up` has put the event back already
             self.hold_up.ended()
         elif is_repeated:
@@ -327,14 +328,14 @@ class Deliveries:
                 self.hold_up.postponed(hook)
         else:
             has_crashed = result.outcome is Outcome.CRASHED
-            is_followed = self._resync.follows(delivery.pending) and not is_set_aside
+            is_followed = self._resync.follows(delivery.pending)
             self._drop(delivery.pending, has_crashed=has_crashed, is_followed=is_followed)
             self.hold_up.ended()
             delivery.done()
-        self._resync.hook_ended(has_succeeded=is_set_aside, retry_in=result.retry_in)
+        self._resync.hook_ended(has_succeeded=False, retry_in=result.retry_in)
 
     def _count_crash(self, result: HookResult) -> bool:
-        """Tell `_resync` if the hook has crashed; return whether it lets the event be set aside.
+        """Tell `_resync` if the hook has crashed; return whether it has set the event aside.
 
         A kill for blocking does not count: a database that hangs is no fault of the event.
         """

@@ -23,7 +23,7 @@ class Pool:
     """A set of addresses that outlasts the plugin and its daemon, as a balancer's does."""
 
     def __init__(self):
-        self.addresses, self.calls, self.updates = set(), [], []
+        self.addresses, self.calls, self.updates, self.ended = set(), [], [], []
         self.refused = set()
         """The hooks that raise."""
         self.hanging = set()
@@ -34,6 +34,7 @@ class Pool:
         if hook in self.refused:
             raise OSError("the pool is down")
         self.updates += zip(before, members, strict=False)
+        self.ended += members if hook in ("leave", "failed") else ()
         self.addresses -= {each.ip for each in (members if hook in ("leave", "failed") else before)}
         self.addresses |= {each.ip for each in members if hook in ("join", "update")}
 
@@ -175,7 +176,9 @@ def test_what_has_changed_during_a_restart_comes_as_an_update(cluster, pool):
 
 @pytest.mark.parametrize("hooks", [ALL, ["update"]])
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_failed_update_is_repeated_from_what_was_last_handled(cluster, pool, hooks, restarts):
+def test_failed_updates_are_repeated_from_each_state_that_the_plugin_may_hold(
+    cluster, pool, hooks, restarts
+):
     load(cluster, pool, *hooks)
     cluster.update_tags("n3", step="1")
     pool.refused = {"update"}
@@ -187,7 +190,7 @@ def test_a_failed_update_is_repeated_from_what_was_last_handled(cluster, pool, h
     pool.refused = set()
     cluster.run(60)
     steps = [(was.tags.get("step"), it.tags["step"]) for was, it in pool.updates]
-    assert (steps, cluster.stats().lost) == ([(None, "1"), ("1", "3")], 0)
+    assert (steps, cluster.stats().lost) == ([(None, "1"), ("1", "3"), ("2", "3")], 0)
 
 
 def test_a_failed_move_is_made_up_for_after_a_later_update(cluster, pool):
@@ -211,7 +214,21 @@ def test_a_failed_update_of_services_is_repeated(cluster, pool):
         cluster.set_service("n3", "web", port=80)
     pool.refused = set()
     cluster.run(60)
-    assert [(len(was.services), len(it.services)) for was, it in pool.updates] == [(0, 1)]
+    assert {(len(was.services), len(it.services)) for was, it in pool.updates} == {(0, 1)}
+
+
+@pytest.mark.parametrize(
+    ("hooks", "roles"), [(ALL, ["b", "a"]), (PAIR, ["b"]), (["update", "failed"], ["b"])]
+)
+def test_only_a_list_with_updates_gets_an_end_for_a_missed_state(cluster, pool, hooks, roles):
+    cluster.update_tags("n3", role="a")
+    load(cluster, pool, *hooks)
+    pool.refused = {"update"}
+    with cluster.errors_allowed():
+        cluster.update_tags("n3", role="b")
+        cluster.fail("n3")
+    cluster.run(60)
+    assert [(it.tags["role"], it.status) for it in pool.ended] == [(it, "failed") for it in roles]
 
 
 def test_a_member_that_fails_after_a_failed_update_loses_both_addresses(cluster, pool):

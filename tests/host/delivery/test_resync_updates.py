@@ -1,4 +1,4 @@
-"""With `resync_members`, real updates come unchanged, and one that crashes is set aside."""
+"""With `resync_members`, real updates come unchanged, and one that crashes waits for a while."""
 
 import json
 from types import SimpleNamespace
@@ -6,6 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from serfd.hooks import hookimpl
+from serfd.host.delivery.resync import record, resync
+from serfd.host.delivery.resync.resync import SET_ASIDE_PAUSE
 
 
 @pytest.fixture
@@ -84,7 +86,7 @@ def test_a_later_update_does_not_stand_for_a_failed_change_of_services(cluster, 
     roles.faults = {"a>a": refuse}
     cluster.set_service("n2", "web", port=80)
     set_roles(cluster, "b")
-    assert roles.handled == ["a>b", "a>b"]
+    assert roles.handled == ["a>b"] * 3  # the service has changed the tag `health` too
 
 
 def test_a_tag_that_returns_just_after_a_restart_comes_as_a_change(serf_cluster, tmp_path):
@@ -117,13 +119,56 @@ def test_an_update_is_set_aside_after_three_crashes(cluster, roles, tmp_path, is
         cluster.restart("n1")
     cluster.run(200)
     found = cluster.stats()
-    assert (found.state, found.restarts, found.set_aside, found.lost) == ("running", 3, 1, 1)
-    assert "3 times during member_update('n2'); the event is set aside" in cluster.log
+    assert (found.state, found.restarts, found.set_aside, found.lost) == ("running", 3, 1, 0)
+    assert "3 times during member_update('n2'), which resync_members repeats" in cluster.log
     (path,) = tmp_path.rglob("set-aside.jsonl")
     assert json.loads(path.read_text())["event"]["members"][0]["tags"] == {"role": "b"}
-    cluster.restart("n1")
-    set_roles(cluster, "c")
-    assert (roles.handled, cluster.stats().restarts) == (["b>c"], 0)
+    cluster.run(3 * SET_ASIDE_PAUSE)
+    assert (cluster.stats().restarts, cluster.stats().set_aside) == (6, 1)
+    roles.faults = {}
+    cluster.run(SET_ASIDE_PAUSE)
+    assert (roles.handled, cluster.problems()) == (["a>b"], [])
+
+
+def test_an_update_that_is_set_aside_is_reported_and_holds_up_no_later_one(cluster, roles):
+    roles.faults = {"a>b": crash, "a>c": crash, "a>d": crash, "c>d": refuse}
+    set_roles(cluster, "b", "c")
+    assert "has a hook that keeps failing" in cluster.problems()[0].cause
+    cluster.update_tags("n2", role="d")
+    del roles.faults["c>d"]
+    cluster.run(35)
+    assert roles.handled == ["b>c", "c>d"]
+
+
+def test_updates_that_are_set_aside_take_turns_and_follow_a_success_at_once(cluster, roles):
+    roles.faults = {"a>b": crash, ">web": crash, ">db": crash}
+    for name, role in ("n2", "b"), ("n3", "web"), ("n1", "db"):
+        cluster.update_tags(name, role=role)
+        cluster.run(90)
+    roles.faults = {"a>b": crash}
+    cluster.run(SET_ASIDE_PAUSE)
+    assert roles.handled == []
+    cluster.run(SET_ASIDE_PAUSE)
+    assert roles.handled == [">web", ">db"]
+
+
+def test_an_update_that_is_set_aside_is_tried_when_the_plugin_is_replaced(cluster, roles):
+    roles.faults = {"a>b": crash}
+    set_roles(cluster, "b")
+    roles.faults = {}
+    cluster.reload(hook_timeout="9s")
+    assert roles.handled == ["a>b"]
+
+
+def test_the_states_of_a_member_are_limited(cluster, roles, monkeypatch):
+    for module in record, resync:
+        monkeypatch.setattr(module, "STATES_MAX", 4)
+    roles.faults = {f"{old}>{new}": refuse for old in "abcdef" for new in "abcdef"}
+    set_roles(cluster, *"bcdef")
+    roles.faults = {}
+    cluster.run(100)
+    assert roles.handled == ["a>f", "b>f", "e>f"]
+    assert "so many updates have failed that not all will be made up for" in cluster.log
 
 
 def test_the_crashes_of_handled_updates_do_not_add_up(cluster, roles):
@@ -145,7 +190,7 @@ def test_another_member_of_a_crashing_call_keeps_its_update(cluster, roles):
         cluster.update_tags("n2", role="b")
         cluster.update_tags("n3", role="web")
     cluster.run(300)
-    assert (roles.handled, cluster.stats().state, cluster.stats().lost) == ([">web"], "running", 1)
+    assert (roles.handled, cluster.stats().state, cluster.stats().lost) == ([">web"], "running", 0)
 
 
 @pytest.mark.parametrize("fault", [block, crash], ids=["a kill for blocking", "a move"])
@@ -168,8 +213,8 @@ def test_each_change_that_has_failed_between_successes_is_made_up_for(cluster, r
     assert roles.handled == ["b>c", "d>e", "a>f", "c>f", "e>f", "f>g"]
 
 
-@pytest.mark.parametrize("last", ["d", "a"])
-def test_a_success_between_failures_is_remembered_across_a_restart(cluster, roles, last):
+@pytest.mark.parametrize(("last", "made_up"), [("d", ["a>d", "c>d"]), ("a", ["c>a"])])
+def test_a_success_between_failures_is_remembered_across_a_restart(cluster, roles, last, made_up):
     roles.faults = dict.fromkeys(["a>b", "a>c"], refuse)
     set_roles(cluster, "b", "c")
     cluster.stop("n1")
@@ -177,7 +222,7 @@ def test_a_success_between_failures_is_remembered_across_a_restart(cluster, role
     for _ in range(2):
         cluster.restart("n1")
         cluster.run(100)
-        assert roles.handled == ["b>c", f"a>{last}", f"c>{last}"]
+        assert roles.handled == ["b>c", *made_up]
 
 
 def test_a_service_that_returns_after_a_restart_is_new_only_once(serf_cluster, tmp_path):

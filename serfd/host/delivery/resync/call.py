@@ -19,8 +19,6 @@ class Call:
         """The hook, and each script that has not ended."""
         self.failed: set[str] = set()
         """The names of the members for which the hook or a script has failed."""
-        self.from_record: set[Hashable] = set()
-        """For an update, the names whose last handled state only the `Record` had."""
         self.retry_in: float | None = None
 
     def extend(self) -> None:

@@ -1,7 +1,6 @@
-"""`Record`: the members and addresses that one plugin may hold, in a file if there may be one."""
+"""`Record`: every state of the members that one plugin may hold, in a file if there may be one."""
 
 from collections.abc import Collection, Iterable
-from itertools import chain
 from pathlib import Path
 from typing import TypeAlias
 
@@ -20,6 +19,9 @@ from serfd.wire.serf_messages import encode_tags
 
 FOLDER = "resync.d"
 """In `state_dir`; it has a file for each plugin. No plugin can have this name."""
+STATES_MAX = 16
+"""The most states of one member at one address that are recorded; then the middle one is dropped.
+The plugin most likely holds the oldest, which it has handled, or one of the newest."""
 _PROTOCOL = 4
 """A version of Serf's protocol whose metadata has all tags."""
 _MAPPED = bytes(10) + b"\xff\xff"
@@ -35,7 +37,7 @@ def place_of(member: Member) -> Place:
     return member.name, (member.addr.removeprefix(_MAPPED), member.port)
 
 
-class Row(Struct, frozen=True, gc=False, cache_hash=True):  # each write hashes all rows
+class Row(Struct, frozen=True, gc=False):
     """A member at one address, with the tags that it had there.
 
     The name and the tags are bytes, as on the wire, because they need not be valid UTF-8.
@@ -48,20 +50,41 @@ class Row(Struct, frozen=True, gc=False, cache_hash=True):  # each write hashes 
 
 
 class Stored(Struct, frozen=True):
-    """The content of the file.
-
-    A name has several rows while a change is incomplete. The first is what the plugin last handled.
-    Any other that a later row with its address replaces is a state in which the plugin has it too.
-    """
+    """The content of the file: a row for each state, a member's oldest first."""
 
     members: list[Row] = []
+
+
+class State(Struct, eq=False, gc=False):
+    """One way in which a plugin may hold a member at a place."""
+
+    member: Member
+    row: Row
+    has_services: bool = False
+    """Whether `services` and `unattended` count. The file does not have them, and a plugin without
+    `member_update` does not follow them."""
+    crashes: int = 0
+    """How often the plugin's process has crashed during an update from this state."""
+
+    def fits(self, member: Member) -> bool:
+        """Return whether a member at this state's place is in this state."""
+        own = self.member if self.has_services else member
+        is_alike = own.services == member.services and own.unattended == member.unattended
+        return is_alike and self.member.tags == member.tags
+
+    def applied_to(self, member: Member) -> Member:
+        """Return `member` as it was in this state, but with its present status."""
+        if self.has_services:
+            return replace(self.member, status=member.status, since=member.since)
+        return replace(member, addr=self.row.addr, port=self.row.port, tags=self.member.tags)
 
 
 class Record:
     """Writes a new place at once, and all other changes after a delay that grows with the cluster.
 
-    A crash within that delay only makes the plugin hear of an end again. In return, a member that
-    restarts is usually still in the file when it is back, so a rolling restart costs few writes.
+    After a crash within that delay, the plugin gets an end or an update again, and the file lacks
+    the newest tags. In return, no change of tags waits for the disk. A member that restarts is
+    usually still in the file when it is back, so a rolling restart costs few writes.
     """
 
     def __init__(self, agent: Agent, plugin: str, state_dir: Path | None) -> None:
@@ -70,118 +93,89 @@ class Record:
         self._file = StateFile(path, self._stored, agent.in_thread, agent.reactor)
         self._file.problem.connect(agent.report_problem)
         self._timer = Timer(agent.reactor, self._write_changes)
-        self._rows: dict[str, dict[Place, Row]] = {}
-        """By name, the places that the plugin may hold, the oldest first."""
+        self.follows_updates = False
+        """Whether the plugin gets updates. Otherwise a place has one state, with the last tags."""
+        self._states: dict[str, dict[Place, list[State]]] = {}
+        """By name and place, the states that the plugin may hold; the oldest of both come first."""
         self._by_address: dict[Address, tuple[Place, ...]] = {}
-        self._handled: dict[str, Row] = {}
-        """By name, the address and tags from which the plugin's next `member_update` starts."""
         self._forgotten: dict[Place, Row] = {}
         """The rows that stay in the file only until the next delayed write."""
         self._unwritten: set[Place] = set()
-        self._held: dict[str, list[Row]] = {}
-        """By name, the states in which updates have left a member, while there are several."""
         for row in (self._file.read(Stored) or Stored()).members:
-            member = _member_in(row)
-            first = self._handled.setdefault(member.name, row)
-            if (replaced := self._put(place_of(member), row)) and replaced is not first:
-                self._held.setdefault(member.name, []).append(replaced)
+            if self.find(member := _member_in(row)) is None:
+                self._list_at(place_of(member)).append(State(member, row))
 
-    # The places that the plugin may hold.
-
-    def __contains__(self, name: str) -> bool:
-        return name in self._rows
+    # The states that the plugin may hold.
 
     @property
     def names(self) -> Collection[str]:
         """The names of the recorded members."""
-        return self._rows.keys()
+        return self._states.keys()
 
     def places(self, name: str) -> Collection[Place]:
         """Return the recorded places of a member, the oldest first."""
-        return self._rows.get(name, ())
+        return self._states.get(name, ())
 
     def places_at(self, address: Address) -> Collection[Place]:
         """Return the recorded places of all members that have this address."""
         return self._by_address.get(address, ())
 
+    def states(self, place: Place) -> list[State]:
+        """Return the recorded states at a place, the oldest first."""
+        return self._states.get(place[0], {}).get(place, [])
+
+    def find(self, member: Member) -> State | None:
+        """Return the recorded state in which a member is, or None."""
+        return next((each for each in self.states(place_of(member)) if each.fits(member)), None)
+
     def member(self, name: str) -> Member:
-        """Return a recorded member as it was last seen, without its services."""
-        return _member_in(next(reversed(self._rows[name].values())))
+        """Return a recorded member as it was last seen."""
+        return next(reversed(self._states[name].values()))[-1].member
 
     def as_at(self, place: Place, member: Member) -> Member:
-        """Return `member` with the address and the tags that it had at a recorded place."""
-        return _as_in(self._rows[member.name][place], member)
+        """Return `member` in its newest state at a recorded place."""
+        return self.states(place)[-1].applied_to(member)
 
     def add(self, members: Iterable[Member]) -> bool:
-        """Record these members at their addresses, with their tags, to be written after a delay.
+        """Record the states of these members as their newest, to be written after a delay.
 
         Returns whether the file lacks any of their places.
         """
         is_lacking = False
         for each in members:
-            place = place_of(each)
-            row = _row_of(each)
-            if (old := self._put(place, row)) is None:
-                old = self._forgotten.pop(place, None)
-            if old is None:
+            states = self._list_at(place := place_of(each))
+            if not states and self._forgotten.pop(place, None) is None:
                 self._unwritten.add(place)
-            if old != row:
+            if state := self.find(each):
+                states.remove(state)
+            else:
+                state = State(each, _row_of(each))
                 self._write_later()
+            state.member, state.has_services = each, self.follows_updates
+            if not self.follows_updates:
+                states.clear()
+            elif len(states) >= STATES_MAX:
+                del states[STATES_MAX // 2]
+            states.append(state)
             is_lacking |= place in self._unwritten
         return is_lacking
 
+    def remove(self, state: State) -> bool:
+        """Remove a state unless it is the last at its place; return whether it was removed."""
+        if has_others := len(states := self.states(place_of(state.member))) > 1:
+            states.remove(state)
+            self._write_later()
+        return has_others
+
     def forget(self, place: Place) -> None:
-        """Remove a place, if it is recorded."""
+        """Remove a place with all its states, if it is recorded."""
         name, address = place
-        if place in (rows := self._rows.get(name, {})):
-            self._forgotten[place] = rows.pop(place)
-            if not rows:
-                del self._rows[name]
+        if place in (by_place := self._states.get(name, {})):
+            self._forgotten[place] = by_place.pop(place)[-1].row
+            if not by_place:
+                del self._states[name]
             if len(places := self._by_address.pop(address)) > 1:
                 self._by_address[address] = tuple(each for each in places if each != place)
-            self._write_later()
-
-    # What the plugin has handled; only for a plugin that gets updates.
-
-    def note_handled(self, place: Place, *, is_update: bool) -> None:
-        """Note that a join or an update has succeeded. A repeated join stands for no update."""
-        name = place[0]
-        row = self._rows.get(name, {}).get(place)
-        if row is not None and self._handled.setdefault(name, row) != row and is_update:
-            self._handled[name] = row
-            self._write_later()
-
-    def as_handled(self, member: Member) -> Member:
-        """Return `member` with the address and the tags that the plugin has last handled."""
-        return (
-            _as_in(self._handled[member.name], member) if member.name in self._handled else member
-        )
-
-    def note_held(self, name: str, states: Collection[Member]) -> None:
-        """Note the states in which updates have left a member; none if there is just one."""
-        if self._held.pop(name, None) or states:
-            self._write_later()
-        if states:
-            self._held[name] = list(map(_row_of, states))
-
-    def as_held(self, member: Member) -> list[Member]:
-        """Return `member` with the address and the tags of each state from `note_held`."""
-        return [_as_in(row, member) for row in self._held.get(member.name, ())]
-
-    def is_unhandled(self, place: Place) -> bool:
-        """Return whether the plugin has last handled this member with another address or tags."""
-        if place[0] in self._held:
-            return True
-        handled, row = self._handled.get(place[0]), self._rows.get(place[0], {}).get(place)
-        if handled is None or row is None or handled == row:
-            return False
-        old, new = _member_in(handled), _member_in(row)  # the bytes depend on the tags' order
-        return place_of(old) != place or old.tags != new.tags
-
-    def forget_handled(self, name: str) -> None:
-        """Note that the plugin's next update of this member has nothing to make up for."""
-        self.note_held(name, ())
-        if self._handled.pop(name, None) is not None:
             self._write_later()
 
     # The file.
@@ -198,18 +192,17 @@ class Record:
             self._write_changes()
         return self._file.stop()
 
-    def _put(self, place: Place, row: Row) -> Row | None:
-        """Store a row in memory, and return the row that it replaces."""
+    def _list_at(self, place: Place) -> list[State]:
+        """Return the list of the states at a place. The caller must fill it if it is new."""
         name, address = place
-        rows = self._rows.setdefault(name, {})
-        old, rows[place] = rows.get(place), row
-        if old is None:
+        if place not in (by_place := self._states.setdefault(name, {})):
+            by_place[place] = []
             self._by_address[address] = (*self._by_address.get(address, ()), place)
-        return old
+        return by_place[place]
 
     def _write_later(self) -> None:
         if not self._timer.is_set:
-            self._timer.set(WRITE_DELAY * max(1.0, len(self._rows) / MEMBERS_PER_DELAY))
+            self._timer.set(WRITE_DELAY * max(1.0, len(self._states) / MEMBERS_PER_DELAY))
 
     def _write_changes(self) -> None:
         self._forgotten.clear()
@@ -217,12 +210,8 @@ class Record:
         self._file.save_soon()
 
     def _stored(self) -> Stored:
-        plain = (rows.values() for name, rows in self._rows.items() if name not in self._held)
-        rows = [*self._forgotten.values(), *chain.from_iterable(plain)]
-        if self._handled or self._held:
-            rows = list(dict.fromkeys(chain(self._handled.values(), *self._held.values(), rows)))
-            rows += (row for name in self._held for row in self._rows.get(name, {}).values())
-        return Stored(rows)
+        lists = (states for by_place in self._states.values() for states in by_place.values())
+        return Stored([*self._forgotten.values(), *(it.row for each in lists for it in each)])
 
 
 def _row_of(member: Member) -> Row:
@@ -233,7 +222,3 @@ def _row_of(member: Member) -> Row:
 def _member_in(row: Row) -> Member:
     name = row.name.decode("utf-8", "surrogateescape")
     return Member(name, row.addr, row.port, tags_of(row.meta), Status.FAILED, bytes(6))
-
-
-def _as_in(row: Row, member: Member) -> Member:
-    return replace(member, addr=row.addr, port=row.port, tags=tags_of(row.meta))

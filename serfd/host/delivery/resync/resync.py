@@ -3,6 +3,7 @@
 import logging
 from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 from functools import partial
+from itertools import chain
 from math import inf
 from pathlib import Path
 from typing import TypeAlias
@@ -15,7 +16,7 @@ from serfd.agent.mailbox import Mailbox, Pending
 from serfd.events import Member, MemberEvent, MemberEventKind, Status
 from serfd.host.delivery.failure_policy import CRASHES_MAX
 from serfd.host.delivery.resync.call import Call
-from serfd.host.delivery.resync.record import Place, Record, place_of
+from serfd.host.delivery.resync.record import STATES_MAX, Place, Record, State, place_of
 from serfd.host.delivery.resync.repeats import Repeats
 from serfd.host.delivery.resync.scripts import Scripts
 from serfd.host.hook_calls import hook_of
@@ -34,8 +35,8 @@ REPEATED_ENDS_MAX = 8192
 """The most members for which `member_leave` is being repeated, and likewise `member_failed`."""
 ADDRESSES_MAX = 16
 """The most addresses of one member that are recorded; then the oldest gets no end."""
-GAPS_MAX = 16
-"""The most further states of one member from which updates are made up; older ones get none."""
+SET_ASIDE_PAUSE = 300.0
+"""Seconds between two attempts at the updates that keep crashing a plugin's process."""
 
 _Needs: TypeAlias = dict[MemberEventKind, Member]
 """The events that a plugin needs about one member, each with the member as it is delivered."""
@@ -57,7 +58,7 @@ class Resync:
         self._agent = agent
         self._plugin = plugin
         self._record = Record(agent, plugin, state_dir)
-        self._hooks: Collection[MemberEventKind] = ()
+        self._hooks: set[MemberEventKind] = set()
         """The kinds of events for which the plugin has a hook, or a script."""
         self._leaves_on_move = False
         """Whether the plugin gets a move as a leave and a join, because it knows no updates."""
@@ -66,12 +67,12 @@ class Resync:
         self._owed: dict[Place, MemberEventKind] = {}
         """The places that the plugin has yet to drop, and why: a leave, a failure, or a move, which
         is noted as `UPDATE`."""
-        self._before: dict[str, Member] = {}
-        """By name, the member as the plugin last handled it, while an update is outstanding."""
-        self._also_held: dict[str, list[Member]] = {}
-        """By name, the states besides `_before` in which successful updates left the member."""
-        self._crashes: dict[str, int] = {}
-        """By name, how often the plugin's process has crashed during the outstanding update."""
+        self._unfinished: set[str] = set()
+        """The members that need an update even if the record has only their present state."""
+        self._set_aside: list[State] = []
+        """The states whose updates keep crashing the plugin's process; they take turns."""
+        self._next_turn_at = -inf
+        """When the first of those is tried again, in the reactor's seconds."""
         self._in_question: dict[str, None] = {}
         """The members about which the plugin may be wrong."""
         self._repeats = {kind: Repeats() for kind in FOLLOWED}
@@ -96,13 +97,14 @@ class Resync:
     @property
     def is_due(self) -> bool:
         """Whether `next_event` should be called as soon as the plugin is idle."""
-        return self._may_have_event and bool(self._in_question)
+        return self._may_have_event and bool(self._in_question or self._set_aside)
 
     @property
     def failing_hooks(self) -> list[str]:
         """The hooks that keep failing for some member."""
-        failing = (kind for kind, repeats in self._repeats.items() if repeats.keeps_failing)
-        return [hook_of(MemberEvent(kind, ())) for kind in failing]
+        failing = [kind for kind, repeats in self._repeats.items() if repeats.keeps_failing]
+        failing += [UPDATE] if self._set_aside else []
+        return [hook_of(MemberEvent(kind, ())) for kind in dict.fromkeys(failing)]
 
     def follow(self, hooks: Collection[str], *, has_plain_pair: bool = False) -> None:
         """Take the names of the plugin's hooks, on which it depends what the plugin gets.
@@ -111,6 +113,8 @@ class Resync:
         """
         self._hooks = {kind for kind in FOLLOWED if hook_of(MemberEvent(kind, ())) in hooks}
         self._leaves_on_move = has_plain_pair or (self._has_pair and UPDATE not in self._hooks)
+        self._record.follows_updates = UPDATE in self._hooks
+        self._next_turn_at = -inf  # the plugin may have been fixed
 
     # For the plugin's runner.
 
@@ -149,6 +153,7 @@ class Resync:
         if event.kind is not UPDATE:
             for each in event.members:
                 self._in_question[each.name] = None
+                self.scripts.forget(each.name)  # their success for an update no longer counts
         elif UPDATE not in self._hooks:
             for each in event.members:
                 self._note_update(each)
@@ -182,33 +187,25 @@ class Resync:
     def next_event(self) -> MemberEvent | None:
         """Return an event that the idle plugin needs now, or None."""
         now = self._agent.reactor.seconds()
+        self._give_turn(now)
         needed, look_at = self._needed(now)
         for kind in FOLLOWED if needed else ():
             if (members := needed.get(kind)) and kind not in self._made_up:
                 if not (chosen := self._repeats[kind].next_call(members, now)):
                     look_at = min(look_at, self._repeats[kind].due_at)
                 elif kind in ENDS or self._is_recorded(chosen, members.values()):
-                    return MemberEvent(kind, tuple(chosen))
+                    before = (self._outdated(it)[0].applied_to(it) for it in chosen)
+                    return MemberEvent(kind, tuple(chosen), tuple(before if kind is UPDATE else ()))
         self._may_have_event = False
-        self._timer.set_at(look_at)
+        self._timer.set_at(min(look_at, self._next_turn_at) if self._set_aside else look_at)
         return None
 
-    def hook_begins(self, event: MemberEvent, *, is_made_up: bool) -> MemberEvent:
-        """Note that the hook for an event is called; `is_made_up` unless it is from the mailbox.
-
-        Returns the event to deliver. A real event is unchanged, and the `before` of a made-up
-        update is what the plugin has last handled.
-        """
+    def hook_begins(self, event: MemberEvent, *, is_made_up: bool) -> None:
+        """Note that the hook for an event is called; `is_made_up` unless it is from the mailbox."""
         if not self.follows(event):
-            return event
+            return
         kind, keys = event.kind, [_key(event.kind, each) for each in event.members]
         self._current = call = Call(event, keys, self._ended)
-        if kind is UPDATE:
-            call.from_record = {key for key in keys if key not in self._before}
-            before = tuple(map(self._last_handled, event.before or event.members))
-            if is_made_up:
-                call.event = event = MemberEvent(kind, event.members, before)
-            self._before |= {each.name: each for each in before}
         if is_made_up:
             self._made_up[kind] = call
         for member, key in zip(event.members, keys, strict=True):
@@ -220,20 +217,25 @@ class Resync:
                 self._joined.discard(member.name)
             self._under_way[key] = call
             self.scripts.forget(key, but=kind if is_made_up else None)
-        return event
 
     def hook_crashed(self) -> bool:
-        """Before `hook_ended`: count a crash, and return whether the event may be set aside.
+        """Before `hook_ended`: count a crash, and return whether it is an update's third.
 
-        Only an update without a move may, since the plugin still ends up with the right addresses.
-        A call about several members is halved first, so that only the one at fault loses it.
+        That update is set aside, unless it is a move: its state stays recorded, and waits its turn.
+        A call about several members is halved first, so that only the one at fault has to wait.
         """
         if self._current is None or (event := self._current.event).kind is not UPDATE:
             return False
-        for each in event.members:
-            self._crashes[each.name] = self._crashes.get(each.name, 0) + 1
-        places = set(map(place_of, (*event.before, *event.members)))
-        return len(places) == 1 and self._crashes[event.members[0].name] >= CRASHES_MAX
+        states = list(filter(None, map(self._record.find, event.before)))
+        for state in states:
+            state.crashes += 1
+        is_alone = len(set(map(place_of, (*event.before, *event.members)))) == 1
+        if not (is_alone and states and states[0].crashes >= CRASHES_MAX):
+            return False
+        if not self._set_aside:
+            self._next_turn_at = self._agent.reactor.seconds() + SET_ASIDE_PAUSE
+        self._set_aside += states
+        return states[0].crashes == CRASHES_MAX
 
     def hook_ended(self, *, has_succeeded: bool, retry_in: float | None) -> None:
         """Note the outcome of the hook for an event; `retry_in` is that of a `RetryLater`."""
@@ -269,8 +271,13 @@ class Resync:
     def _has_pair(self) -> bool:
         return JOIN in self._hooks and LEAVE in self._hooks
 
-    def _last_handled(self, member: Member) -> Member:
-        return self._before.get(member.name) or self._record.as_handled(member)
+    def _give_turn(self, now: float) -> None:
+        """Let the first of the updates that are set aside be tried again, if that is due."""
+        still = (it for it in self._set_aside if it.crashes and self._record.find(it.member) is it)
+        self._set_aside = list(dict.fromkeys(still))
+        if self._set_aside and now >= self._next_turn_at:
+            self._in_question[self._set_aside.pop(0).member.name] = None
+            self._next_turn_at = now + SET_ASIDE_PAUSE
 
     def _look_again(self) -> None:
         self._may_have_event = True
@@ -287,11 +294,12 @@ class Resync:
                 self._record.add((member,))
 
     def _entering(self, event: Pending) -> Sequence[Member]:
-        """Return the members that an event may make the plugin add."""
+        """Return the states in which the plugin may hold an event's members if the hook fails."""
         if not isinstance(event, MemberEvent):
             return ()
         if event.kind is UPDATE and UPDATE in self._hooks:
-            return [each for each in event.members if KINDS[each.status] is JOIN]
+            changes = zip(event.before or event.members, event.members, strict=True)
+            return list(chain(*((old, new) for old, new in changes if KINDS[new.status] is JOIN)))
         return event.members if event.kind is JOIN else ()
 
     def _is_recorded(self, members: Sequence[Member], coming: Iterable[Member]) -> bool:
@@ -300,7 +308,7 @@ class Resync:
         A disk that fails or hangs is listed as a problem, and does not hold up the plugin.
         """
         if self._record.add(members):
-            self._record.add(each for each in coming if each.name not in self._record)
+            self._record.add(each for each in coming if each.name not in self._record.names)
             self._writing = self._record.write()
             if not self._writing.called:
                 _ = self._writing.addCallback(lambda _: self._look_again())
@@ -314,8 +322,7 @@ class Resync:
             for other in places:
                 self._owed.setdefault(other, UPDATE)
             self._owed[place] = kind
-        if place not in places:  # a leave that follows a failure is about a forgotten member
-            self._record.add((member,))
+        self._record.add((member,))  # so that this end is repeated as it is, if it fails
         self._end_repeats(place, but=kind)
 
     # What the plugin needs.
@@ -333,7 +340,7 @@ class Resync:
             member, needs = self._agent.member(name), {}
             if member is not None and KINDS[member.status] is JOIN:
                 needs = self._needs_of_live(member)
-            elif name in self._record:
+            elif name in self._record.names:
                 may_judge = not outages.doubt if may_judge is None else may_judge
                 if (gone := self._as_gone(name, member, may_judge=may_judge)) is None:
                     look_at = now + LOOK_INTERVAL
@@ -343,19 +350,29 @@ class Resync:
                 needed.setdefault(kind, {})[_key(kind, each)] = each
             if not needs:
                 del self._in_question[name]
-                if name not in self._record:
+                if name not in self._record.names:
                     self._forget_update(name)
         return needed, look_at
 
     def _needs_of_live(self, member: Member) -> _Needs:
-        name, place = member.name, place_of(member)
-        self._cancel_end(place)
+        self._cancel_end(place_of(member))
         needs = self._ends_at_old_addresses(member)
-        if name not in self._joined:
+        if member.name not in self._joined:
             needs[JOIN] = member
-        elif UPDATE in self._hooks and (name in self._before or self._record.is_unhandled(place)):
+        elif UPDATE in self._hooks and self._outdated(member):
             needs[UPDATE] = member
         return needs
+
+    def _outdated(self, member: Member) -> list[State]:
+        """Return the states from which the plugin needs updates to a live member's present one.
+
+        The oldest comes first. Those that are set aside are left out.
+        """
+        places = (each for each in self._record.places(member.name) if each not in self._owed)
+        states = [state for place in places for state in self._record.states(place)]
+        is_unfinished = len(states) == 1 and member.name in self._unfinished
+        present = None if is_unfinished else self._record.find(member)
+        return [each for each in states if each is not present and each not in self._set_aside]
 
     def _as_gone(self, name: str, member: Member | None, *, may_judge: bool) -> Member | None:
         """Return a recorded member that is not alive; None while this node cannot tell its end."""
@@ -378,6 +395,8 @@ class Resync:
             member = self._record.as_at(unended[-1], member)
         elif not unended and self._owed.get(place) not in ENDS:  # its end has been handled
             return self._ends_at(list(places), member)
+        elif self._owed.get(place) in ENDS:  # its end has failed, or has left further states
+            member = self._record.as_at(place, member)
         if JOIN not in self._hooks:  # a pager: its old places are forgotten after this end
             return {KINDS[member.status]: member}
         return self._ends_at_old_addresses(member) | {KINDS[member.status]: member}
@@ -397,9 +416,14 @@ class Resync:
                 dropped.address,
             )
             self._forget(old.pop(0))
-        if KINDS[member.status] is JOIN and UPDATE in self._hooks and not self._leaves_on_move:
-            handled = place_of(self._last_handled(member))  # the update takes that one away
-            old = [each for each in old if each != handled or each in self._owed]
+        if KINDS[member.status] is JOIN and UPDATE in self._hooks:
+            if not self._leaves_on_move:
+                # Updates take the oldest place away, and all if the plugin has no leave for them.
+                places = list(self._record.places(member.name))
+                updated = places[:1] if self._has_pair else places
+                old = [each for each in old if each not in updated or each in self._owed]
+            elif not all(each in self._owed for each in old):  # other scripts want the update
+                self._unfinished.add(member.name)
         return self._ends_at(old, member)
 
     def _ends_at(self, places: Sequence[Place], member: Member) -> _Needs:
@@ -435,8 +459,12 @@ class Resync:
                 failed.append(member)
             else:
                 self._repeats[kind].end(key)
-                if kind is not UPDATE or self._close_gaps(call, old, member):
-                    self._handled(kind, member)
+                if kind is JOIN:
+                    self._joined.add(member.name)
+                elif kind is UPDATE:
+                    self._update_handled(old, member)
+                else:
+                    self._end_handled(member)
                 if self._is_settled(member.name):
                     del self._in_question[member.name]
         if failed:
@@ -445,55 +473,45 @@ class Resync:
             self._restore_successors(call.event)
         self._may_have_event = True
 
-    def _close_gaps(self, call: Call, old: Member, new: Member) -> bool:
-        """Note an update's success; return whether the plugin now has the member only as `new`.
-
-        For example, n2's change from role a to b fails, and that from b to c succeeds. The plugin
-        still has n2 in role a too, so it needs a made-up update from a to c. If that fails, and
-        so does the change from c to d, it needs one from a to d and one from c to d.
-        """
-        further = self._also_held.pop(new.name, None) or self._record.as_held(old)
-        held = [self._last_handled(old), *further]
-        stale = [it for it in held if _state_of(it) not in (_state_of(old), _state_of(new))]
-        if stale:
-            self._before[new.name] = stale[0]
-            self._also_held[new.name] = [*stale[1:], new][-GAPS_MAX:]
-            if new.name in call.from_record and stale[0] is held[0]:
-                # The record has no services. Keeping those of `old` would repeat their change.
-                del self._before[new.name]
-        self._record.note_held(new.name, [*stale[:1], *self._also_held.get(new.name, ())])
-        return not stale
-
-    def _handled(self, kind: MemberEventKind, member: Member) -> None:
-        name, place = member.name, place_of(member)
-        if kind in ENDS:
-            if self._owed.get(place) is not UPDATE or self._live(name) is None:
-                self._forget_update(name)
-            self._forget(place)
+    def _update_handled(self, old: Member, new: Member) -> None:
+        """Remove the state that a successful update has taken away."""
+        self._unfinished.discard(new.name)
+        state, present = self._record.find(old), self._record.find(new)
+        if state is None or present is None or place_of(old) in self._owed:
             return
-        if UPDATE in self._hooks:
-            self._record.note_handled(place, is_update=kind is UPDATE)
-        if kind is JOIN:
-            self._joined.add(name)
-        else:
-            self.scripts.forget(name)
-            self._crashes.pop(name, None)
-            old = place_of(self._before.pop(name, member))
-            if old != place and old not in self._owed and not self._leaves_on_move:
-                self._forget(old)
+        if state.crashes >= CRASHES_MAX:  # the outage is probably over, so the others need not wait
+            self._next_turn_at = -inf
+        present.crashes = 0
+        if self._leaves_on_move and place_of(old) != place_of(new):
+            self._owed[place_of(old)] = UPDATE
+        elif state is not present and not self._record.remove(state):
+            self._forget(place_of(old))
+
+    def _end_handled(self, member: Member) -> None:
+        """Remove the state that a successful end has taken away; for a pager, the whole place."""
+        if self._owed.get(place_of(member)) is not UPDATE or self._live(member.name) is None:
+            self._forget_update(member.name)
+        state = self._record.find(member)
+        if JOIN not in self._hooks or state is None or not self._record.remove(state):
+            self._forget(place_of(member))
 
     def _is_settled(self, name: str) -> bool:
         """Whether the plugin is plainly right about a member, which saves a call of `_needed`."""
         places, live = self._record.places(name), self._live(name)
         if live is None or name not in self._joined or len(places) != 1:
             return live is None and not places
-        place = place_of(live)
-        return place in places and name not in self._before and not self._record.is_unhandled(place)
+        states = self._record.states(place_of(live))
+        return len(states) == 1 and states[0].fits(live) and name not in self._unfinished
 
     def _failed(self, call: Call, members: Sequence[Member]) -> None:
         kind, now = call.event.kind, self._agent.reactor.seconds()
         self._repeats[kind].failed([_key(kind, each) for each in members], now, call.retry_in)
-        if kind in ENDS and len(self._repeats[kind]) > REPEATED_ENDS_MAX:
+        if kind is UPDATE:
+            self._unfinished.update(each.name for each in members)
+            if any(len(self._record.states(place_of(each))) >= STATES_MAX for each in members):
+                line = "plugin %s: so many updates have failed that not all will be made up for"
+                log.warning(line, self._plugin)
+        elif kind in ENDS and len(self._repeats[kind]) > REPEATED_ENDS_MAX:
             log.error(
                 "plugin %s: %s keeps failing for %d members, and is not repeated for %d more",
                 self._plugin,
@@ -512,15 +530,13 @@ class Resync:
                 if live is not None:
                     self._repeat_join(name)
                 continue
-            if live is None or place_of(live) != place:
+            is_elsewhere = live is None or place_of(live) != place
+            if is_elsewhere or UPDATE in self._hooks:
                 self._record.add((member,))
+                self._in_question[name] = None
+            if is_elsewhere or (UPDATE not in self._hooks and live and live.tags != member.tags):
                 self._under_way.pop(place, None)
                 self._repeat_join(name)
-            elif live.tags != member.tags and UPDATE not in self._hooks:
-                self._repeat_join(name)
-            if live is not None and live != member and UPDATE in self._hooks:
-                self._under_way.pop(name, None)
-                self._before[name], self._in_question[name] = member, None
         self._restore_successors(event)
         self._look_again()
 
@@ -562,10 +578,7 @@ class Resync:
         self._end_repeats(place)
 
     def _forget_update(self, name: str) -> None:
-        self._record.forget_handled(name)
-        self._before.pop(name, None)
-        self._also_held.pop(name, None)
-        self._crashes.pop(name, None)
+        self._unfinished.discard(name)
         self.scripts.forget(name)
         self._under_way.pop(name, None)
         self._repeats[UPDATE].end(name)
@@ -574,11 +587,6 @@ class Resync:
         for kind, repeats in self._repeats.items():
             if kind is not but:
                 repeats.end(place)
-
-
-def _state_of(member: Member) -> tuple[object, ...]:
-    """Return the parts of a member that an update can change."""
-    return place_of(member), member.tags, member.services, member.unattended
 
 
 def _key(kind: MemberEventKind, member: Member) -> Hashable:

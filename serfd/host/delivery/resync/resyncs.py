@@ -38,9 +38,8 @@ class NoResync:
         """Make up no event."""
         return None
 
-    def hook_begins(self, event: MemberEvent, *, is_made_up: bool) -> MemberEvent:
-        """Return the event as it is."""
-        return event
+    def hook_begins(self, event: MemberEvent, *, is_made_up: bool) -> None:
+        """Ignore the call of a hook."""
 
     def hook_crashed(self) -> bool:
         """Return False, which leaves the event to the `FailurePolicy`."""
