@@ -1,0 +1,37 @@
+"""Whatever happens, a plugin with `resync_members` ends up with the live members."""
+
+import pytest
+
+from serfd.host.delivery.resync.record import Record, place_of
+from tests.host.delivery.resync_stories import Step, Story, draw, explained, play
+
+SEEDS = [
+    *range(1, 5),
+    *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(5, 25)),
+    *(pytest.param(seed, marks=pytest.mark.series) for seed in range(25, 501)),
+]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_story_ends_right(seed):
+    story = draw(seed)
+    assert not play(story).fault, explained(story)
+
+
+@pytest.mark.slow
+def test_a_story_that_ends_wrong_is_shrunk_and_told(monkeypatch):
+    def forget_the_others(record, state):
+        del record.states(place_of(state.member))[:-1]
+        return True
+
+    monkeypatch.setattr(Record, "remove", forget_the_others)
+    actions = "set_role", "set_load", "break_database", "set_role", "repair_database", "set_load"
+    steps = [Step(action, "n3", 9 * number, 0.5) for number, action in enumerate(actions)]
+    story = Story(1, "names in roles", frozenset({"durable"}), tuple(steps))
+    assert explained(story).splitlines() == [
+        "seed 1: names in roles",
+        "  the database refuses; 0.5 s pass",
+        "  n3 gets role=d; 0.5 s pass",
+        "  n3 gets load=45; 0.5 s pass",
+        "  In the end, the list has [('n3', '')] and lacks [('n3', 'd')].",
+    ]
