@@ -23,6 +23,15 @@ PACKAGES = {
 }
 """Where the package is not named like the program."""
 PATH = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin:/lib/systemd"
+CHROMIUM_OPTIONS = [
+    "--disable-gpu",
+    "--disable-quic",
+    "--no-first-run",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+]
+"""With these, the browser makes no requests of its own."""
 
 
 def require(program: str) -> str:

@@ -4,14 +4,17 @@ import os
 import re
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from playwright.sync_api import Page, sync_playwright
 
 from scripts.generated_pages import pages
 from serfd.ctl.command_table import COMMANDS
 from serfd.daemon.main import HELP
-from tests.programs import require
+from tests.programs import CHROMIUM_OPTIONS, require
+from tests.system.processes import LIMIT
 
 ROOT = Path(__file__).parents[1]
 START = ROOT / "docs/README.md"
@@ -54,6 +57,22 @@ def man_pages(tmp_path_factory: pytest.TempPathFactory, doctrees: Path) -> dict[
         assert (done.returncode, done.stderr) == (0, ""), page.name
         shown[page.name] = done.stdout
     return shown
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory, doctrees: Path) -> str:
+    """The address of the site's folder."""
+    folder = tmp_path_factory.mktemp("site")
+    build("html", folder, doctrees)
+    return folder.as_uri()
+
+
+@pytest.fixture(scope="module")
+def tab() -> Iterator[Page]:
+    """A tab of Debian's Chromium."""
+    path = require("chromium")
+    with sync_playwright() as playwright:
+        yield playwright.chromium.launch(executable_path=path, args=CHROMIUM_OPTIONS).new_page()
 
 
 def options(usage: str) -> set[str]:
@@ -119,3 +138,30 @@ def test_the_man_pages_have_every_option_and_no_warning(man_pages: dict[str, str
 @pytest.mark.slow
 def test_all_links_of_the_site_lead_somewhere(tmp_path: Path, doctrees: Path) -> None:
     build("dummy", tmp_path, doctrees)
+
+
+@pytest.mark.interop("chromium")
+@pytest.mark.parametrize("word", ["drain", "lease", "snapshot"])
+def test_the_search_lists_the_manual_before_the_specification_and_the_changelog(
+    site: str, tab: Page, word: str
+) -> None:
+    tab.goto(f"{site}/search.html?q={word}")
+    tab.get_by_text("Search finished").wait_for(timeout=LIMIT * 1000)
+    found = [link.get_attribute("href") for link in tab.locator("ul.search > li > a").all()]
+    manual, specification, changelog = (
+        [rank for rank, address in enumerate(found) if re.match(part, address)]
+        for part in ("docs/(?!spec|internals)", "docs/spec/", "CHANGELOG")
+    )
+    assert max(manual) < min(specification)
+    assert max(specification) < min(changelog)
+
+
+@pytest.mark.interop("chromium")
+@pytest.mark.parametrize("width", [320, 375, 800, 1024, 1280])
+def test_troubleshooting_fits_the_window(site: str, tab: Page, width: int) -> None:
+    tab.set_viewport_size({"width": width, "height": 800})
+    tab.goto(f"{site}/docs/operate/troubleshooting.html")
+    hidden = tab.locator("html, .content, .table-wrapper").evaluate_all(
+        "boxes => boxes.map(box => box.scrollWidth - box.clientWidth)"
+    )
+    assert set(hidden) == {0}

@@ -56,6 +56,7 @@ html_copy_source = False
 html_extra_path = ["index.html"]
 html_static_path = ["static"]
 html_css_files = ["style.css"]
+html_js_files = ["tables.js"]
 html_show_copyright = False
 html_search_scorer = str(ROOT / "docs/site/scorer.js")
 

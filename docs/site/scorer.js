@@ -9,7 +9,12 @@ var Scorer = {
   term: 5,
   partialTerm: 2,
 
-  // A setting's own entry comes before other headings, and before index entries, which score 100.
-  score: ([page, heading, , , score]) =>
-    page === "conf/serfd" && score >= 15 && / > [a-z0-9_]+$/.test(heading) ? score + 100 : score,
+  score: ([page, heading, , , score]) => {
+    // The manual comes first. After it come the specification, the pages for contributors, and the changelog.
+    if (page === "CHANGELOG") return score - 400;
+    if (/^(docs\/(spec|internals)\/|tests\/|bench\/|scripts\/|ARCHITECTURE$|CONTRIBUTING$)/.test(page)) return score - 200;
+    // A setting's own entry comes before other headings, and before index entries, which score 100.
+    const isSetting = page === "conf/serfd" && score >= 15 && / > [a-z0-9_]+$/.test(heading);
+    return isSetting ? score + 100 : score;
+  },
 };

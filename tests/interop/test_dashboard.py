@@ -12,7 +12,7 @@ from playwright.sync_api import Browser, BrowserContext, Page, expect, sync_play
 
 from serfd.client import connect
 from tests.plugins.http_clients import TOKENS
-from tests.programs import require
+from tests.programs import CHROMIUM_OPTIONS, require
 from tests.system.processes import (
     LIMIT,
     LOCAL,
@@ -29,18 +29,13 @@ pytestmark = [pytest.mark.interop, pytest.mark.daemon]
 HOSTILE = "<img src=x onerror=alert(1)>"
 TIMEOUT = LIMIT * 1000
 expect.set_options(timeout=TIMEOUT)
-OPTIONS = [
-    "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
-    "--disable-component-update", "--disable-sync",
-]  # fmt: skip
-"""No requests of the browser's own."""
 
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
     path = require("chromium")
     with sync_playwright() as playwright:
-        started = playwright.chromium.launch(executable_path=path, args=OPTIONS)
+        started = playwright.chromium.launch(executable_path=path, args=CHROMIUM_OPTIONS)
         yield started
         started.close()
 
