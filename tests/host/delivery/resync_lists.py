@@ -178,5 +178,6 @@ class ScriptFiles:
     def _handler(self, events, work):
         return (
             f"{events}=cd {self._folder}; test ! -e refuses || exit 1; "
-            f"cut -f1-3 | while read -r name ip role; do {work}; done; test ! -e 'loses its replies'"
+            f"cut -f1-3 | while read -r name ip role; do {work}; done; "
+            "test ! -e 'loses its replies'"
         )

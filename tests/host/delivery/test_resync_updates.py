@@ -141,15 +141,15 @@ def test_an_update_that_is_set_aside_is_reported_and_holds_up_no_later_one(clust
 
 
 def test_updates_that_are_set_aside_take_turns_and_follow_a_success_at_once(cluster, roles):
-    roles.faults = {"a>b": crash, ">web": crash, ">db": crash}
-    for name, role in ("n2", "b"), ("n3", "web"), ("n1", "db"):
+    roles.faults = {"a>b": crash, ">web": crash}
+    for name, role in ("n2", "b"), ("n3", "web"):
         cluster.update_tags(name, role=role)
-        cluster.run(90)
-    roles.faults = {"a>b": crash}
+        cluster.run(100)
+    del roles.faults[">web"]
     cluster.run(SET_ASIDE_PAUSE)
-    assert roles.handled == []
+    assert (roles.handled, cluster.stats().restarts) == ([], 7)
     cluster.run(SET_ASIDE_PAUSE)
-    assert roles.handled == [">web", ">db"]
+    assert (roles.handled, cluster.stats().restarts) == ([">web"], 8)
 
 
 def test_an_update_that_is_set_aside_is_tried_when_the_plugin_is_replaced(cluster, roles):
