@@ -94,6 +94,10 @@ class Agent(RunningNode):
         runs in its own process has a separate table."""
         self.plugins: Callable[[], Sequence[PluginStats]] = tuple
         """Returns each plugin's state and counts of calls. The daemon sets this function."""
+        self.lost_events: Callable[[], Sequence[str]] = tuple
+        """Returns a note for each hook that has lost its latest event. The daemon sets it."""
+        self.ignored_files: Sequence[str] = ()
+        """A note for each file that seems to be meant as a plugin, but that never runs."""
         self.resync_of: Callable[[str], Any] = lambda plugin: None
         """Returns the `Resync` of a plugin that has `resync_members`, or None. The plugins' host
         sets this function."""

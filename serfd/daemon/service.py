@@ -26,6 +26,7 @@ from serfd.daemon.check_server import serve_checks
 from serfd.daemon.effective_config import hidden_values
 from serfd.daemon.exposure import exposed, is_only_serfs
 from serfd.daemon.freed_memory import FreedMemory
+from serfd.daemon.ignored_files import ignored_files
 from serfd.daemon.misplaced_keys import refuse_unprotected_start, withhold_keys
 from serfd.daemon.open_access import open_access, unknown_rpc_users
 from serfd.daemon.outdated_packages import report_outdated_packages
@@ -213,6 +214,14 @@ class Service:
         for warning in exposed(config, self._files, rpc_host=self._rpc_host):
             _log.warning("%s", warning)
 
+    def _note_ignored_files(self, notes: Sequence[str]) -> None:
+        """Keep the notes for serfctl, and log those that are new."""
+        agent = self._node.agent
+        for note in notes:
+            if note not in agent.ignored_files:
+                _log.info("%s", note)
+        agent.ignored_files = notes
+
     # Start.
 
     def _build(self, ring: LogRing, rpc: socket.socket) -> None:
@@ -275,6 +284,7 @@ class Service:
     async def _start(self) -> None:
         _log.info("Serf agent starting")
         self._warn()
+        self._note_ignored_files(ignored_files(self._config, self._files))
         await self._work.run(lambda: Deferred.fromCoroutine(self._get_ready()))
         await self._daemon.keep_joining()
 
@@ -459,10 +469,11 @@ class Service:
         self._state_directories.reloaded(config)
         await change()
         use_seeds()  # last, so that the new members meet this node with its new tags
+        self._note_ignored_files(ignored_files(config, self._files))
         self._refused_reload.succeeded()
         systemd.notify("READY=1")
         _log.info("Reload complete")
         self._freed_memory.free_replaced_plugins()
-        refused = {each.name: each.why for each in self._daemon.refused_drop_ins.current}
+        refused = {each.name: each.fault for each in self._daemon.refused_drop_ins.current}
         plugins = self._daemon.host.last_reload if self._daemon.has_host else []
         return Reloaded(needs_restart=waiting, refused=refused, plugins=plugins)

@@ -18,6 +18,7 @@ from serfd.ctl.agent_output import (
 from serfd.ctl.invocation import (
     Failure,
     Misuse,
+    complain,
     connect,
     find_notice,
     parse_tags,
@@ -25,6 +26,7 @@ from serfd.ctl.invocation import (
     say,
     screen_width,
     wants_json,
+    wants_notices,
     with_notice,
 )
 from serfd.ctl.output import json_text
@@ -67,13 +69,15 @@ def plugins(given: Parsed) -> str:
     """List the agent's plugins."""
     as_json = wants_json(given)
     with connect(given) as client:
-        found = client.plugins()
+        reply = client.call("plugins")
+    found = render(lambda body: list(body["Plugins"]), reply)
     if as_json:
         return render(json_text, {"plugins": [_snake_case(plugin) for plugin in found]})
     say(render(plugins_text, found) if found else "No plugins are running.\n")
     # Not in the table, in which scripts look for words such as "fail".
     if sys.stderr.isatty():
         sys.stderr.write(render(hooks_text, found))
+    _print_notes(given, reply, "IgnoredFiles")
     return with_notice("", find_notice(given, "unloaded_plugins", found))
 
 
@@ -86,6 +90,7 @@ def reload(given: Parsed) -> str:
     changes = reply.get("Plugins", ())  # which older agents lack
     sys.stderr.write(render(changes_text if sys.stderr.isatty() else _news_text, changes))
     say(render(json_text if as_json else _reload_text, outcome))
+    _print_notes(given, reply, "IgnoredFiles")
     if failing := outcome["failing"]:
         raise Failure(f"serfctl reload: {len(failing)} plugin(s) failing")
     return ""
@@ -168,6 +173,7 @@ def status(given: Parsed) -> str:
         return json_text(found) if as_json else status_text(shown, at_terminal=sys.stdout.isatty())
 
     say(_fitted(given, render(write, (stats, members, report, instances))))
+    _print_notes(given, report, "LostEvents")
     if found["problems"]:
         raise Failure(f"serfctl status: {len(found['problems'])} problem(s)")
     return ""
@@ -193,6 +199,13 @@ def _fitted(given: Parsed, text: str) -> str:
     from serfd.ctl.wrapping import wrapped
 
     return wrapped(text, width)
+
+
+def _print_notes(given: Parsed, reply: Mapping[str, Any], key: str) -> None:
+    """Show a person the notes that a reply has under `key`, if any. Scripts get none."""
+    if wants_notices(given):
+        for note in render(lambda body: [*map(escape_line, body.get(key, ()))], reply):
+            complain(f"Note: {note}")
 
 
 def tags(given: Parsed) -> str:

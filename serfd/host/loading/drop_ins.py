@@ -3,6 +3,7 @@
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -34,6 +35,11 @@ class Refusal(NamedTuple):
     """Whether the plugin runs nevertheless: in its previous version, or without its first tags."""
     unknown_keys: tuple[str, ...] = ()
     """The keys for which its table is refused, if they have a value."""
+
+    @property
+    def fault(self) -> str:
+        """`why` without the plugin's name at its start, for a text that has named it already."""
+        return re.sub(rf"^plugin {re.escape(repr(self.name))}( [a-z ]+)?: ", "", self.why)
 
 
 class DropIns:
@@ -101,15 +107,22 @@ def files_without_table(config: Config, config_paths: Sequence[str]) -> Iterator
     seen = {os.path.realpath(config.drop_in_dir)} if config.drop_in_dir else set()
     used = _files_in_use(config.plugins) | ({"script"} if config.event_handlers else set())
     for text in (*config.plugin_dirs, *(os.path.join(it, "plugins.d") for it in config_paths)):
-        if (real := os.path.realpath(text)) in seen or not os.access(text, os.R_OK | os.X_OK):
+        if (real := os.path.realpath(text)) in seen:
             continue
         seen.add(real)
-        for file in _scan(Path(text))[0] if os.path.isdir(text) else ():
+        for file in plugins_in(Path(text)):
             what = f"the plugin {file} in {text} does not run"
             if text not in config.plugin_dirs:
                 yield f'{what}: set drop_in_dir = "{text}"'
             elif file not in used:
                 yield f"{what}: add [plugins.{file}], or make that directory the drop_in_dir"
+
+
+def plugins_in(folder: Path) -> list[str]:
+    """Return the names of a directory's plugins; none if it cannot be read."""
+    with suppress(OSError):
+        return _scan(folder)[0] if os.access(folder, os.X_OK) else []
+    return []
 
 
 def _files_in_use(tables: Mapping[str, Mapping[str, Any]]) -> set[str]:

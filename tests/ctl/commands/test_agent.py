@@ -30,6 +30,18 @@ def test_plugins_are_listed_as_text_and_as_json(run):
         assert run("plugins", "-rpc-addr", agent.address) == (0, "No plugins are running.\n", "")
 
 
+@pytest.mark.parametrize("at_terminal", [False, True])
+@pytest.mark.parametrize("command", ["plugins", "reload"])
+def test_files_that_never_run_are_named_only_at_a_terminal(run, monkeypatch, command, at_terminal):
+    for stream in sys.stdout, sys.stderr:
+        monkeypatch.setattr(stream, "isatty", lambda: at_terminal)
+    monkeypatch.setattr("serfd.ctl.commands.agent.find_notice", lambda *_: "")
+    body = {"Plugins": [], "NeedsRestart": [], "Failing": {}, "IgnoredFiles": ["a\nb"]}
+    with RecordedAgent(HELLO + reply(2, "", body)) as agent:
+        code, _, err = run(command, "-rpc-addr", agent.address)
+    assert (code, err) == (0, "Note: a\\nb\n" if at_terminal else "")
+
+
 def test_an_agent_without_the_plugins_command_is_reported(run):
     with RecordedAgent(HELLO + reply(2, "Unsupported command")) as agent:
         code, out, err = run("plugins", "-rpc-addr", agent.address)

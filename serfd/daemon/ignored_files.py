@@ -1,0 +1,99 @@
+"""Finds files that seem to be meant as plugins, but that serfd never runs."""
+
+import os
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from serfd.config.settings import Config
+from serfd.host.loading.drop_ins import INIT, plugins_in
+
+NAMED_MAX = 20
+"""The most such files that are named."""
+EXAMINED_MAX = 200
+"""The most entries of a directory that are examined."""
+READ_MAX = 1 << 17
+"""The most bytes that are read of a file."""
+
+_NOT_MEANT = re.compile(
+    r"""([._\#~]|test_|readme).* | .*\.py(\W.*|[cio])? | .*\.(md|rst|so) | .*~
+    | .*[._-](off|disabled|bak|backup|old|orig|save|tmp|dist|example|sample|\d+)
+    | .*\.(dpkg-|ucf-|rpm)\w+""",
+    re.VERBOSE | re.IGNORECASE | re.DOTALL,
+)
+"""The names of modules, hidden files, texts, libraries, backups and files that are switched off."""
+_HOOK = re.compile(r"^[ \t]*@[\w.]*hookimpl", re.MULTILINE)
+
+
+def ignored_files(config: Config, config_paths: Sequence[str]) -> list[str]:
+    """Return a note with a remedy for each such file, unless a setting or a plugin mentions it.
+
+    These are the programs and the plugins without `.py` in `drop_in_dir`. Without that setting,
+    they are the plugins in a `plugins.d` that is in or beside one of `config_paths`.
+    """
+    if config.drop_in_dir:
+        notes = dict(_strays(Path(config.drop_in_dir)))
+    else:
+        notes = dict(_in_unused_folders(config, config_paths))
+    if not notes:
+        return []
+    # Without the names of settings, so that a file may be called `tags` or `role`.
+    settings = re.sub(r"(?<=[( ])\w+=", "", repr(config))
+    folders = filter(None, (config.drop_in_dir, *config.plugin_dirs))
+    modules = (module for folder in folders for module in _modules(Path(folder)))
+    unused = _unmentioned(list(notes), settings)
+    # A handler may run the script beside it.
+    for user in (*modules, *notes.keys() - unused):
+        unused = _unmentioned(unused, _text(user))
+    return [f"serfd does not run {path}; {notes[path]}" for path in unused[:NAMED_MAX]]
+
+
+def _strays(folder: Path) -> Iterator[tuple[Path, str]]:
+    """Yield each program and each misnamed plugin in `drop_in_dir`, with its remedy."""
+    for path in _entries(folder):
+        if _NOT_MEANT.fullmatch(path.name):
+            continue
+        text = _text(path)
+        if _HOOK.search(text):
+            yield path, "a plugin's name must end in .py"
+        elif text.startswith(("#!", "\x7fELF")) or (text and path.suffix == ".sh"):
+            yield path, "drop_in_dir is for Python plugins, so add it to event_handlers"
+
+
+def _in_unused_folders(config: Config, config_paths: Sequence[str]) -> Iterator[tuple[Path, str]]:
+    """Yield each plugin in a `plugins.d` that no setting names, with its remedy."""
+    used = set(map(os.path.realpath, config.plugin_dirs))
+    for path in map(Path, map(os.path.abspath, config_paths)):
+        folder = (path if os.path.isdir(path) else path.parent) / "plugins.d"
+        for name in () if os.path.realpath(folder) in used else plugins_in(folder):
+            file = name if os.path.isdir(folder / name) else f"{name}.py"
+            yield folder / file, f'set drop_in_dir = "{folder}"'
+
+
+def _modules(folder: Path) -> Iterator[Path]:
+    """Yield the Python files of a directory of plugins, and of the plugins' own folders."""
+    for path in _entries(folder):
+        if path.suffix == ".py":
+            yield path
+        elif os.path.isfile(path / INIT):
+            yield from (each for each in _entries(path) if each.suffix == ".py")
+
+
+def _unmentioned(paths: Sequence[Path], text: str) -> list[Path]:
+    return [it for it in paths if not re.search(rf"(?<![\w.-]){re.escape(it.name)}(?![\w-])", text)]
+
+
+def _entries(folder: Path) -> list[Path]:
+    with suppress(OSError, ValueError):  # loading the plugins reports that
+        return sorted(folder.iterdir())[:EXAMINED_MAX]
+    return []
+
+
+def _text(path: Path) -> str:
+    """Return the beginning of a regular file; nothing for any other, such as a FIFO."""
+    with suppress(OSError):
+        if path.is_file():
+            with path.open("rb") as file:
+                return file.read(READ_MAX).decode(errors="replace")
+    return ""
