@@ -115,6 +115,7 @@ class Daemon:
         if self.keep_fed is not None:
             host.watchdog.keep_fed(*self.keep_fed)
         agent.plugins = host.stats
+        agent.lost_events = host.lost_events
         agent.problem_list.is_starved = lambda: host.watchdog.is_starved
         agent.problem_list.since_stall = host.since_stall
         agent.before_leave = host.prepare_leave

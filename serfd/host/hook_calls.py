@@ -1,6 +1,6 @@
 """Calls of hooks and their results as values, and the count of how they have ended."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
@@ -119,8 +119,10 @@ def postponement(call: HookCall, error: BaseException) -> HookResult | None:
 class Tally:
     """The numbers of one plugin's calls, as `PluginStats` describes them."""
 
-    def __init__(self, plugin: str, metrics: Metrics) -> None:
+    def __init__(self, plugin: str, metrics: Metrics, lost: Callable[[], None]) -> None:
+        """`lost` is called whenever the method of that name has counted events."""
         self._metrics = metrics
+        self._lost = lost
         self._calls_metric = f"plugin.calls.{plugin}"
         self._errors_metric = f"plugin.errors.{plugin}"
         self._lost_metric = f"plugin.lost.{plugin}"
@@ -129,6 +131,8 @@ class Tally:
         self.calls = self.errors = self.timeouts = self.stalls = self.restarts = 0
         self.seconds = self.stalled_at = 0.0
         self.last_error = self.stalled_hook = ""
+        self.last_place = ""
+        """The plugin's own `FILE:LINE` at which its last error was raised; empty if unknown."""
         self.failing_functions: set[int] = set()
         """The numbers of the plugin's functions that serfd repeats, and that keep failing."""
 
@@ -137,17 +141,19 @@ class Tally:
         self.calls += times
         self._metrics.count(self._calls_metric, times)
 
-    def failed(self, why: str, *, timed_out: bool = False) -> None:
+    def failed(self, why: str, *, timed_out: bool = False, place: str = "") -> None:
         """Count an error or a timeout, and keep it as the last one."""
         self.timeouts += timed_out
         self.errors += not timed_out
         self.last_error = _shortened(" ".join(redacted(why).split()))
+        self.last_place = place
         self._metrics.count(self._errors_metric)
 
     def lost(self, count: int) -> None:
         """Count events whose hooks have failed, or before which the plugin has stopped."""
         self.dropped += count
         self._metrics.count(self._lost_metric, count)
+        self._lost()
 
     def overflowed(self) -> None:
         """Count in the metrics an event that the full mailbox has dropped, and counts itself."""

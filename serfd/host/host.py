@@ -194,6 +194,10 @@ class PluginHost:
                 found[name] = structs.replace(old.stats(), state="stopping")
         return list(found.values())
 
+    def lost_events(self) -> list[str]:
+        """Return a note for each hook that has lost an event, and has not succeeded since."""
+        return [note for runner in self._runners.values() for note in runner.lost_events]
+
     def since_stall(self, plugin: str) -> float:
         """Return the seconds since the last stall that is listed for a plugin; 0 if none is.
 

@@ -242,8 +242,8 @@ class _ToldTally(Tally):
             self._report_soon()
         self.calls += times
 
-    def failed(self, why: str, *, timed_out: bool = False) -> None:
-        self._tell("failed", why, timed_out=timed_out)
+    def failed(self, why: str, *, timed_out: bool = False, place: str = "") -> None:
+        self._tell("failed", why, timed_out=timed_out, place=place)
 
     def judge_function(self, number: int, *, is_failing: bool) -> None:
         self._tell("judge_function", number, is_failing=is_failing)

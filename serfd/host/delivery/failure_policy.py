@@ -60,6 +60,9 @@ class FailurePolicy:
         self._queries = FailureStreak(FAILURES_MAX)
         self._hook_failures: dict[str, tuple[int, str]] = {}
         """By hook, the number of its calls that have failed in a row, and the last error."""
+        self._last_failed_hook = ""
+        self.losses: dict[str, str] = {}
+        """By hook, a note about the last event that it has lost, until the hook succeeds."""
         self._crashes_in_event = self._failures_in_event = 0
         self._started_at = 0.0
         self._why_down = ""
@@ -156,11 +159,18 @@ class FailurePolicy:
         if result.outcome is Outcome.DONE:
             self._count(self._events, result)
 
+    def event_lost(self, note: str) -> None:
+        """Keep a note about the event that has just failed, and that nothing repeats."""
+        self.losses[self._last_failed_hook] = note
+
     def _count_hook(self, hook: str, result: HookResult, error: str) -> None:
         if result.retry_in is None:
             count, _ = self._hook_failures.pop(hook, (0, ""))
-            if result.outcome is not Outcome.DONE:
+            if result.outcome is Outcome.DONE:
+                self.losses.pop(hook, None)
+            else:
                 self._hook_failures[hook] = count + 1, error
+                self._last_failed_hook = hook
 
     def _count(self, streak: FailureStreak, result: HookResult) -> None:
         """Count a failure in `streak`, or reset it on success; log rests and the recovery."""
@@ -168,7 +178,7 @@ class FailurePolicy:
             streak.length += 1
             if streak.rest:
                 log.warning(
-                    "plugin %s: failing, %d consecutive calls failed; next one in %g s",
+                    "plugin %s: %d calls in a row failed; pausing for %g s",
                     self._plugin, streak.length, streak.rest,
                 )  # fmt: skip
         elif streak.length:

@@ -5,6 +5,7 @@ Queries, HTTP requests and timers do not wait for events.
 """
 
 import logging
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -53,7 +54,7 @@ class PluginRunner:
         self.hook_timeout = plugin.agent.hook_timeout = plugin.options.hook_timeout or hook_timeout
         self.state = PluginState.LOADED
         self._resync = resync
-        self._tally = Tally(plugin.name, metrics)
+        self._tally = Tally(plugin.name, metrics, self._note_loss)
         self._tally.last_error = "; ".join(plugin.warnings)
         self._policy = FailurePolicy(
             plugin.name, event_retries=plugin.options.event_retries, hook_timeout=self.hook_timeout
@@ -108,6 +109,11 @@ class PluginRunner:
         """Seconds since the plugin last blocked the daemon; None if it has not done so lately."""
         seconds = self.clock.seconds() - self._tally.stalled_at
         return seconds if self._tally.stalls and seconds < STALL_SHOWN else None
+
+    @property
+    def lost_events(self) -> list[str]:
+        """A note for each hook that has lost an event, and has not succeeded since."""
+        return list(self._policy.losses.values())
 
     def stats(self) -> PluginStats:
         """Return the plugin's state and counters, as `serfctl plugins` shows them."""
@@ -290,6 +296,16 @@ class PluginRunner:
         else:
             _ = self._caller.release(REST.first, for_good=False)
             self._start_later(self._policy.start_failed(), "start failed, next attempt")
+
+    def _note_loss(self) -> None:
+        if self.deliveries.has_given_up:  # the events are lost to the stop, not to an error
+            return
+        when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(self.plugin.agent.wall_clock()))
+        where = f" in {self._tally.last_place}" if self._tally.last_place else ""
+        self._policy.event_lost(
+            f"plugin {self.plugin.name} lost an event at {when}. "
+            f"Error{where}: {self._tally.last_error}"
+        )
 
     def _crashed(self) -> None:
         if self.state is PluginState.DRAINING:

@@ -22,6 +22,7 @@ from serfd.host.interpreter.guest_loop import GuestLoop
 from serfd.host.interpreter.plugin_tasks import PluginTasks
 from serfd.host.interpreter.watchdog import BLOCKING_MAX, Interrupted, Watchdog
 from serfd.host.loading.building import LoadedPlugin
+from serfd.host.loading.mistakes import advice_for, own_line
 from serfd.http.messages import HttpAnswer
 from serfd.limits import LimitedLog
 from serfd.net.ports import Opener
@@ -55,6 +56,7 @@ class HookCaller:
         self.name = plugin.name
         self._pool = pool_of(plugin.name)
         self._hooks = plugin.hooks
+        self._module, self._path = plugin.module_name, plugin.found.path
         self._stall_advice = "set own_process = true, or use agent.in_thread()"
         if plugin.is_bundled:
             self._stall_advice = stall_remedy(plugin.name, is_bundled=True)
@@ -281,12 +283,14 @@ class HookCaller:
         return HookResult(Outcome.FAILED)
 
     def _count(self, call: HookCall, error: BaseException) -> None:
-        if isinstance(error, RuntimeError) and "no running event loop" in str(error):
-            error.add_note("asyncio runs in hooks that are defined with async def")
+        advice = advice_for(error, self._path)
+        if advice and advice not in getattr(error, "__notes__", ()):
+            error.add_note(advice)  # so that the log's traceback has it too
         notes = "".join(f"; {note}" for note in getattr(error, "__notes__", ()))
         self._tally.failed(
             f"{call}: {type(error).__name__}: {error}{notes}",
             timed_out=isinstance(error, Interrupted),
+            place=own_line(error, self._module, self._path),
         )
 
     def _measured(self, call: HookCall, function: Callable[..., object], *args: object) -> object:

@@ -34,7 +34,7 @@ def test_the_success_of_another_hook_does_not_hide_the_failures(serf_cluster, ow
     cause = "has a hook that keeps failing: member_failed('n3'): OSError: the token is refused"
     assert causes == [[], [], [f"plugin pager {cause}"]]
     assert cluster.stats().state == "running"  # `serfctl reload` fails for a failing plugin
-    assert "next one in" not in cluster.log
+    assert "pausing for" not in cluster.log
     pager.is_broken = False
     cluster.fail("n3")
     assert not [each for each in cluster.problems() if each.kind == "plugin"]

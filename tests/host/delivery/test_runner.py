@@ -153,7 +153,7 @@ def test_a_plugin_that_keeps_failing_rests_between_events_until_one_succeeds(
     assert agent.seen == ["e0", "e1", "e2"]
     assert stats(host, "bad").state == "failing"
     assert stats(host, "bad").last_error == "user_event('e2'): ValueError: no such luck"
-    assert "plugin bad: failing, 3 consecutive calls failed; next one in 1 s" in caplog.text
+    assert "plugin bad: 3 calls in a row failed; pausing for 1 s" in caplog.text
     for rest, seen in ((1, "e3"), (2, "e4"), (4, "good")):
         clock.advance(rest - 0.01)
         assert agent.seen[-1] != seen

@@ -1,0 +1,157 @@
+"""Explains an exception of a plugin's code: the user's own line, and what to write instead."""
+
+import os
+import re
+import sys
+import traceback
+from collections.abc import Iterator
+from importlib.util import find_spec
+from pathlib import Path
+
+from serfd.events import Member
+from serfd.host.api.plugin_agent import PluginAgent
+from serfd.host.loading.drop_ins import INIT
+from serfd.installation import are_added_packages_outdated, install_command, is_own_name
+from serfd.text import nearest
+
+IMPORT_HOOKIMPL = "`from serfd.hooks import hookimpl`"
+"""The line with which a plugin gets the marker for its hooks, as errors quote it."""
+
+_PACKAGE_OF = {
+    "yaml": "pyyaml", "dns": "dnspython", "dateutil": "python-dateutil", "jwt": "pyjwt",
+    "OpenSSL": "pyopenssl", "paho": "paho-mqtt", "bs4": "beautifulsoup4", "grpc": "grpcio",
+    "dotenv": "python-dotenv", "PIL": "pillow", "git": "gitpython", "serial": "pyserial",
+}  # fmt: skip
+"""The PyPI package of common modules whose package has another name, for hints on what to
+install."""
+_SINCE_PYTHON_3 = {"urllib2": "urllib.request", "httplib": "http.client"}
+
+_NO_MARKER = re.compile(r"'hookimpl'|'hook' from 'serfd|'serfd[.\w]*' has no attribute 'hook'")
+"""Matches Python's errors for a plugin that seeks `hookimpl` in the wrong place, or as `hook`."""
+
+_GUESSES = {
+    (PluginAgent, "log|logging"): "use agent.logger",
+    (PluginAgent, "config|conf|cfg|options|settings"): (
+        "give the hook the argument `settings`, and the plugin a `class Settings(Struct)`"
+    ),
+    (PluginAgent, "(set|add)_tags?"): "use agent.update_tags",
+    (PluginAgent | Member, "hostname|node|node_name"): "did you mean 'name'?",
+    (Member, "host"): "a member has a name and an ip",
+}
+"""The advice for attributes that people expect, by a class and a pattern of their names."""
+_WRONG_USES = {
+    r"'Settings' object (is not subscriptable|has no attribute 'get')": "write settings.NAME",
+    r"'Member' object (is not subscriptable|has no attribute 'get')": (
+        "write member.name or member.tags[KEY]"
+    ),
+    r"type Member is not JSON serializable": "pass its fields, such as member.name and member.ip",
+    r"'method' object is not (iterable|subscriptable)": "call the method, with ()",
+    r"no running event loop": "asyncio runs in hooks that are defined with async def",
+}
+"""The advice for other errors, by a pattern of Python's message."""
+
+
+def own_line(error: BaseException, module: str, path: Path | None) -> str:
+    """Return the innermost `FILE:LINE` of an error that is in a plugin's own code; "" if none is.
+
+    That code is the package of `module`, and the plugin's file or folder `path`, if it has one.
+    """
+
+    def is_in_folder(file: str) -> bool:
+        return bool(path and Path(file).is_relative_to(path) and "/site-packages/" not in file)
+
+    if isinstance(error, SyntaxError) and is_in_folder(error.filename or ""):
+        return f"{error.filename}:{error.lineno}"
+    package, place = module.partition(".")[0], ""
+    for frame, line in traceback.walk_tb(error.__traceback__):
+        file, home = frame.f_code.co_filename, str(frame.f_globals.get("__name__"))
+        # Generated code, such as a dataclass's `__init__`, has the module's globals but no file.
+        if is_in_folder(file) or (home.partition(".")[0] == package and not file.startswith("<")):
+            place = f"{file}:{line}"
+    if not place and isinstance(error, SyntaxError) and error.filename:  # in an installed package
+        return f"{error.filename}:{error.lineno}"
+    return place
+
+
+def advice_for(error: BaseException, path: Path | None) -> str:
+    """Return the fix for a common mistake of the plugin at `path`; "" if none is known."""
+    text = str(error)
+    if isinstance(error, ImportError | NameError | AttributeError) and _NO_MARKER.search(text):
+        return f"write {IMPORT_HOOKIMPL}, and mark each hook with @hookimpl"
+    if isinstance(error, ImportError):
+        return _for_import(error, path)
+    if isinstance(error, NameError):
+        return _for_name(error.name or "")
+    if isinstance(error, TypeError | AttributeError | RuntimeError):
+        for pattern, advice in _WRONG_USES.items():
+            if re.search(pattern, text):
+                return advice
+    return _for_attribute(error.obj, error.name or "") if isinstance(error, AttributeError) else ""
+
+
+def _for_name(name: str) -> str:
+    if name in ("agent", "settings"):
+        return f"give the function the argument `{name}`"
+    if name in getattr(sys.modules.get("serfd.hooks"), "__all__", ()):
+        return f"write `from serfd.hooks import {name}`"
+    return ""
+
+
+def _for_attribute(holder: object, name: str) -> str:
+    for (kind, pattern), advice in _GUESSES.items():
+        if isinstance(holder, kind) and re.fullmatch(pattern, name):
+            return advice
+    if isinstance(holder, tuple) and holder and isinstance(holder[0], Member):
+        return "the hook gets several members, so write `for member in members:`"
+    if isinstance(holder, PluginAgent | Member) and not hasattr(type(holder), name):
+        near = nearest(name, (it for it in dir(holder) if not it.startswith("_")), cutoff=0.75)
+        return f"did you mean {near!r}?" if near else ""
+    return ""
+
+
+def _for_import(error: ImportError, path: Path | None) -> str:
+    """Advise installing a package only if nothing else explains why the import has failed."""
+    as_folder = f"put both into a folder, the plugin as {INIT}, and write `from . import "
+    if "no known parent package" in str(error):
+        return f"to import another file, {as_folder}NAME`"
+    module, is_missing = error.name or "", isinstance(error, ModuleNotFoundError)
+    if is_missing and module == "serfd_client":
+        return "in a plugin, that module is serfd.client: `import serfd.client as serfd_client`"
+    if is_own_name(module.partition(".")[0] if is_missing else module) or module == "serf":
+        return f"a plugin imports serfd's API from serfd.hooks, as in {IMPORT_HOOKIMPL}"
+    if not (is_missing and module) or module in sys.stdlib_module_names:
+        return ""
+    if module.startswith("serfd_plugin_"):  # a pickle names an earlier version of the plugin
+        return ""
+    if are_added_packages_outdated():
+        return "serfd or Python was upgraded, so run serfctl plugin rebuild"
+    if "." in module:
+        return ""  # its package is there, so the name is wrong or the version is
+    importer = {Path(each.filename) for each in traceback.extract_tb(error.__traceback__)[-1:]}
+
+    def has_module(folder: Path) -> bool:
+        """A file that imports its own name means a library, as `redis.py` does."""
+        files = {folder / f"{module}.py", folder / module / INIT}
+        return any(os.path.isfile(it) and path not in (it, it.parent) for it in files - importer)
+
+    if path is not None and path.is_dir() and has_module(path):
+        return f"import a module of the plugin's folder with `from . import {module}`"
+    if path is not None and has_module(path.parent):
+        return f"a plugin cannot import the files beside it, so {as_folder}{module}`"
+    for meant in _modules_like(module):
+        return f"did you mean {meant!r}?"
+    return (
+        f"to install it, try: {install_command(_PACKAGE_OF.get(module, module.replace('_', '-')))}"
+    )
+
+
+def _modules_like(name: str) -> Iterator[str]:
+    """Yield the modules at hand that differ from `name` by an old name, a plural or a swap."""
+    if name in _SINCE_PYTHON_3:
+        yield _SINCE_PYTHON_3[name]
+    letters = sorted(name.lower().removesuffix("s"))
+    for other in sorted(sys.stdlib_module_names):
+        if other[0] == name[0].lower() and sorted(other.removesuffix("s")) == letters:
+            yield other
+    if f"{name}s" in sys.modules or find_spec(f"{name}s"):
+        yield f"{name}s"
