@@ -22,7 +22,7 @@ from serfd.host.loading.building import LoadedPlugin as LoadedPlugin
 from serfd.host.loading.building import Prepared, build, prepare
 from serfd.host.loading.checking import UnknownKeys, typed_settings
 from serfd.host.loading.drop_ins import DropIns, Refusal
-from serfd.host.loading.finding import Found, Places, PluginFile, UnsafeFile
+from serfd.host.loading.finding import Found, InstalledPlugin, Places, PluginFile, UnsafeFile
 from serfd.host.loading.options import PluginOptions, read_options, split_table
 from serfd.package_files import bundled_plugins
 
@@ -232,7 +232,7 @@ class _Loader:
             kept = None if isinstance(error, UnsafeFile) else self._held.get(name)
             why = str(error) if isinstance(error, SerfdError) else repr(error)
             if kept is not None:
-                why = f"its previous version keeps running: {why}"
+                why = f"{why} (its previous version keeps running)"
             unknown = error.args[1:] if isinstance(error, UnknownKeys) else ()
             why = " ".join(why.split())
             self._refused(Refusal(name, why, is_running=kept is not None, unknown_keys=unknown))
@@ -242,7 +242,7 @@ class _Loader:
         table, options = split_table(name, table)
         if options.durable and self._state_root is None:
             raise ConfigError(
-                f"key 'durable' in [plugins.{name}] needs a place for its file: set state_dir"
+                f"key 'durable' in [plugins.{name}] needs a place for its file; set state_dir"
             )
         found = await self._read(partial(self._enabled.find, name, options.plugin))
         if not found.is_bundled:
@@ -284,7 +284,7 @@ class _Loader:
         """Return the running plugin with its new settings; None if a new one must be built."""
         found, table, options = wanted
         held = self._held.get(found.name)
-        if held is None or (held.source, held.found.digest) != (found.source, found.digest):
+        if held is None or (held.found.source, held.found.digest) != (found.source, found.digest):
             return None
         if read_options(held.name, table, options, settings=held.setting_names) != held.options:
             return None
@@ -342,11 +342,13 @@ class _Loader:
             with self._limited(wanted, what):
                 return step()
         except ConfigError as error:
+            if isinstance(wanted.found, InstalledPlugin) and (why := wanted.found.why_outdated()):
+                raise type(error)(f"{error} ({why})") from error.__cause__
             if not await self._loads_in_new_process(error, wanted):
                 raise
             raise _LoadedBefore(
-                f"{error}; it loads in a new process, so it probably fails because the daemon has "
-                f"loaded it before: set own_process = true in [plugins.{wanted.found.name}], or "
+                f"{error}. It loads in a new process, so it probably fails because the daemon has "
+                f"loaded it before; set own_process = true in [plugins.{wanted.found.name}], or "
                 "restart serfd"
             ) from error.__cause__
 

@@ -25,7 +25,7 @@ def test_a_config_error_in_init_is_reported_with_the_plugin_and_its_table(plugin
             def __init__(self, agent): raise ConfigError("no serial port")
         """,
     )
-    assert plugins.error(a={}) == ("plugin 'a' could not be built from [plugins.a]: no serial port")
+    assert plugins.error(a={}) == "plugin 'a': no serial port"
 
 
 def test_a_hook_set_on_the_instance_is_checked_by_pluggy(plugins):
@@ -160,7 +160,7 @@ def test_event_handlers_are_settings_of_the_script_plugin(plugins, handlers, tab
 
 def test_invalid_handlers_in_the_table_are_an_error_even_beside_event_handlers(plugins):
     plugins.write("script", HANDLERS, to=plugins.bundled)
-    with pytest.raises(ConfigError, match=r"key 'handlers' in \[plugins.script\]: expected"):
+    with pytest.raises(ConfigError, match=r"key 'handlers' in \[plugins.script\] must be a list"):
         plugins.load(handlers=["a"], script={"handlers": "b"})
 
 

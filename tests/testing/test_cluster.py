@@ -263,7 +263,7 @@ def test_settings_and_their_errors_are_those_of_a_configuration_file(cluster):
     assert cluster.load(Answerer, load="0.7").settings.load == "0.7"
     with pytest.raises(ConfigError, match=r"unknown key 'laod' in \[plugins.other\].*'load'"):
         cluster.load(Answerer, "other", laod="1")
-    with pytest.raises(ConfigError, match=r"'nobody', switched on by .* was not found"):
+    with pytest.raises(ConfigError, match=r"no plugin 'nobody' for \[plugins.nobody\]"):
         cluster.load("nobody")
     assert cluster.query("load") == {"n1": b"0.7"}
 
@@ -279,7 +279,7 @@ def test_a_reload_replaces_one_plugin_and_no_other(cluster):
     assert after is cluster.plugin("answerer")
     assert cluster.query("load") == {"n1": b"0.9"}
     assert cluster.reload("answerer") is after
-    with pytest.raises(ConfigError, match="expected `str`"):
+    with pytest.raises(ConfigError, match="must be a string"):
         cluster.reload("answerer", load=1)
     assert cluster.plugin("answerer") is after
     cluster.unload("answerer")

@@ -29,7 +29,7 @@ from serfd.host.loading.checking import (
     typed_settings,
 )
 from serfd.host.loading.dead_hooks import dead_hooks
-from serfd.host.loading.finding import Found, PluginFile, run_plugin_code
+from serfd.host.loading.finding import Found, InstalledPlugin, PluginFile, run_plugin_code
 from serfd.host.loading.options import PluginOptions
 from serfd.host.loading.plugin_folders import outdated_modules
 from serfd.net.load_tls import import_tls
@@ -82,7 +82,7 @@ class LoadedPlugin:
 
     name: str
     source: str
-    """Its file, or its installed package and version."""
+    """Its file, or its installed package and the version that runs."""
     found: Found
     """Its code, as it was found."""
     table: Mapping[str, Any]
@@ -167,6 +167,8 @@ def prepare(found: Found, table: Mapping[str, Any], options: PluginOptions) -> P
     warnings = dead_hooks(definition, module, content)
     if isinstance(found, PluginFile):
         warnings += outdated_modules(found.path)
+    elif outdated := found.why_outdated():
+        warnings.append(outdated)
     for warning in warnings:
         log.warning("plugin %s: %s", found.name, warning)
     settings = typed_settings(found.name, definition, table)
@@ -186,13 +188,11 @@ def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
     Raises ConfigError if the plugin's code fails, or a hook does not match its specification.
     """
     found = prepared.found
-    path = found.path if isinstance(found, PluginFile) else None
+    source = (found.as_imported() if isinstance(found, InstalledPlugin) else found).source
     built = None if found.is_bundled else Origin(found.name)
     with origins.loading(built):
         plugin: object = run_plugin_code(
-            lambda: prepared.make(agent),
-            f"plugin {found.name!r} could not be built from [plugins.{found.name}]",
-            path,
+            lambda: prepared.make(agent), f"plugin {found.name!r}", found
         )
     manager = _manager()
     try:
@@ -205,10 +205,10 @@ def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
         for hook in HOOKS
         for impl in getattr(manager.hook, hook).get_hookimpls()
     }
-    log.info("plugin %s: loaded from %s", found.name, found.source)
+    log.info("plugin %s: loaded from %s", found.name, source)
     return LoadedPlugin(
         name=found.name,
-        source=found.source,
+        source=source,
         found=found,
         table=prepared.table,
         settings=prepared.settings,
@@ -232,7 +232,7 @@ def first_tags_of(plugin: LoadedPlugin) -> Mapping[str, str]:
     hook = plugin.hooks[FIRST_TAGS]
     known = {"agent": plugin.agent, "settings": plugin.settings}
     arguments = {name: known[name] for name in hook.arguments}
-    tags = run_plugin_code(lambda: hook.function(**arguments), f"{what} failed", None)
+    tags = run_plugin_code(lambda: hook.function(**arguments), f"{what} failed", plugin.found)
     if tags is None:
         return {}
     if not isinstance(tags, Mapping):

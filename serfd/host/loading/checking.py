@@ -1,6 +1,7 @@
 """Checks a plugin before it is built: its hooks and its settings."""
 
 import inspect
+import re
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
@@ -16,6 +17,7 @@ from serfd.config.redaction import redacted, without_secrets
 from serfd.config.settings import ABOVE_TABLES, Config
 from serfd.errors import ConfigError
 from serfd.host.api.specs import HOOKS, PROJECT
+from serfd.host.loading.mistakes import IMPORT_HOOKIMPL, own_line
 from serfd.host.loading.options import RESERVED, PluginOptions, duration
 from serfd.host.loading.secret_names import SECRET_NAME
 from serfd.text import nearest
@@ -25,8 +27,25 @@ Definition: TypeAlias = type | ModuleType
 
 NEEDED_PERMISSIONS = "needed_permissions"
 """The hook that is called without an instance of the plugin."""
-IMPORT_HOOKIMPL = "`from serfd.hooks import hookimpl`"
-"""The line with which a plugin gets the marker for its hooks, as errors quote it."""
+
+_HOOK_LIKE = {
+    "member_join": "{member}join(ed|s)?",
+    "member_leave": "{member}(leaves?|left)",
+    "member_failed": "{member}fail(ed|ure|s)?",
+    "member_update": "{member}update[ds]?",
+    "member_reap": "{member}reap(ed)?",
+    "user_event": "{on}(user)?event",
+    "service_changed": "{on}?services?changed?",
+    "start": "{on}start(up)?",
+    "stop": "{on}(stop|shutdown)",
+    "reload": "{on}reload",
+    "query": "{on}query",
+}
+"""For a hook, a pattern of what people call it, in lower case and without `_`."""
+_ON = "(on|handle)"
+_MEMBER = f"({_ON}|{_ON}?(member|node)s?)"
+_FOR_SETTINGS = ("settings", "config", "conf", "cfg", "options")
+"""What people call the argument that has a plugin's settings."""
 
 
 class UnknownKeys(ConfigError):
@@ -61,6 +80,15 @@ def why_unmarked(function: object) -> str:
     return "has the name of a hook but no @hookimpl"
 
 
+def hook_like(name: str) -> str:
+    """Return the hook that a name such as `on_join` stands for; "" if there is none."""
+    word = name.lower().replace("_", "")
+    for hook, pattern in _HOOK_LIKE.items():
+        if re.fullmatch(pattern.format(on=_ON, member=_MEMBER), word):
+            return hook
+    return ""
+
+
 def check_hooks(name: str, definition: Definition) -> None:
     """Raise ConfigError if a plugin has hooks that could not be called."""
     implemented: dict[str, str] = {}
@@ -76,9 +104,8 @@ def check_hooks(name: str, definition: Definition) -> None:
         if hook not in HOOKS:
             if options["optionalhook"]:
                 continue
-            near = hint(hook, HOOKS)
-            hooks = f"{near} The hooks" if near else "; the hooks"
-            raise ConfigError(f"{place}: there is no hook {hook!r}{hooks} are {', '.join(HOOKS)}")
+            advice = hint(hook_like(hook) or hook, HOOKS) or f"; the hooks are {', '.join(HOOKS)}"
+            raise ConfigError(f"{place}: there is no hook {hook!r}{advice}")
         if hook in implemented:
             raise ConfigError(
                 f"{place}: {attribute} and {implemented[hook]} both implement {hook!r}"
@@ -104,7 +131,7 @@ def _check_arguments(
     if hook == NEEDED_PERMISSIONS:
         if is_method and not isinstance(static, classmethod):
             raise ConfigError(
-                f"{place}: {attribute} is called without an instance: add @staticmethod"
+                f"{place}: {attribute} is called without an instance; add @staticmethod"
             )
         if inspect.iscoroutinefunction(getattr(static, "__func__", static)):
             raise ConfigError(f"{place}: {attribute} cannot be a coroutine")
@@ -135,12 +162,12 @@ def _check_argument(
         return
     if parameter.name == "self" and not is_method:
         advice = "; only the methods of a class take self"
+    elif parameter.name in passed:  # as `*members`, or before `/`
+        advice = "; serfd passes arguments by name"
     else:
-        advice = hint(parameter.name, passed)
-    raise ConfigError(
-        f"{place}: hook {hook!r} gets no argument '{parameter}'; serfd passes "
-        f"{', '.join(passed)}{advice}"
-    )
+        meant = "settings" if parameter.name in _FOR_SETTINGS else parameter.name
+        advice = hint(meant, passed) or f"; serfd passes {', '.join(passed)}"
+    raise ConfigError(f"{place}: {hook} has no argument '{parameter}'{advice}")
 
 
 # Arguments and settings
@@ -162,9 +189,12 @@ def constructor(name: str, make: type, settings: Struct | None) -> Callable[[obj
         return lambda agent: make(agent, *given.values())
     if signature.parameters.keys() <= given.keys():
         return lambda agent: make(**{each: given[each] for each in signature.parameters})
+    wants_settings = not signature.parameters.keys().isdisjoint(_FOR_SETTINGS)
+    advice = _settings_hint(make) if wants_settings and not given else _beside_hint(make)
+    place = _place(inspect.getattr_static(make, "__init__"))
     raise ConfigError(
         f"plugin {name!r}: __init__ must take (self, {', '.join(['agent', *given])}), found "
-        f"{signature}{_settings_hint(make)}"
+        f"{signature} at {place}{advice}"
     )
 
 
@@ -179,15 +209,19 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
     if kind is None:
         if table:
             key = next(iter(table))
+            # A loose resemblance, as of `url` to `durable`, is no misspelling.
+            is_serfds = key in Config.__struct_fields__ or nearest(key, options, cutoff=0.7)
+            advice = _beside_hint(definition) or (_key_hint(key, options) if is_serfds else "")
             raise UnknownKeys(
-                f"plugin {name!r}: takes no settings, found {key!r} in {section}"
-                f"{_settings_hint(definition) or _key_hint(key, options)}",
+                f"plugin {name!r}: {key!r} is set in {section}, but the plugin has no Settings "
+                f"class{advice or _settings_hint(definition, key, table[key])}",
                 *filter(table.get, table),
             )
         return None
     if not (isinstance(kind, type) and issubclass(kind, Struct)):
         raise ConfigError(
-            f"plugin {name!r}: {where} is {kind!r}, expected a subclass of serfd.hooks.Struct"
+            f"plugin {name!r}: {where} is {kind!r}, expected a subclass of serfd.hooks.Struct; "
+            "write `class Settings(Struct):`"
         )
     for key in RESERVED:
         if key in known:
@@ -215,7 +249,9 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
         raise ConfigError(f"plugin {name!r}: {where} is invalid: {redacted(str(error))}") from None
     except (Exception, SystemExit) as error:  # the plugin's own check, which may read a file
         why = f"{type(error).__name__}: {redacted(str(error))}"
-        raise ConfigError(f"plugin {name!r}: checking [plugins.{name}] failed: {why}") from error
+        place = own_line(error, kind.__module__, None)
+        why = f"{place}: {why}" if place else why
+        raise ConfigError(f"plugin {name!r}: checking {section} failed: {why}") from error
 
 
 def _check_defaults(kind: type[Struct]) -> None:
@@ -239,18 +275,13 @@ def _explain(invalid: msgspec_errors.Invalid, section: str) -> str:
     """Return the error with the key, what was expected and what was found."""
     key, found = invalid.place, invalid.found
     where = f"key {key!r} in {section}" if key else section
-    if invalid.missing_key:
-        return f"missing key {invalid.missing_key!r} in {where}"
     if invalid.unknown_key:
         return f"unknown key {invalid.unknown_key!r} in {where}{_key_hint(invalid.unknown_key, ())}"
-    what = invalid.what
-    if not invalid.is_wrong_value:
-        return f"{where}: {what}" if key else what
     # The path of a webhook's URL is a secret too.
-    is_secret = SECRET_NAME.search(f"{key} {found!r}") or "://" in repr(found)
-    shown = "a value that is not shown" if is_secret else repr(found)
-    example = invalid.list_hint(is_secret=bool(is_secret))
-    return f"{where}: {what[0].lower()}{what[1:]}, found {shown}{example}"
+    is_secret = bool(SECRET_NAME.search(f"{key} {found!r}")) or "://" in repr(found)
+    is_own_check = not (key or invalid.missing_key)  # the plugin's `__post_init__`
+    sentence = invalid.sentence("" if is_own_check else where, is_secret=is_secret)
+    return sentence + invalid.list_hint(is_secret=is_secret)
 
 
 # Errors
@@ -262,7 +293,21 @@ def hint(found: str, known: Iterable[str]) -> str:
     return f"; did you mean {near!r}?" if near else ""
 
 
-def _settings_hint(definition: Definition) -> str:
+def _settings_hint(definition: Definition, key: str = "url", value: object = "") -> str:
+    """Return the fix for a plugin without `Settings`: the class to write, with one setting."""
+    kind = type(value).__name__ if type(value) in (bool, int, float, list, dict) else "str"
+    field = f"{key if key.isidentifier() else 'NAME'}: {kind}"
+    if isinstance(definition, type):
+        where, taker = f"the class {definition.__name__}", "__init__(self, agent, settings)"
+    else:
+        where, taker = "its file", "a hook's argument `settings`"
+    return _beside_hint(definition) or (
+        f". Add `class Settings(Struct): {field}` to {where}, with Struct from serfd.hooks; "
+        f"{taker} gets the values"
+    )
+
+
+def _beside_hint(definition: Definition) -> str:
     """Return the next step if a class lacks the `Settings` that stands beside it in its module."""
     if not isinstance(definition, type) or hasattr(definition, "Settings"):
         return ""

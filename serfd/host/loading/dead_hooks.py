@@ -2,13 +2,17 @@
 
 import ast
 import inspect
+import re
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from types import ModuleType
 
 from serfd.host.api.specs import HOOKS
-from serfd.host.loading.checking import Definition, hook_options, why_unmarked
+from serfd.host.loading.checking import Definition, hook_like, hook_options, why_unmarked
+
+_LOOKS_UP_NAMES = re.compile(rb"getattr|getmembers|methodcaller|__dict__|\b(globals|locals|vars)\(")
+"""Matches code that may call a function without spelling out its name."""
 
 
 def dead_hooks(definition: Definition, module: ModuleType | None, content: bytes) -> list[str]:
@@ -20,7 +24,10 @@ def dead_hooks(definition: Definition, module: ModuleType | None, content: bytes
     warnings = list(_unmarked(definition))
     if module is not None and content:
         warnings += _outside(definition, module)
-        warnings += _defined_twice(ast.parse(content))
+        warnings += _defined_twice(tree := ast.parse(content))
+        # In a folder, any other module may call the function.
+        if not hasattr(module, "__path__") and not _LOOKS_UP_NAMES.search(content):
+            warnings += _misnamed(tree, content)
         for source in _sources_of_classes(definition, module):
             warnings += _defined_twice(ast.parse(source))
     return warnings
@@ -33,6 +40,11 @@ def classes_with_hooks(module: ModuleType) -> Iterator[tuple[type, list[str]]]:
             marked = [name for name, it in vars(value).items() if _is_marked(it)]
             if marked:
                 yield value, marked
+
+
+def how_to_hook(function: str, hook: str) -> str:
+    """Return the advice for a function whose name resembles that of a hook."""
+    return f"rename {function} to {hook}, and mark it with @hookimpl"
 
 
 def _unmarked(definition: Definition) -> Iterator[str]:
@@ -74,6 +86,23 @@ def _defined_twice(scope: ast.Module | ast.ClassDef) -> Iterator[str]:
                 )
             if any("hookimpl" in ast.unparse(each) for each in node.decorator_list):
                 marked_at[node.name] = node.lineno
+
+
+def _misnamed(tree: ast.Module, content: bytes) -> Iterator[str]:
+    """Find undecorated functions such as `on_join`, whose names occur only once in the file."""
+    functions, own_classes = list(tree.body), {"object"}
+    for node in tree.body:
+        # A library may call the methods of a class that derives from one of its own.
+        if isinstance(node, ast.ClassDef) and own_classes.issuperset(map(ast.unparse, node.bases)):
+            own_classes.add(node.name)
+            functions += node.body
+    for node in functions:
+        if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) or node.decorator_list:
+            continue
+        name = node.name
+        hook = "" if name in HOOKS or name.startswith("_") else hook_like(name)
+        if hook and len(re.findall(rf"\b{name}\b".encode(), content)) == 1:
+            yield f"{name} in line {node.lineno} is never called; {how_to_hook(name, hook)}"
 
 
 def _sources_of_classes(definition: Definition, module: ModuleType) -> Iterator[str]:

@@ -2,10 +2,8 @@
 
 import inspect
 import os
-import re
 import stat
 import sys
-import traceback
 from collections.abc import Callable, Sequence
 from functools import cached_property
 from pathlib import Path
@@ -21,10 +19,11 @@ from serfd.errors import ConfigError, UnavailableError
 from serfd.host.api.specs import HOOKS, PROJECT
 from serfd.host.interpreter import own_writes
 from serfd.host.interpreter.plugin_modules import Source, offer_to_workers
-from serfd.host.loading.checking import IMPORT_HOOKIMPL, Definition, hook_options, why_unmarked
-from serfd.host.loading.dead_hooks import classes_with_hooks
+from serfd.host.loading.checking import Definition, hook_like, hook_options, why_unmarked
+from serfd.host.loading.dead_hooks import classes_with_hooks, how_to_hook
 from serfd.host.loading.drop_ins import INIT, PLUGIN_NAME, is_safe_name
 from serfd.host.loading.installed_packages import may_have_entry_points
+from serfd.host.loading.mistakes import IMPORT_HOOKIMPL, advice_for, own_line
 from serfd.host.loading.other_writers import other_writers
 from serfd.host.loading.plugin_folders import (
     Stamp,
@@ -34,7 +33,6 @@ from serfd.host.loading.plugin_folders import (
     stamps_of,
     version_of,
 )
-from serfd.installation import are_added_packages_outdated, install_command, is_own_name
 from serfd.text import nearest
 from serfd.user_files import is_litter, why_unreadable
 
@@ -51,19 +49,12 @@ _SERVED_BY = {
 }  # fmt: skip
 """For well-known programs, the bundled plugin that works with each or replaces it. It is suggested
 when the configuration names a plugin after the program."""
-_PACKAGE_OF = {
-    "yaml": "pyyaml", "dns": "dnspython", "dateutil": "python-dateutil", "jwt": "pyjwt",
-    "OpenSSL": "pyopenssl", "paho": "paho-mqtt", "bs4": "beautifulsoup4", "grpc": "grpcio",
-    "dotenv": "python-dotenv", "PIL": "pillow", "git": "gitpython", "serial": "pyserial",
-}  # fmt: skip
-"""The PyPI package of common modules whose package has another name, for hints on what to
-install."""
-
-_NO_MARKER = re.compile(r"'hookimpl'|'hook' from 'serfd|'serfd[.\w]*' has no attribute 'hook'")
-"""Matches Python's errors for a plugin that seeks `hookimpl` in the wrong place, or as `hook`."""
 
 _FILE = "__serfd_file__"
 """The attribute in which the module of a plugin's folder has its `PluginFile`."""
+
+_imported_versions: dict[tuple[str, str], str] = {}
+"""The version that this process has imported, by the installed package and its top-level module."""
 
 T = TypeVar("T")
 
@@ -112,6 +103,11 @@ class PluginFile(Struct, frozen=True):
         """The plugin's name in `sys.modules`; it changes with the code, so versions never mix."""
         return f"serfd_plugin_{self.path.stem.replace('-', '_')}_{self.digest[:16]}"
 
+    @property
+    def home(self) -> str:
+        """The name of the top-level module that has the plugin's code."""
+        return self.module_name
+
     def with_libraries(self) -> "PluginFile":
         """Return a copy whose version also changes with the modules in the `ignored` directories.
 
@@ -147,7 +143,7 @@ class PluginFile(Struct, frozen=True):
             own_writes.watch(self.roots)
         what = f"plugin {self.name!r} cannot be imported"
         run = source.exec_cached if self.is_bundled else source.exec_module
-        run_plugin_code(lambda: run(module), what, self.path)
+        run_plugin_code(lambda: run(module), what, self)
         if self.roots and not self.is_bundled:
             setattr(module, _FILE, self)
         return _definition(module, str(self.path)), module
@@ -158,23 +154,52 @@ class InstalledPlugin(Struct, frozen=True):
 
     name: str
     entry_point: "EntryPoint"
+    package: str
+    version: str
+    """The package's version when the plugin was found. An upgrade deletes that information."""
 
     digest = ""
     module_name = ""
+    path = None
     is_bundled = False
     is_drop_in = False
+
+    @classmethod
+    def of(cls, name: str, entry_point: "EntryPoint") -> "InstalledPlugin":
+        """Return the plugin `name`, with the version of its package that is installed now."""
+        dist = entry_point.dist
+        return cls(name, entry_point, *((dist.name, dist.version) if dist else ("", "")))
 
     @property
     def source(self) -> str:
         """The plugin's package, that package's version and the entry point, as text for logs."""
-        package = self.entry_point.dist
-        title = f"{package.name} {package.version}, " if package is not None else ""
+        title = f"{self.package} {self.version}, " if self.package else ""
         return f"{title}{self.entry_point.value} (installed package)"
+
+    @property
+    def home(self) -> str:
+        """The name of the top-level module that has the plugin's code."""
+        return self.entry_point.value.partition(":")[0].partition(".")[0].strip()
+
+    def as_imported(self) -> "InstalledPlugin":
+        """Return the plugin with the version whose code runs in this process, after `load`."""
+        version = _imported_versions.get((self.package, self.home), self.version)
+        return structs.replace(self, version=version)
+
+    def why_outdated(self) -> str:
+        """Return a warning if this process runs another version than the installed one, or ""."""
+        if (running := self.as_imported().version) == self.version:
+            return ""
+        return (
+            f"{self.package} {self.version} is installed, but {running} still runs; restart serfd"
+        )
 
     def load(self) -> tuple[Definition, None]:
         """Import the package; return what defines the plugin. Raises ConfigError."""
+        if self.home not in sys.modules or (self.package, self.home) not in _imported_versions:
+            _imported_versions[self.package, self.home] = self.version
         found = run_plugin_code(
-            self.entry_point.load, f"plugin {self.name!r} cannot be imported", None
+            self.entry_point.load, f"plugin {self.name!r} cannot be imported", self
         )
         if isinstance(found, ModuleType):
             found = _definition(found, self.source)
@@ -208,7 +233,7 @@ class Places:
         try:
             path = _in_folder(folder, file)
             if path is not None and path.exists() and (why := other_writers(path)):
-                raise UnsafeFile(f"plugin {name!r} is refused, because {why}")
+                raise UnsafeFile(f"plugin {name!r} is refused: {why}")
         except OSError as error:
             raise _unreadable(name, folder / file, error) from None
         if path is None:
@@ -236,16 +261,16 @@ class Places:
                 return _read(name, path, "plugin_dirs")
         installed = [each for each in self._entry_points if each.name == file]
         if len(installed) > 1:
-            both = " and ".join(sorted(InstalledPlugin(name, each).source for each in installed))
+            both = " and ".join(sorted(InstalledPlugin.of(name, it).source for it in installed))
             raise ConfigError(f"plugin {file!r} is offered twice: by {both}")
         for entry_point in installed:
-            return InstalledPlugin(name, entry_point)
+            return InstalledPlugin.of(name, entry_point)
         if (path := _in_folder(self._bundled, file)) is not None:
             return structs.replace(_read(name, path, "comes with serfd"), is_bundled=True)
         where = [*map(str, self._dropped + self._folders), "installed packages", str(self._bundled)]
         raise ConfigError(
-            f"plugin {file!r}, switched on by [plugins.{name}], was not found; looked in "
-            f"{', '.join(where)}{self._hint(file)}"
+            f"no plugin {file!r} for [plugins.{name}]; looked in {', '.join(where)}"
+            f"{self._hint(file)}"
         )
 
     @cached_property
@@ -288,10 +313,10 @@ def _check_directory(path: str) -> None:
         raise ConfigError(problem)
 
 
-def run_plugin_code(call: Callable[[], T], what: str, path: Path | None) -> T:
+def run_plugin_code(call: Callable[[], T], what: str, found: Found) -> T:
     """Return the result of `call`, which runs a plugin's code.
 
-    If it raises, raise ConfigError with the words `what`, the file, the line and the exception.
+    If it raises, raise ConfigError with the words `what`, the plugin's own line and the exception.
     """
     try:
         return call()
@@ -300,56 +325,17 @@ def run_plugin_code(call: Callable[[], T], what: str, path: Path | None) -> T:
         raise type(error)(f"{what}: {redacted(str(error))}") from error
     # SystemExit: a file that calls sys.exit() must not end a running daemon at its reload.
     except (Exception, SystemExit) as error:
-        frames = traceback.extract_tb(error.__traceback__)
-        own = [f for f in frames if path is None or Path(f.filename).is_relative_to(path)]
-        if isinstance(error, SyntaxError) and error.filename:
-            place = f"{error.filename}:{error.lineno}"
-        else:
-            place = f"{own[-1].filename}:{own[-1].lineno}" if own else "before its first line"
-        why = f"{type(error).__name__}: {redacted(str(error))}"
-        text = f"{what}: {place}: {why}{_next_step(error, path)}"
+        place, message = own_line(error, found.home, found.path), str(error)
+        if isinstance(error, SyntaxError) and place == f"{error.filename}:{error.lineno}":
+            message = error.msg  # without the place, which Python appends
+        text = f"{what}: {place or found.source}: {type(error).__name__}: {redacted(message)}"
+        # Without a line of its own, the plugin lacks no library: its own code was not found.
+        if place and (advice := advice_for(error, found.path)):
+            text += f"; {advice}"
         # Most errors can disappear by themselves, for example when a database is up again. Wrong
         # syntax and missing packages cannot.
         kind = ConfigError if isinstance(error, (SyntaxError, ImportError)) else UnavailableError
         raise kind(text) from error
-
-
-def _next_step(error: BaseException, path: Path | None) -> str:
-    """Return advice if `error` means that the plugin at `path` lacks an import; otherwise ""."""
-    if isinstance(error, ImportError | NameError | AttributeError) and _NO_MARKER.search(
-        str(error)
-    ):
-        return f"; write {IMPORT_HOOKIMPL}, and mark each hook with @hookimpl"
-    if isinstance(error, ModuleNotFoundError) and error.name == "serfd_client":
-        return "; in a plugin, that module is serfd.client: `import serfd.client as serfd_client`"
-    if not isinstance(error, ImportError) or not error.name:
-        return ""
-    module = error.name
-    is_missing = isinstance(error, ModuleNotFoundError)
-    if is_own_name(module.partition(".")[0] if is_missing else module):
-        return f"; a plugin imports serfd's API from serfd.hooks, as in {IMPORT_HOOKIMPL}"
-    if not is_missing:
-        return ""
-    if are_added_packages_outdated():
-        return "; serfd or Python was upgraded: type serfctl plugin rebuild"
-    if "." in module or module in sys.stdlib_module_names:
-        return ""  # its package is there, so the name is wrong or the version is
-    importer = Path(traceback.extract_tb(error.__traceback__)[-1].filename)
-
-    def has_module(folder: Path) -> bool:
-        """A file that imports its own name means a library, as `redis.py` does."""
-        found = _in_folder(folder, module)
-        return found is not None and found not in (path, importer)
-
-    if path is not None and path.is_dir() and has_module(path):
-        return f"; import a module of the plugin's folder with `from . import {module}`"
-    if path is not None and has_module(path.parent):
-        return (
-            f"; a plugin cannot import the files beside it: put both into a folder, the plugin as "
-            f"{INIT}, and write `from . import {module}`"
-        )
-    command = install_command(_PACKAGE_OF.get(module, module.replace("_", "-")))
-    return f"; install the package that has this module for serfd's Python, probably: {command}"
 
 
 def _in_folder(folder: Path, name: str) -> Path | None:
@@ -418,14 +404,11 @@ def _definition(module: ModuleType, source: str) -> Definition:
         return _definition(found, source)
     if any(hook_options(each) is not None for each in vars(module).values()):
         return module
-    raise ConfigError(
-        f"{source}: found neither functions marked with @hookimpl nor a class named Plugin"
-        f"{_missing(module)}"
-    )
+    raise ConfigError(f"{source}: no hooks found; {_missing(module)}")
 
 
 def _missing(module: ModuleType) -> str:
-    """Return a hint for a plugin file without hooks: a missing `@hookimpl`, or a misnamed class."""
+    """Return the fix for a plugin file without hooks, such as a mark or a name that it lacks."""
     own = {
         name: value
         for name, value in vars(module).items()
@@ -433,11 +416,14 @@ def _missing(module: ModuleType) -> str:
     }
     for name, value in own.items():
         if name in HOOKS and inspect.isroutine(value):
-            return f"; the function {name} {why_unmarked(value)}"
+            return f"the function {name} {why_unmarked(value)}"
     for marked, _ in classes_with_hooks(module):
-        return f"; the class {marked.__name__} must be named Plugin"
+        return f"the class {marked.__name__} must be named Plugin"
     everything = vars(module).values()
     if any(isinstance(it, HookimplMarker) and it.project_name != PROJECT for it in everything):
-        return f"; replace the HookimplMarker with {IMPORT_HOOKIMPL}"
+        return f"replace the HookimplMarker with {IMPORT_HOOKIMPL}"
+    for name, value in own.items():
+        if inspect.isroutine(value) and (hook := hook_like(name)):
+            return how_to_hook(name, hook)
     near = nearest("Plugin", [name for name, value in own.items() if isinstance(value, type)])
-    return f"; the class {near} must be named Plugin" if near else ""
+    return f"the class {near} must be named Plugin" if near else "mark them with @hookimpl"

@@ -46,7 +46,7 @@ def _size(value: object) -> int:
 def duration(value: object) -> Seconds:
     """Read a duration from a plugin's table. Raises ValueError."""
     if not isinstance(value, str):
-        raise _invalid(value, "a duration in quotes like '500ms', '10s', '5m' or '24h'")
+        raise ValueError('must be a duration, such as "5s"')
     return parse_duration(value)
 
 

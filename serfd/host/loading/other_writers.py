@@ -110,11 +110,11 @@ class _Search:
         mode = status.st_mode
         if status.st_uid not in self._trusted:
             owner = _user_name(status.st_uid)
-            return f"{path} belongs to {owner}: type chown -h root {shlex.quote(path)}"
+            return f"{path} belongs to {owner}; run chown -h root {shlex.quote(path)}"
         if stat.S_ISLNK(mode) or (may_be_sticky and mode & stat.S_ISVTX):
             return ""
         if mode & stat.S_IWOTH or (mode & stat.S_IWGRP and self._is_shared(path, status.st_gid)):
-            return f"other users can write to {path}: type chmod go-w {shlex.quote(path)}"
+            return f"{path} is writable by others; run chmod go-w {shlex.quote(path)}"
         return ""
 
     def _is_shared(self, path: str, group: int) -> bool:

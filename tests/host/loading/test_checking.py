@@ -41,7 +41,7 @@ def test_settings_are_typed_and_have_defaults(plugins):
         ({}, "plugin 'webhook': missing key 'url' in [plugins.webhook]"),
         (
             {"url": 7},
-            "plugin 'webhook': key 'url' in [plugins.webhook]: expected `str`, got `int`, found 7",
+            "plugin 'webhook': key 'url' in [plugins.webhook] must be a string, not the integer 7",
         ),
         (
             {"url": "x", "every": "2 sec"},
@@ -50,23 +50,20 @@ def test_settings_are_typed_and_have_defaults(plugins):
         ),
         (
             {"url": "x", "every": 2},
-            "plugin 'webhook': key 'every' in [plugins.webhook]: found 2, expected a duration in "
-            "quotes like '500ms', '10s', '5m' or '24h'",
+            "plugin 'webhook': key 'every' in [plugins.webhook] must be a duration, such as \"5s\"",
         ),
         (
             {"url": "x", "api_token": 12345},
-            "plugin 'webhook': key 'api_token' in [plugins.webhook]: expected `str`, got `int`, "
-            "found a value that is not shown",
+            "plugin 'webhook': key 'api_token' in [plugins.webhook] must be a string, "
+            "not an integer",
         ),
         (
             {"url": {"Authorization": "Bearer 12345"}},
-            "plugin 'webhook': key 'url' in [plugins.webhook]: expected `str`, got `object`, "
-            "found a value that is not shown",
+            "plugin 'webhook': key 'url' in [plugins.webhook] must be a string, not a table",
         ),
         (
             {"url": "x", "hook_timeout": 300},
-            "key 'hook_timeout' in [plugins.webhook]: found 300, expected a duration in quotes "
-            "like '500ms', '10s', '5m' or '24h'",
+            "key 'hook_timeout' in [plugins.webhook]: must be a duration, such as \"5s\"",
         ),
         (
             {"url": "x", "hook_timeout": "0s"},
@@ -84,11 +81,11 @@ def test_errors_in_settings_name_the_plugin_the_key_what_was_found_and_expected(
 @pytest.mark.parametrize(
     ("table", "text"),
     [
-        ({"inner": {"lst": [1, "x"]}}, "key 'inner.lst[1]' in [plugins.a]: expected `int`, got "
-         "`str`, found 'x'"),
+        ({"inner": {"lst": [1, "x"]}}, "key 'inner.lst[1]' in [plugins.a] must be an integer, "
+         "not the string 'x'"),
         ({"inner": {"zzz": 1}}, "unknown key 'zzz' in key 'inner' in [plugins.a]"),
-        ({"free": {"w": 1, "x": "y"}}, "key 'free.x' in [plugins.a]: expected `int`, got `str`, "
-         "found 'y'"),
+        ({"free": {"w": 1, "x": "y"}}, "key 'free.x' in [plugins.a] must be an integer, "
+         "not the string 'y'"),
         ({"inner": {"lst": [-1]}}, "must not be negative"),
     ],
 )  # fmt: skip
@@ -113,7 +110,11 @@ def test_errors_in_nested_settings_name_their_place(plugins, table, text):
 @pytest.mark.parametrize(
     ("key", "hint"),
     [
-        ("x", ""),
+        (
+            "url",
+            ". Add `class Settings(Struct): url: int` to the class Plugin, with Struct from "
+            "serfd.hooks; __init__(self, agent, settings) gets the values",
+        ),
         ("durabel", "; did you mean 'durable'?"),
         ("bind", ". Settings belong above the first [table] of the file"),
     ],
@@ -121,7 +122,7 @@ def test_errors_in_nested_settings_name_their_place(plugins, table, text):
 def test_without_settings_the_table_must_be_empty(plugins, key, hint):
     plugins.write("a", EMPTY)
     assert plugins.error(a={key: 1}) == (
-        f"plugin 'a': takes no settings, found {key!r} in [plugins.a]{hint}"
+        f"plugin 'a': {key!r} is set in [plugins.a], but the plugin has no Settings class{hint}"
     )
 
 
@@ -172,17 +173,18 @@ def test_an_error_raised_by_settings_is_reported_with_the_plugins_name(plugins, 
     ("method", "text"),
     [
         ("@hookimpl\ndef member_jion(self): ...",
-         "there is no hook 'member_jion'; did you mean 'member_join'? "
-         f"The hooks are {', '.join(HOOKS)}"),
-        ("@hookimpl\ndef zzz(self): ...", "there is no hook 'zzz'; the hooks are first_tags,"),
+         "there is no hook 'member_jion'; did you mean 'member_join'?"),
+        ("@hookimpl\ndef on_leave(self): ...", "did you mean 'member_leave'?"),
+        ("@hookimpl\ndef zzz(self): ...", f"no hook 'zzz'; the hooks are {', '.join(HOOKS)}"),
         ("@hookimpl(specname='member_fail')\ndef zzz(self): ...",
-         "there is no hook 'member_fail'; did you mean 'member_failed'? The hooks are"),
+         "there is no hook 'member_fail'; did you mean 'member_failed'?"),
         ("@hookimpl\ndef member_join(self, member): ...",
-         "hook 'member_join' gets no argument 'member'; serfd passes members, agent, settings; "
-         "did you mean 'members'?"),
+         "member_join has no argument 'member'; did you mean 'members'?"),
         ("@hookimpl\ndef start(self, agnet): ...",
-         "hook 'start' gets no argument 'agnet'; serfd passes agent, settings; did you mean "
-         "'agent'?"),
+         "start has no argument 'agnet'; did you mean 'agent'?"),
+        ("@hookimpl\ndef start(self, config): ...", "'config'; did you mean 'settings'?"),
+        ("@hookimpl\ndef start(self, zzz): ...", "'zzz'; serfd passes agent, settings"),
+        ("@hookimpl\ndef start(self, *agent): ...", "'*agent'; serfd passes arguments by name"),
         ("@hookimpl\ndef start(self, settings): ...",
          "start takes settings, but the plugin has no class Settings"),
         ("@hookimpl\ndef member_join(self, members, more=1): ...", "no argument 'more=1'"),
@@ -256,7 +258,7 @@ def test_a_method_named_like_a_hook_but_not_marked_causes_a_warning(plugins, cap
         ({"plugin": 5}, "key 'plugin' in [plugins.a]: found 5, expected a plugin's name"),
         ({"durable": "yes"}, "key 'durable' in [plugins.a]: found 'yes', expected true or false"),
         ({"plugin": "../a"}, "'../a' is not a plugin's name"),
-        ({"plugin": "nope"}, "plugin 'nope', switched on by [plugins.a], was not found"),
+        ({"plugin": "nope"}, "no plugin 'nope' for [plugins.a]"),
     ],
 )
 def test_the_keys_of_serfd_itself_are_checked(plugins, table, text):

@@ -38,3 +38,45 @@ def test_the_class_may_come_from_another_module_of_the_folder(plugins):
     plugins.write_module("code", f"class Plugin:\n{METHOD * 2}class Pager:\n{METHOD}", to=folder)
     plugins.write_module("__init__", "from .code import Pager, Plugin", to=folder)
     assert plugins.load("a")[0].warnings == [UNUSED, TWICE.format("stop", 7, 9)]
+
+
+@pytest.mark.parametrize(
+    ("name", "hook"),
+    [
+        ("on_join", "member_join"),
+        ("onMemberLeft", "member_leave"),
+        ("handle_failure", "member_failed"),
+        ("node_updated", "member_update"),
+        ("on_user_event", "user_event"),
+        ("on_shutdown", "stop"),
+    ],
+)
+@pytest.mark.parametrize("above", [START, "class Plugin:\n  x = 1\n  "], ids=["function", "method"])
+def test_a_function_that_is_named_like_a_hook_gets_the_name(plugins, above, name, hook):
+    plugins.write_module("a", f"{above}def {name}(self): ...")
+    assert plugins.load("a")[0].warnings == [
+        f"{name} in line 7 is never called; rename {name} to {hook}, and mark it with @hookimpl"
+    ]
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "def on_join(): ...\nHANDLERS = [on_join]",
+        "def on_join(): ...\ndef call(it, kind): getattr(it, 'on_' + kind)()",
+        "def on_join(): ...\ndef call(kind): globals()['on_' + kind]()",
+        "@staticmethod\ndef on_join(): ...",
+        "class Listener(Deferred):\n  def on_join(self): ...",
+        "class Base(Deferred): ...\nclass Listener(Base):\n  def on_join(self): ...",
+        "def join(): ...\ndef on_message(): ...\ndef _on_join(): ...",
+    ],
+)
+def test_a_function_that_something_else_may_call_gets_no_warning(plugins, source):
+    plugins.write_module("a", START + source)
+    assert plugins.load("a")[0].warnings == []
+
+
+def test_another_module_of_a_folder_may_call_the_function(plugins):
+    (folder := plugins.own / "a").mkdir()
+    plugins.write_module("__init__", f"{START}def on_join(): ...", to=folder)
+    assert plugins.load("a")[0].warnings == []

@@ -112,7 +112,7 @@ def test_the_previous_version_keeps_running_unless_others_can_change_it(folder):
     held = folder.load()
     folder.drop("a.py", "def (")
     assert folder.load(held) == held
-    assert "previous version keeps running" in folder.refused["a"]
+    assert folder.refused["a"].endswith("(its previous version keeps running)")
     file.chmod(0o646)
     assert folder.load(held) == []
 
@@ -198,7 +198,7 @@ def test_what_everybody_can_write_is_not_run(folder, place):
     path = drop_folder(folder, place)
     path.chmod(0o757)
     assert folder.names() == []
-    assert folder.refused["a"].endswith(f"type chmod go-w {path}")
+    assert folder.refused["a"].endswith(f"run chmod go-w {path}")
 
 
 @as_root
@@ -207,7 +207,7 @@ def test_what_another_user_owns_is_not_run(folder, place):
     path = drop_folder(folder, place)
     os.chown(path, NOBODY, -1)
     assert folder.names() == []
-    assert folder.refused["a"].endswith(f"type chown -h root {path}")
+    assert folder.refused["a"].endswith(f"run chown -h root {path}")
 
 
 @as_root

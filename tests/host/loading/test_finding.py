@@ -1,5 +1,6 @@
 """Where plugins are looked for, and files that cannot be loaded."""
 
+import os
 import sys
 from pathlib import Path
 
@@ -8,7 +9,7 @@ import pytest
 from tests.host.conftest import Install, Plugins
 from tests.host.hosting import EMPTY
 
-NEITHER = "found neither functions marked with @hookimpl nor a class named Plugin"
+NO_HOOKS = "no hooks found"
 
 
 def test_plugin_dirs_come_before_installed_packages_and_those_before_bundled_plugins(
@@ -40,12 +41,12 @@ def test_an_entry_point_names_a_class_or_a_module(plugins: Plugins, install: Ins
         ("class Plugin: pass\n1 / 0", ":6: ZeroDivisionError: division by zero"),
         ("import nosuchmodule\nclass Plugin: pass", ":5: ModuleNotFoundError: No module named"),
         ("raise SystemExit('bye')\nclass Plugin: pass", ":5: SystemExit: bye"),
-        ("class Plugins: pass", f"{NEITHER}; the class Plugins must be named Plugin"),
-        ("Plugin = 'class Plugin'", NEITHER),
+        ("class Plugins: pass", f"{NO_HOOKS}; the class Plugins must be named Plugin"),
+        ("Plugin = 'class Plugin'", NO_HOOKS),
         ("class Plugin:\n    def __init__(self, agent, url): ...",
          "__init__ must take (self, agent), found (agent, url)"),
         ("class Pager:\n    @hookimpl\n    def start(self): ...  # no class Plugin",
-         f"{NEITHER}; the class Pager must be named Plugin"),
+         f"{NO_HOOKS}; the class Pager must be named Plugin"),
         ("class Plugin:\n    def __init__(self, agent): self.x", ":6: AttributeError"),
         ("class Plugin:\n    Settings = dict", "expected a subclass of serfd.hooks.Struct"),
         ("class Plugin:\n    class Settings(Struct):\n        x: Deferred = None\n    "
@@ -64,7 +65,7 @@ def test_an_error_in_a_file_is_reported_with_its_place(plugins, source, text):
 @pytest.mark.parametrize(
     ("name", "text"),
     [
-        ("webhok", "was not found; looked in {own}, installed packages, {bundled}; "
+        ("webhok", "[plugins.webhok]; looked in {own}, installed packages, {bundled}; "
          "did you mean 'webhook'?"),
         ("docker", "{bundled}; did you mean 'containers'?"),
         ("gossip", "{bundled}; did you mean [gossip], which is no plugin?"),
@@ -94,6 +95,35 @@ def test_an_entry_point_that_cannot_be_imported_or_is_neither_class_nor_module_i
     assert "ep_bad.py:1: ZeroDivisionError" in plugins.error("a")
     install("b", "ep_value:Plugin", "Plugin = 3\n")
     assert "expected a class or a module, found 3" in plugins.error("b")
+
+
+def upgrade(site, old, new):
+    info = (site / f"serfd_a-{old}.dist-info").rename(site / f"serfd_a-{new}.dist-info")
+    (info / "METADATA").write_text(f"Metadata-Version: 2.1\nName: serfd_a\nVersion: {new}\n")
+    os.utime(site, ns=(0, site.stat().st_mtime_ns + 10**9))  # Python caches a listing by this time
+
+
+def test_a_reload_after_an_upgrade_names_the_version_that_runs(plugins, install, tmp_path):
+    install("a", "ep_a", "class Plugin: ...")
+    first = plugins.load("a")
+    assert (plugins.load("a", held=first), first[0].warnings) == (first, [])
+    upgrade(tmp_path / "site", "1.2", "2.0")
+    [second] = plugins.load("a", held=first)
+    warning = "serfd_a 2.0 is installed, but 1.2 still runs; restart serfd"
+    assert (second.source, second.warnings) == ("serfd_a 1.2, ep_a (installed package)", [warning])
+    assert plugins.load("a", held=[second]) == [second]
+    assert plugins.error(a={"new_in_2": 1}, held=[second]).endswith(f"({warning})")
+    upgrade(tmp_path / "site", "2.0", "1.2")
+    assert plugins.load("a", held=[second])[0].warnings == []
+
+
+def test_an_upgrade_of_a_package_that_could_not_be_imported_runs(plugins, install, tmp_path):
+    install("a", "ep_a", "1 / 0")
+    assert "ZeroDivisionError" in plugins.error("a")
+    (tmp_path / "site/ep_a.py").write_text("class Plugin: ...")
+    upgrade(tmp_path / "site", "1.2", "2.0")
+    [loaded] = plugins.load("a")
+    assert (loaded.source, loaded.warnings) == ("serfd_a 2.0, ep_a (installed package)", [])
 
 
 def test_a_plugin_dir_must_exist(plugins):

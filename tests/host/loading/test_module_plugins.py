@@ -253,19 +253,18 @@ def test_timers_of_a_module_get_arguments_and_end_with_the_plugin(
 @pytest.mark.parametrize(
     ("source", "error"),
     [
-        ("import os", "{path}: found neither functions marked with @hookimpl nor a class named "
-         "Plugin"),
-        ("def member_join(members): ...", "{path}: found neither functions marked with @hookimpl "
-         "nor a class named Plugin; the function member_join has the name of a hook but no "
-         "@hookimpl"),
+        ("import os", "{path}: no hooks found; mark them with @hookimpl"),
+        ("def member_join(members): ...", "{path}: no hooks found; the function member_join has "
+         "the name of a hook but no @hookimpl"),
+        ("def on_join(members): ...", "{path}: no hooks found; rename on_join to member_join, and "
+         "mark it with @hookimpl"),
         ("@hookimpl\ndef member_jion(members): ...",
          "plugin 'a': {path}:5: there is no hook 'member_jion'; did you mean 'member_join'?"),
         ("@hookimpl\ndef member_join(self, members): ...",
-         "plugin 'a': {path}:5: hook 'member_join' gets no argument 'self'; serfd passes members, "
-         "agent, settings; only the methods of a class take self"),
+         "plugin 'a': {path}:5: member_join has no argument 'self'; "
+         "only the methods of a class take self"),
         ("@hookimpl\ndef member_join(member): ...",
-         "plugin 'a': {path}:5: hook 'member_join' gets no argument 'member'; serfd passes "
-         "members, agent, settings; did you mean 'members'?"),
+         "plugin 'a': {path}:5: member_join has no argument 'member'; did you mean 'members'?"),
         ("@hookimpl\ndef start(agent, settings): ...",
          "plugin 'a': {path}:5: start takes settings, but the plugin has no class Settings"),
         ("@hookimpl\ndef start(): yield",
@@ -296,8 +295,8 @@ def test_an_error_in_a_module_is_named_with_its_place(
     [
         ({"levle": 1}, "plugin 'notes': unknown key 'levle' in [plugins.notes]; did you mean "
          "'level'?"),
-        ({"level": "x"}, "plugin 'notes': key 'level' in [plugins.notes]: expected `int`, got "
-         "`str`, found 'x'"),
+        ({"level": "x"}, "plugin 'notes': key 'level' in [plugins.notes] must be an integer, "
+         "not the string 'x'"),
     ],
 )  # fmt: skip
 def test_the_settings_of_a_module_are_checked(
@@ -309,7 +308,11 @@ def test_the_settings_of_a_module_are_checked(
 
 def test_a_module_without_settings_takes_none(plugins: Plugins) -> None:
     plugins.write_module("a", "@hookimpl\ndef start(): ...")
-    assert plugins.error(a={"x": 1}) == "plugin 'a': takes no settings, found 'x' in [plugins.a]"
+    assert plugins.error(a={"x": 1}) == (
+        "plugin 'a': 'x' is set in [plugins.a], but the plugin has no Settings class. Add `class "
+        "Settings(Struct): x: int` to its file, with Struct from serfd.hooks; a hook's argument "
+        "`settings` gets the values"
+    )
 
 
 def test_functions_that_are_never_called_cause_a_warning(plugins: Plugins) -> None:

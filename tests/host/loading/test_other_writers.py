@@ -30,7 +30,7 @@ HIDDEN = "chmod 750 host;"
 SECRET = (
     "mount -t tmpfs none 'my plugins'; touch 'my plugins/a.py'; mount -o remount,ro 'my plugins'"
 )
-OPEN = "other users can write to /run/my plugins: type chmod go-w '/run/my plugins'"
+OPEN = "/run/my plugins is writable by others; run chmod go-w '/run/my plugins'"
 MOUNTS = {
     "a ConfigMap": (f"{HIDDEN} bind host/volume ro", ""),
     "a Secret": (SECRET, ""),
@@ -41,7 +41,7 @@ MOUNTS = {
     ),
     "a volume that is writable at another path": (
         "bind host/volume ro",
-        "other users can write to /run/host/volume: type chmod go-w /run/host/volume",
+        "/run/host/volume is writable by others; run chmod go-w /run/host/volume",
     ),
     "a read-only view of a directory": ("chmod 777 'my plugins'; bind 'my plugins' ro", OPEN),
     "the sandbox of a service": (f"{SECRET}; export INVOCATION_ID=1", OPEN),
@@ -52,7 +52,7 @@ MOUNTS = {
     "a link out of a volume": (
         f"{HIDDEN} install -m 666 /dev/null b.py; ln -sf /run/b.py host/volume/a.py;"
         " bind host/volume ro",
-        "other users can write to /run/b.py: type chmod go-w /run/b.py",
+        "/run/b.py is writable by others; run chmod go-w /run/b.py",
     ),
 }
 

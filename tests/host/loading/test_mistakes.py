@@ -1,0 +1,101 @@
+"""An error of a plugin's code names the plugin's own line, and a fix only if it would help."""
+
+import pytest
+
+from serfd.host.loading.drop_ins import Refusal
+
+pytestmark = pytest.mark.usefixtures("both_modes")
+
+DEEP = "import json; json.loads('{')"
+
+
+@pytest.mark.parametrize(
+    ("statement", "advice"),
+    [
+        ("agent.log.info('x')", "; use agent.logger"),
+        ("agent.config['url']", "`settings`, and the plugin a `class Settings(Struct)`"),
+        ("agent.set_tags({})", "; use agent.update_tags"),
+        ("agent.membres()", "; did you mean 'members'?"),
+        ("list(agent.members)", "; call the method, with ()"),
+        ("members.name", "so write `for member in members:`"),
+        ("members[0].hostname", "; did you mean 'name'?"),
+        ("members[0]['name']", "; write member.name or member.tags[KEY]"),
+        ("settings.url", "; give the function the argument `settings`"),
+        ("Status.ALIVE", "; write `from serfd.hooks import Status`"),
+        ("import no_such_library", " no-such-library"),
+        ("agent.zzz", "has no attribute 'zzz'"),
+        ("''.log", "has no attribute 'log'"),
+    ],
+)
+def test_a_common_mistake_in_a_hook_gets_its_fix(serf_cluster, plugins, statement, advice):
+    path = plugins.write_module("a", f"@hookimpl\ndef member_join(agent, members): {statement}")
+    cluster = serf_cluster(1)
+    cluster.load(path)
+    with cluster.errors_allowed():
+        cluster.join("n2")
+    assert cluster.stats().last_error.endswith(advice)
+
+
+@pytest.mark.parametrize(
+    ("statement", "ending"),
+    [
+        ("import yamll", "; to install it, try: INSTALL yamll"),
+        ("import sockets", "; did you mean 'socket'?"),
+        ("import jsno", "; did you mean 'json'?"),
+        ("import Queue", "; did you mean 'queue'?"),
+        ("import urllib2", "; did you mean 'urllib.request'?"),
+        ("import hypothesi", "; did you mean 'hypothesis'?"),
+        ("from serf.hooks import Member", "as in `from serfd.hooks import hookimpl`"),
+        ("import beside", "and write `from . import beside`"),
+        ("from . import beside", "and write `from . import NAME`"),
+        ("import json.nothing", "No module named 'json.nothing'"),
+        ("import pickle; pickle.loads(b'cserfd_plugin_a_0\\nX\\n.')", "'serfd_plugin_a_0'"),
+    ],
+)
+def test_installing_is_advised_only_for_a_missing_library(plugins, monkeypatch, statement, ending):
+    monkeypatch.setattr("serfd.host.loading.mistakes.install_command", "INSTALL {}".format)
+    plugins.write_module("beside", "")
+    plugins.write_module("a", statement)
+    assert plugins.error("a").endswith(ending)
+
+
+def test_an_entry_point_whose_module_is_missing_gets_nothing_to_install(plugins, install, tmp_path):
+    install("a", "ep_a", "")
+    (tmp_path / "site/ep_a.py").unlink()
+    assert plugins.error("a").endswith("No module named 'ep_a'")
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        DEEP,
+        "import ast; ast.literal_eval('1 +')",
+        f"class Plugin:\n  def __init__(self): {DEEP}",
+        "class Plugin:\n  class Settings(Struct):\n    def __post_init__(self): "
+        "import os; os.makedirs('/dev/null/x')",
+    ],
+)
+@pytest.mark.parametrize("is_installed", [False, True])
+def test_an_error_below_a_library_names_the_plugins_line(
+    plugins, install, tmp_path, source, is_installed
+):
+    path = plugins.write_module("a", source)
+    lines = path.read_text()
+    if is_installed:
+        install("a", "ep_a", lines)
+        path.unlink()
+        path = tmp_path / "site/ep_a.py"
+    assert f": {path}:{len(lines.splitlines())}: " in plugins.error("a")
+
+
+def test_a_library_in_the_plugins_folder_is_not_its_own_code(plugins):
+    (library := plugins.own / "a/venv/site-packages/library.py").parent.mkdir(parents=True)
+    library.write_text("1 / 0")
+    source = f"import runpy; runpy.run_path({str(library)!r})"
+    path = plugins.write_module("__init__", source, to=plugins.own / "a")
+    assert f"{path}:5: ZeroDivisionError" in plugins.error("a")
+
+
+def test_a_syntax_error_names_its_place_once_and_a_drop_in_its_name(plugins):
+    path = plugins.write_module("a", "def")
+    assert Refusal("a", plugins.error("a")).fault == f"{path}:5: SyntaxError: invalid syntax"
