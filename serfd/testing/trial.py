@@ -8,11 +8,13 @@ from pathlib import Path
 from typing import Any
 
 from serfd.config.durations import parse_duration
+from serfd.host.loading.mistakes import own_line
 from serfd.host.loading.options import split_table
 from serfd.logs.formats import STAMP_SIZE, line_of
 from serfd.logs.setup import send_to
 from serfd.testing.cluster import SerfCluster
 from serfd.testing.log import HookFailed
+from serfd.testing.pitfalls import pitfalls
 from serfd.testing.thread_limit import ThreadLimit, ThreadTimeoutError
 
 THREAD_WAIT_MAX = 40.0
@@ -33,6 +35,7 @@ def try_plugin(
     table: Mapping[str, Any],
     settings: Mapping[str, Any],
     say: Callable[[str], None],
+    note: Callable[[str], object],
 ) -> list[HookFailed]:
     """Run the plugin through all steps, and return the failures of its hooks. Raises ConfigError.
 
@@ -44,6 +47,7 @@ def try_plugin(
         table: its settings.
         settings: serfd's own settings, for all members.
         say: prints the steps and the log.
+        note: prints a likely mistake that fails no hook, or that a failure does not explain.
     """
     send_to([printer := _Printer(say)])
     cluster = SerfCluster(2, **settings)
@@ -58,7 +62,7 @@ def try_plugin(
         "n3 leaves": partial(cluster.leave, "n3"),
         "n4 fails": partial(cluster.fail, "n4"),
     }
-    with cluster.errors_allowed() as failures, cluster:
+    with pitfalls() as notes, cluster.errors_allowed() as failures, cluster:
         for title, step in steps.items():
             say(f"\n==> {title}\n")
             step()
@@ -68,7 +72,18 @@ def try_plugin(
         say("\n==> n1 stops\n")
     if not (failures or printer.has_seen_call or is_kept_in_step):
         say(_NOTHING_CALLED)
+    for each in notes:
+        note(f"\nNote: {each}")
     return failures
+
+
+def explain(failure: HookFailed, file: Path) -> str:
+    """Return a failure of the plugin `file`, with its own line and any advice."""
+    if (error := failure.__cause__) is None:
+        return str(failure)
+    notes = "".join(f"; {each}" for each in getattr(error, "__notes__", ()))
+    place = own_line(error, "", file)
+    return f"{failure}{notes}" + (f"\nIt was raised at {place}" if place else "")
 
 
 class _Printer(logging.Handler):

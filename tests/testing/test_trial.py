@@ -96,3 +96,35 @@ def test_a_traceback_is_printed_once_and_each_exception_every_time(tried):
 def test_it_says_so_if_it_has_called_nothing(tried, source, is_noted, own_process):
     done = tried(source, "-set", f"own_process={own_process}")
     assert (done.returncode, "no hook was called" in done.stdout) == (0, is_noted)
+
+
+LOGS = (
+    "@hookimpl\ndef member_failed(agent, members):\n  m = members[0]; agent.logger.info('%s', {})\n"
+)
+
+
+@pytest.mark.parametrize("value", ["m.status", "f'{m.status:>1}'"])
+def test_a_status_that_is_formatted_as_a_number_is_noted(tried, value):
+    done = tried(LOGS.format(value))
+    assert (done.returncode, "plugins.probe: 4\n" in done.stdout) == (0, True)
+    assert done.stderr.endswith(
+        "probe.py:5 formats a member's status, which gives the number 4. For 'failed', write "
+        ".status.text\n"
+    )
+
+
+def test_a_deliberate_number_is_not_noted(tried):
+    done = tried(LOGS.format("[f'{m.status:d}', m, agent.members(status=m.status)]"))
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_the_global_reactor_is_named(tried):
+    source = "from twisted.internet import reactor, task\n@hookimpl\ndef member_failed():\n"
+    done = tried(f"{source} return task.deferLater(reactor, 0.1)\n")
+    assert done.returncode == 1
+    assert "global reactor. That works in the daemon, but this simulation" in done.stderr
+
+
+def test_the_first_failure_has_its_advice_and_its_line(tried, tmp_path):
+    done = tried(LOGS.format("agent.log"))
+    assert done.stderr.endswith(f"; use agent.logger\nIt was raised at {tmp_path}/probe.py:5\n")

@@ -7,11 +7,11 @@ from typing import Any
 from serfd.config import files, toml
 from serfd.config.load import check
 from serfd.config.redaction import redacted
-from serfd.ctl.invocation import Failure, Misuse, say
+from serfd.ctl.invocation import Failure, Misuse, complain, say
 from serfd.daemon.stop_deadline import EXIT_TIME, end_within
 from serfd.errors import ConfigError
 from serfd.options import Parsed
-from serfd.testing.trial import try_plugin
+from serfd.testing.trial import explain, try_plugin
 
 _TAKEN_OVER = ("tags", "own_process", "hook_timeout", "resync_members")
 """The settings of `-config` that apply besides the plugin's table. Others would make the simulated
@@ -36,8 +36,8 @@ def plugin_try(given: Parsed) -> str:
     )
     status = 1
     try:
-        if failures := try_plugin(file, name, table, settings, say):
-            first = redacted(str(failures[0]))
+        if failures := try_plugin(file, name, table, settings, say, complain):
+            first = redacted(explain(failures[0], file))
             raise Failure(f"\nFailed calls: {len(failures)}. The first: {first}")
         status = 0
         return "\nNo hook has failed.\n"

@@ -1,0 +1,46 @@
+"""Notices what a plugin under `serfctl plugin try` does that will surprise its author."""
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from serfd.events import Status
+from serfd.host.interpreter.plugin_code import callers, module_of, users_module_of
+
+_GLOBAL_REACTOR = "twisted.internet.reactor"
+_NO_REACTOR = (
+    "the plugin or a library uses Twisted's global reactor. That works in the daemon, but this "
+    "simulation does not run it, so whatever waits for it never finishes here. For timers, use "
+    "agent.reactor."
+)
+_NUMBER_FORMATS = tuple("bdnoxX")
+"""The endings of a format that asks for a number."""
+
+
+@contextmanager
+def pitfalls() -> Iterator[list[str]]:
+    """Watch the plugins that run in this block; the list has the notes when the block has ended."""
+    notes: list[str] = []
+    had_reactor = _GLOBAL_REACTOR in sys.modules
+
+    def as_text(status: Status, form: str = "") -> str:
+        stack = list(callers(sys._getframe(1)))
+        own = next((each for each in stack if users_module_of(module_of(each))), None)
+        is_serfds = module_of(stack[0]).startswith("serfd.")
+        if own and not (notes or is_serfds or form.endswith(_NUMBER_FORMATS)):
+            notes.append(
+                f"{own.f_code.co_filename}:{own.f_lineno} formats a member's status, which gives "
+                f"the number {int(status)}. For {status.text!r}, write .status.text"
+            )
+        return format(int(status), form)
+
+    originals = {name: getattr(Status, name) for name in ("__str__", "__format__")}
+    for name in originals:
+        setattr(Status, name, as_text)
+    try:
+        yield notes
+    finally:
+        for name, original in originals.items():
+            setattr(Status, name, original)
+    if _GLOBAL_REACTOR in sys.modules and not had_reactor:
+        notes.append(_NO_REACTOR)
