@@ -5,17 +5,19 @@ from collections.abc import Iterable, Iterator
 from serfd.agent.plugin_stats import PluginStats
 from serfd.problems import NodeProblem
 
+_REMEDY = "see the log; after a fix, run serfctl reload"
+
 
 def problems_of(plugins: Iterable[PluginStats]) -> Iterator[NodeProblem]:
     """Yield a problem for each plugin that is down, fails, is held up or has blocked lately."""
     for plugin in plugins:
         name, is_failing = plugin.name, plugin.state == "failing"
         if is_failing or plugin.outage:
-            why = ": ".join(filter(None, (plugin.outage, plugin.last_error)))
+            why = ". Last error: ".join(filter(None, (plugin.outage, plugin.last_error)))
             yield NodeProblem(
                 "plugin",
                 f"plugin {name} is failing: {why}",
-                "remove the cause, or correct the plugin and reload serfd; the log has details",
+                _REMEDY,
                 "error" if is_failing else "warning",
                 subject=name,
                 is_outage=bool(plugin.outage),
@@ -32,7 +34,7 @@ def problems_of(plugins: Iterable[PluginStats]) -> Iterator[NodeProblem]:
             yield NodeProblem(
                 "plugin",
                 f"plugin {name} has a hook that keeps failing: {plugin.hook_error}",
-                "remove the cause, or correct the plugin and reload serfd; the log has details",
+                _REMEDY,
                 subject=name,
             )
         if plugin.is_stalling:

@@ -14,6 +14,6 @@ def report_outdated_packages(report: Report) -> None:
         cause = (
             "the packages of `serfctl plugin install` were installed for another serfd or Python"
         )
-        remedy = "as root, type serfctl plugin rebuild, and restart serfd"
+        remedy = "as root, run serfctl plugin rebuild, and restart serfd"
         _log.warning("%s; %s", cause, remedy)
         report(NodeProblem("packages", cause, remedy, subject="added packages", may_pass=False))

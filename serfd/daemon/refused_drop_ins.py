@@ -57,14 +57,14 @@ class RefusedDropIns:
 
 def _cause(refusal: Refusal) -> str:
     state = "is faulty" if refusal.is_running else "is not loaded"
-    return f"drop-in {refusal.name} {state}: {refusal.why}"
+    return f"drop-in {refusal.name} {state}: {refusal.fault}"
 
 
 def _problem(refusal: Refusal) -> NodeProblem:
     return NodeProblem(
         "plugin",
         _cause(refusal),
-        "correct it, or remove it and its table if it has one; then type serfctl reload",
+        "fix or remove it, then run serfctl reload",
         "warning" if refusal.is_running else "error",
         subject=refusal.name,
         is_outage=not refusal.is_running,

@@ -14,7 +14,7 @@ class RefusedReload:
     def failed(self, why: str) -> None:
         """Note that a reload has failed, so that the daemon runs with outdated settings."""
         cause = f"the last reload has failed: {why}"
-        remedy = "correct the configuration and reload: with this one, serfd may not start again"
+        remedy = "fix the configuration and reload; until then, serfd may fail to restart"
         self._agent.record("reload", f"reload failed: {why}")
         self._problem.set(
             NodeProblem("reload", cause, remedy, subject="configuration", may_pass=False)

@@ -115,7 +115,7 @@ class ChildProcess:
     def kill(self, why: str) -> None:
         """End the process soon, after it has written its stack."""
         if not self._why:
-            self._why = f"was killed: it {why}"
+            self._why = f"was killed because it {why}"
             self._process.send_signal(STACK_SIGNAL)
             self._reactor.callLater(STACK_TIME, self.end)
 

@@ -28,7 +28,7 @@ def test_a_failed_start_is_an_outage_also_while_it_is_repeated(agent, clock, hos
     turns(clock)
     assert outages(host) == ["a"]
     [problem] = problems_of(host.stats())
-    assert problem.cause.endswith("it cannot be started: start: OSError: no database")
+    assert problem.cause.endswith("it cannot be started. Last error: start: OSError: no database")
     clock.advance(REST.first)
     turns(clock)
     assert (agent.seen, outages(host)) == (["start", "start"], ["a"])
