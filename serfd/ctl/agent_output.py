@@ -98,7 +98,7 @@ def _inferred_problems(
     elif isolated == "true":
         failed = f": {members['failed']} failed" if members["failed"] else ""
         problems.append(f"isolated, no other member is alive{failed}")
-    if score > HEALTH_SCORE_FINE:
+    if score > HEALTH_SCORE_FINE and not alone:
         problems.append(f"health score {score}: it is slow, or its network loses packets")
     if internal_errors:
         problems.append(f"{internal_errors} internal errors: see its log")

@@ -20,6 +20,7 @@ FAILED = [member_map(f"n{i}", Status="failed") for i in range(10, 23)]
         (stats(), [HERE, THERE], []),
         (stats(health_score="2"), [HERE, THERE, *FAILED], []),
         (stats(), [HERE], []),
+        (stats(health_score="7"), [HERE, THERE | {"Status": "left"}], []),
         (stats(isolated="false"), [HERE], []),
         (stats(isolated="false"), [HERE, THERE | {"Status": "left"}], []),
         (
