@@ -80,14 +80,20 @@ def member_update(
 
 @hookspec
 def member_reap(members: Sequence[Member], agent: Agent, settings: Any) -> Awaitable[None] | None:
-    """Nodes that left or failed long ago were forgotten."""
+    """Nodes that left or failed long ago were forgotten.
+
+    `resync_members` does not make up for a missed call. To keep a list, use `keep_in_step`.
+    """
 
 
 @hookspec
 def service_changed(
     changes: Sequence[ServiceChange], agent: Agent, settings: Any
 ) -> Awaitable[None] | None:
-    """Instances of services have appeared, have gone, or have another health."""
+    """Instances of services have appeared, have gone, or have another health.
+
+    `resync_members` does not make up for a missed call. To keep a list, use `keep_in_step`.
+    """
 
 
 @hookspec
