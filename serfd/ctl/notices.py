@@ -61,7 +61,9 @@ def fruitless_join(client: Connection, addresses: Sequence[str]) -> str:
     hosts = [ip] if has_own_loopback else [ip, "localhost", "127.0.0.1", "::1"]
     if targets <= {(host, port) for host in hosts}:
         return f"{name} has only contacted itself: join the address of another member"
-    if any(each["Status"] == "alive" for each in members.values()):
+    if others := [address_text(each) for each in members.values() if each["Status"] == "alive"]:
+        if all(each.startswith(("127.", "[::1]")) for each in others):
+            return ""
         found = (it for it in client.call("problems")["Problems"] if it["kind"] == "loopback")
         return next((f"{it['cause']}; {it['remedy']}" for it in found), "")
     return (
