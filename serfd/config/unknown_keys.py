@@ -75,7 +75,7 @@ def _is_misspelling(key: str, known: str) -> bool:
     written = "".join(word for word in key.split("_") if word not in known.split("_"))
     right = "".join(word for word in known.split("_") if word not in key.split("_"))
     # One wrong letter is a third of a word like `url`.
-    cutoff = 0.75 if len(written) > 3 else 0.6
+    cutoff = 0.75 if len(written) > 3 else 0.65
     return written == right or bool(nearest(written, [right.lower()], cutoff=cutoff))
 
 

@@ -80,6 +80,10 @@ def test_a_shared_word_is_no_reason_to_suggest_a_key(tmp_path, key):
     assert error_of(tmp_path / "my.toml", f"{key} = 1") == f"unknown key {key!r}"
 
 
+def test_a_short_key_is_no_misspelling_of_a_long_one():
+    assert (meant("url", ["durable"]), meant("ulr", ["url"])) == ("", "url")
+
+
 def test_each_setting_is_found_despite_a_missing_letter():
     known = Config.__struct_fields__
     typos = {key[:at] + key[at + 1 :]: key for key in known for at in range(len(key))}

@@ -90,8 +90,8 @@ def test_an_error_in_the_file_is_reported_with_the_file_and_what_was_expected(
         ({"old": b'{"nodename": "a"}'}, ["-config-file=old"], "did you mean 'node_name'?"),
         ({}, [f"-tag=a={'x' * 600}"], "Encoded length of tags exceeds limit of 512 bytes"),
         ({}, ["-protocol=five"], "-protocol: 'five' is not a number"),
-        ({}, ["-retry-interval=soon"], "command line: 'soon' is not a duration like '500ms'"),
-        ({}, ["-retry-interval=--1s"], "command line: '--1s' is not a duration like '500ms'"),
+        ({}, ["-retry-interval=soon"], "command line: retry_interval: 'soon' is not a duration"),
+        ({}, ["-retry-interval=--1s"], "command line: retry_interval: '--1s' is not a duration"),
         (
             {},
             ["-bind=127.0.0.1:nobodys-port"],

@@ -265,7 +265,7 @@ def test_a_reload_cannot_switch_tls_off(encrypted, authority):
         ),
         (
             {"rpc_addr": "unix:rpc.sock"},
-            "serfd.toml:1: rpc_addr 'unix:rpc.sock': expected an absolute path",
+            "serfd.toml:2: rpc_addr 'unix:rpc.sock': expected an absolute path",
         ),
     ],
 )
