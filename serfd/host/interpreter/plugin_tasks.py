@@ -1,10 +1,17 @@
-"""`PluginTasks`: the coroutines of one plugin, each of which is a task of asyncio."""
+"""`PluginTasks`: the coroutines of one plugin, each of which is a task of asyncio.
+
+Tasks run on `GuestLoop`, an asyncio loop inside Twisted's reactor, and come about in two ways:
+
+- serfd `start`s a coroutine, such as an async hook, and gets its outcome as a Deferred.
+- The plugin creates a task itself, and the loop has `PluginTasks` `adopt` it. Such a task is
+  cancelled when the plugin stops, and an error of it is reported unless the plugin awaits it.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.python.failure import Failure
@@ -15,11 +22,14 @@ from serfd.host.interpreter.guest_loop import GuestLoop
 from serfd.host.interpreter.guest_tasks import Steps, StockTask
 
 T = TypeVar("T")
+AnyTask: TypeAlias = "asyncio.Task[Any]"
 
 CLEANUP_TIME = 1.0
 """Seconds that cancelled tasks get to clean up when their plugin stops."""
-UNCLAIMED_TIME = 30
+UNCLAIMED_TIME = 30.0
 """Seconds that a task's error waits to be awaited, while the task's creator is still running."""
+LOOK_INTERVAL = 1.0
+"""Seconds between two looks at whether such an error has been awaited."""
 
 
 class PluginTasks:
@@ -40,61 +50,26 @@ class PluginTasks:
         self.pool = pool
         self.run = run
         self._failed = failed
-        self._created: dict[asyncio.Task[Any], None] = {}
+        self._created: dict[AnyTask, None] = {}
         """The unfinished tasks that the plugin itself has created."""
         self.has_stopped = False
 
     def start(self, awaitable: Awaitable[T], call: HookCall) -> "Deferred[T]":
         """Like `Deferred.fromCoroutine`, but the coroutine may also use asyncio."""
-        loop = self._loop
-        ended: list[Deferred[Any]] = []
-        """The last one gets the outcome; each cancellation adds one."""
-
-        async def hook() -> None:
-            outcome: object
-            try:
-                outcome = await awaitable
-            except GeneratorExit:
-                raise
-            except asyncio.CancelledError:
-                outcome = Failure(CancelledError())
-            except BaseException:  # noqa: BLE001 - passed on
-                outcome = Failure()
-            loop.after_step(lambda: ended[-1].callback(outcome))
-
-        def cancel(cancelled: "Deferred[Any]") -> None:
-            cancelled.callback(_RESUMED)
-
-        def go_on(outcome: object) -> object:
-            """After a cancellation, the outcome is still up to the coroutine."""
-            if outcome is not _RESUMED:
-                return outcome
-            later = expect()
-            if steps.wait is not None and not steps.wait.done():
-                steps.wait.deferred.cancel()
-            else:
-                loop.at_once(task.cancel)
-            return later
-
-        def expect() -> "Deferred[Any]":
-            ended.append(Deferred[Any](cancel).addCallback(go_on))
-            return ended[-1]
-
-        result, steps, context = expect(), Steps(hook(), loop), copy_context()
+        context = copy_context()
         self.owner(call).take_over(context)
-        task = loop.at_once(partial(StockTask, steps, loop=loop, context=context))
-        return result
+        return _StartedTask(awaitable, self._loop, context).result
 
     def owner(self, call: HookCall) -> Owner:
         """Return the owner of the tasks and callbacks that are created during a call."""
         return Owner(self, call)
 
-    def adopt(self, task: "asyncio.Task[Any]", call: HookCall) -> None:
+    def adopt(self, task: AnyTask, call: HookCall) -> None:
         """Keep a task that the plugin has created during a call."""
         creator = asyncio.current_task(task.get_loop())
         self._created[task] = None
         task.add_done_callback(self._created.pop)
-        task.add_done_callback(partial(self._report, call, creator, 0))
+        task.add_done_callback(partial(self._task_ended, call, creator))
 
     def cancel(self, limit: float) -> "Deferred[None]":
         """Cancel the tasks that the plugin has created; fires when they have ended, or in time."""
@@ -106,18 +81,76 @@ class PluginTasks:
         waiting = asyncio.wait(tasks, timeout=min(limit, CLEANUP_TIME))
         return self.start(waiting, HookCall("stop")).addCallback(lambda _: None)
 
-    def _report(
-        self, call: HookCall, creator: "asyncio.Task[Any] | None", looks: int, task: Any
+    def _task_ended(self, call: HookCall, creator: "AnyTask | None", task: AnyTask) -> None:
+        if _has_unclaimed_error(task):
+            # Not at once: whoever is awaiting the task gets the error first.
+            self._loop.call_later(0, self._report_unclaimed, call, creator, task, 0.0)
+
+    def _report_unclaimed(
+        self, call: HookCall, creator: "AnyTask | None", task: Any, waited: float
     ) -> None:
-        """Asyncio reports an error when the task is freed: never, if the plugin keeps the task."""
-        if not getattr(task, "_log_traceback", False):  # no error, or it has been retrieved
+        """Report a task's error, now `waited` seconds old, unless its creator may yet await it.
+
+        asyncio itself reports an error when the task is freed: never, if the plugin keeps the task.
+        """
+        if not _has_unclaimed_error(task):
             return
-        may_await = creator is not None and not creator.done()
-        if not looks or (may_await and looks <= UNCLAIMED_TIME):
-            self._loop.call_later(min(looks, 1), self._report, call, creator, looks + 1, task)
+        if creator is not None and not creator.done() and waited < UNCLAIMED_TIME:
+            look_again = partial(self._report_unclaimed, call, creator, task)
+            self._loop.call_later(LOOK_INTERVAL, look_again, waited + LOOK_INTERVAL)
         else:
             name = getattr(task.get_coro(), "__name__", "")
             self._failed(HookCall(f"task {name}()", about=f" of {call}"), task.exception())
 
 
-_RESUMED = object()
+class _StartedTask:
+    """Runs a coroutine as a task, and gives its outcome to the Deferred `result`.
+
+    Cancelling `result` only cancels what the coroutine is awaiting. The coroutine may catch that,
+    clean up and even return a value, so `result` still waits for its real outcome.
+    """
+
+    def __init__(self, awaitable: Awaitable[Any], loop: GuestLoop, context: Context) -> None:
+        self._loop = loop
+        self._has_ended = False
+        self._receiver = self._new_receiver()
+        """The Deferred that gets the outcome. Each cancellation uses one up and makes another."""
+        self.result = self._receiver
+        self._steps = Steps(self._run(awaitable), loop)
+        self._task = loop.at_once(partial(StockTask, self._steps, loop=loop, context=context))
+
+    async def _run(self, awaitable: Awaitable[Any]) -> None:
+        outcome: object
+        try:
+            outcome = await awaitable
+        except GeneratorExit:
+            raise
+        except asyncio.CancelledError:
+            outcome = Failure(CancelledError())
+        except BaseException:  # noqa: BLE001 - passed on
+            outcome = Failure()
+        self._loop.after_step(partial(self._deliver, outcome))
+
+    def _deliver(self, outcome: object) -> None:
+        self._has_ended = True
+        self._receiver.callback(outcome)
+
+    def _new_receiver(self) -> "Deferred[Any]":
+        return Deferred[Any]().addErrback(self._pass_on_cancellation)
+
+    def _pass_on_cancellation(self, failure: Failure) -> "Failure | Deferred[Any]":
+        """Cancel what the coroutine awaits, and have the cancelled receiver wait for a new one."""
+        if self._has_ended:  # the failure is the coroutine's own, and no cancellation
+            return failure
+        self._receiver = receiver = self._new_receiver()
+        wait = self._steps.wait
+        if wait is not None and not wait.done():
+            wait.deferred.cancel()
+        else:
+            self._loop.at_once(self._task.cancel)
+        return receiver
+
+
+def _has_unclaimed_error(task: AnyTask) -> bool:
+    """Whether a task has ended with an error that nobody has retrieved."""
+    return getattr(task, "_log_traceback", False)
