@@ -27,7 +27,7 @@ Each name is replaced through `patches.replace`, which keeps the original. Nothi
 
 | what | why | when | module |
 |---|---|---|---|
-| `signal.SIGALRM` | interrupts code that blocks | A | watchdog |
+| `signal.SIGALRM` | interrupts code that blocks | A | signal_timer |
 | `signal.SIGCONT`, `gc.callbacks` | a stop or a collection is no stall | A | off_cpu |
 | each thread's `_invoke_excepthook` | its traceback may have secrets | B | origins |
 | a logger named `~serfd` | `dictConfig` would disable serfd's loggers | B | ordinary_logging |
@@ -67,6 +67,6 @@ defers `asyncio.sslproto.SSLAgainErrors`. The daemon and a plugin's own process 
 | origins | a thread's `_invoke_excepthook` |
 | plugin_log | a Deferred's `_debugInfo` and `_callbacks` |
 | ordinary_logging | none, but `logging.config` must disable loggers in the order of their names |
-| watchdog | `_signal.getsignal` |
+| signal_timer | `_signal.getsignal` |
 | several | `sys._getframe` and `sys._current_frames` |
 """

@@ -6,6 +6,7 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Iterator
+from importlib import import_module
 
 import pytest
 
@@ -15,6 +16,7 @@ from serfd.errors import UnavailableError
 from serfd.host.hook_calls import HookCall
 from serfd.host.host import PluginHost
 from serfd.host.interpreter.attribution import Authors
+from serfd.host.interpreter.interruption import NESTED_LOOPS, PREPARED_MODULES
 from serfd.host.interpreter.off_cpu import OffCpu, Reading
 from serfd.host.interpreter.watchdog import Watchdog
 from serfd.host.loader import load
@@ -172,6 +174,12 @@ def test_a_hook_that_blocks_is_interrupted_but_not_in_serfd(
     clock.advance(300)
     assert (found.is_stalling, stats(host, "a").is_stalling) == (True, False)
     assert "own_process" in found.last_error
+
+
+@pytest.mark.parametrize("name", [*sorted(PREPARED_MODULES), NESTED_LOOPS])
+def test_each_caller_of_plugins_still_has_the_name_by_which_it_is_found_on_the_stack(name):
+    module = import_module(name)
+    assert name in {getattr(each, "__module__", None) for each in vars(module).values()}
 
 
 while_loading = pytest.mark.parametrize(
