@@ -14,7 +14,7 @@ from serfd.config.durations import Seconds
 from serfd.hooks import FileSettings, RenderError
 from serfd.logs.formats import details_of
 from serfd.storage.disk_deadline import HANGS, WRITE_TIME_MAX
-from serfd.toolkit.generated_file import RENDER_TIME_MAX, RETRY, _beside
+from serfd.toolkit.generated_file import RENDER_TIME_MAX, RETRY
 from tests.disk import recorded
 from tests.toolkit.generated_files import Generated, exited, names
 
@@ -618,7 +618,7 @@ def test_after_a_crash_at_any_step_the_file_is_whole_and_after_a_kill_it_is_relo
 
 def test_a_temporary_file_left_by_a_killed_serfd_is_removed(generated):
     one = generated()
-    left = Path(_beside(str(one.target), "web", "tmp"))
+    left = one.target.with_name(".file.conf.serfd-web.tmp")
     left.write_text("half")
     one.start()
     assert (one.content, one.others) == ("n1\n", set())

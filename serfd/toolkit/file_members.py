@@ -1,0 +1,195 @@
+"""`FileMembers`: decides which members a generated file lists, or that the file is left alone.
+
+Usually the file lists the members that its settings select. But an empty or incomplete list would
+take servers that work away from the program that reads the file. So if no member is selected, or
+this node does not trust its member list, `judge` may refuse the selection. The file then keeps its
+old list, and the log and `serfctl status` say why. It is still written in two cases:
+
+- Members in the old list have died, and `KeptList` knows a replacement.
+- Another program has changed or deleted the file, which gets the old list back.
+"""
+
+import logging
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from serfd.agent.view.may_act import is_usual_distrust
+from serfd.agent.view.selection import Selection
+from serfd.events import Member, Trust
+from serfd.host.api.plugin_agent import PluginAgent
+from serfd.problems import NodeProblem, ProblemSlot
+from serfd.toolkit.file_on_disk import FileOnDisk
+from serfd.toolkit.file_settings_view import SettingsView
+from serfd.toolkit.file_verdict import FileFacts, FileVerdict, judge
+from serfd.toolkit.kept_list import KeptList
+from serfd.toolkit.remembered import Remembered
+from serfd.toolkit.runs import Runs, watch_served
+
+
+def selection_of(settings: SettingsView) -> Selection:
+    """Return what a file's settings ask of a member, apart from `service`. Raises ValueError."""
+    return Selection(statuses=settings.statuses, tags=settings.tags, exclude=settings.exclude)
+
+
+class Selected(NamedTuple):
+    """The members that a file's settings select at one moment, and how reliable that list is."""
+
+    members: Sequence[Member]
+    trust: Trust
+    is_complete: bool
+    """Whether the members come from a trusted list: the current one, or the last."""
+
+
+class FileMembers:
+    """Follows the members of one generated file, and tells each run whom to write."""
+
+    def __init__(
+        self,
+        agent: PluginAgent,
+        settings: Callable[[], SettingsView],
+        runs: Runs,
+        disk: FileOnDisk,
+        changed: Callable[[], None],
+    ) -> None:
+        """Begin to follow the members.
+
+        Args:
+            agent: the plugin's agent.
+            settings: returns the current settings, which a reload may replace during any `await`.
+            runs: the file's runs, which are told when the selected members may have changed.
+            disk: the file as it is.
+            changed: asks for a run, although the selected members are the same.
+        """
+        self._agent = agent
+        self._settings = settings
+        self._runs = runs
+        self._disk = disk
+        self._changed = changed
+        self._problem = ProblemSlot(agent.report_problem)
+        self._objection = ""
+        """Why the selected members may be wrong for the file, as last logged; else empty."""
+        self._is_outdated = False
+        """Whether the latest run has refused the selection, so that the file has an older list."""
+        self._open_lists()
+
+    @property
+    def version(self) -> object:
+        """A value that differs whenever the selected members may differ."""
+        return self._watch.version, None if self._remembered is None else self._remembered.by_name
+
+    def selected(self) -> Selected:
+        """Return the members that the settings select now."""
+        members = self._watch.members
+        if self._remembered is not None:
+            members = tuple(self._remembered.added_to(members, selection_of(self._settings())))
+        return Selected(members, self._agent.trust, self._watch.is_complete)
+
+    async def to_write(
+        self, selected: Selected, *, has_content: bool, template: str
+    ) -> Sequence[Member] | None:
+        """Return the selected members or those that stand in for them; None to leave the file.
+
+        `has_content` says whether the file exists and is not empty. `template` is the path of its
+        template, or empty.
+        """
+        facts = FileFacts(
+            selected.trust,
+            has_members=bool(selected.members),
+            is_complete=selected.is_complete,
+            has_content=has_content,
+            allow_empty=self._settings().allow_empty,
+        )
+        verdict = judge(facts)
+        if verdict.is_problem and template and not self._disk.was_rendered:
+            # A placeholder that was cut from the template has no list that could be outdated.
+            is_bare = await self._disk.has_only_lines_of(template)
+            verdict = verdict._replace(is_problem=not is_bare)
+        self._report(verdict, facts.trust)
+        self._is_outdated = verdict.is_refused and has_content
+        if verdict.is_refused:
+            members = await self._stand_ins(facts)
+        else:
+            self._kept.close()
+            members = selected.members
+        if members is not None:
+            self._kept.members = members if selected.is_complete else None
+        return members
+
+    def old_list(self) -> tuple[str, set[str] | None]:
+        """Return why the file keeps an old list, and the names in it, or None if they are unknown.
+
+        The reason is empty if the file follows the selected members.
+        """
+        if not self._is_outdated:
+            return "", None
+        kept = self._kept.members
+        return self._objection, None if kept is None else {each.name for each in kept}
+
+    def settings_changed(self, old: SettingsView) -> None:
+        """Begin afresh if the current settings may select other members than the `old` ones."""
+        both = old, self._settings()
+        if len({(selection_of(it), it.service, it.allow_empty) for it in both}) > 1:
+            self._close_lists()
+            self._open_lists()
+
+    def close(self) -> None:
+        """Stop following the members, and end the problem of an outdated list."""
+        self._close_lists()
+        self._problem.set(None)
+
+    def _open_lists(self) -> None:
+        agent, settings, follow = self._agent, self._settings(), self._runs.follow
+        service, needs_trust = settings.service, not settings.allow_empty
+        self._watch = watch_served(
+            agent, selection_of(settings), follow, service=service, trusted=needs_trust
+        )
+        # A member that has failed has no healthy instance, so `service` never selects it.
+        has_failed = "failed" in settings.statuses and not service
+        self._remembered = Remembered(agent, follow) if has_failed else None
+        """The failed members that the member list lacks since a restart, if the file lists such."""
+        self._kept = KeptList(
+            agent, self._follow_kept, tags=settings.tags, exclude=settings.exclude, service=service
+        )
+        """The members that were last written to the file from a complete member list."""
+
+    def _close_lists(self) -> None:
+        self._watch.close()
+        self._kept.close()
+        if self._remembered is not None:
+            self._remembered.close()
+
+    def _follow_kept(self) -> None:
+        if self._runs.is_following and self._kept.replacement() is not None:
+            self._changed()
+
+    async def _stand_ins(self, facts: FileFacts) -> Sequence[Member] | None:
+        """Return the members to write in place of a refused selection; None to leave the file."""
+        if facts.has_content and (replacement := self._replacement(facts.trust)) is not None:
+            return replacement
+        if self._kept.members is not None and await self._disk.is_damaged():
+            return self._kept.members
+        return None
+
+    def _replacement(self, trust: Trust) -> Sequence[Member] | None:
+        """Return the members to write if none is selected but the file still names dead ones.
+
+        Returns None if the file is to stay as it is.
+        """
+        is_about_the_living = "alive" in self._settings().statuses
+        if trust and is_about_the_living and not self._runs.is_stopping:
+            return self._kept.replacement()
+        self._kept.close()
+        return None
+
+    def _report(self, verdict: FileVerdict, trust: Trust) -> None:
+        """Log a new objection to the members, and list it as a problem if it is one."""
+        target, objection = self._settings().target, verdict.objection
+        if objection not in ("", self._objection):
+            is_usual = is_usual_distrust(trust)
+            level = logging.INFO if is_usual else logging.WARNING
+            hint = "" if is_usual else " (allow_empty = true would write it)"
+            self._agent.logger.log(level, "%s: %s, leaving it unchanged%s", target, objection, hint)
+        self._objection = objection
+        cause = f"{target} keeps an outdated list: {objection}"
+        remedy = "bring a member back; allow_empty = true would write the file all the same"
+        self._problem.set(NodeProblem("file", cause, remedy) if verdict.is_problem else None)
