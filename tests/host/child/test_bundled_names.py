@@ -4,12 +4,14 @@ import json
 
 import pytest
 
+from serfd.hooks._bundled import expect_service, expected_instances, may_act, situation_of
+from tests.child_programs import imports_of
 from tests.system.processes import until
 
-PLUGIN = """
+PLUGIN = f"""
 import json
 from serfd.hooks import hookimpl
-from serfd.hooks._bundled import may_act, situation_of
+{imports_of(may_act.may_take_turns, situation_of)}
 
 class Plugin:
     def __init__(self, agent):
@@ -18,7 +20,7 @@ class Plugin:
     @hookimpl
     def start(self):
         found = situation_of(self.agent)
-        answers = [found.trust.value, found.is_survivor, may_act.may_take_turns(found)]
+        answers = [found.trust.value, found.is_survivor, may_take_turns(found)]
         (self.agent.state_dir / "found.json").write_text(json.dumps(answers))
 """
 
@@ -36,9 +38,9 @@ def test_a_plugin_in_its_own_process_learns_the_situation(agents, tmp_path):
     assert json.loads((tmp_path / "state/probe/found.json").read_text()) == ["trusted", False, True]
 
 
-EXPECTING = """
+EXPECTING = f"""
 from serfd.hooks import hookimpl
-from serfd.hooks._bundled import expect_service, expected_instances
+{imports_of(expect_service, expected_instances)}
 
 class Plugin:
     def __init__(self, agent):
