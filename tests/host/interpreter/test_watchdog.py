@@ -36,7 +36,9 @@ def _restored_signal() -> Iterator[None]:
 def spin_until(is_done: Callable[[], object]) -> None:
     deadline = time.monotonic() + 30
     while not is_done() and time.monotonic() < deadline:
-        pass
+        # A thread that has only just begun, such as that of pytest's time limit, can get the
+        # signal. Python 3.11 then runs the handler only once this thread has released the GIL.
+        time.sleep(0)
 
 
 def test_a_step_that_takes_too_long_is_reported_with_its_place() -> None:
