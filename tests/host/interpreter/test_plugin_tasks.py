@@ -102,6 +102,21 @@ def test_an_error_of_a_task_counts_unless_it_is_awaited(run):
     assert cluster.stats().last_error == "task fail() of user_event('go'): ValueError: kept"
 
 
+@pytest.mark.parametrize(("awaited_after", "errors"), [(29.5, 0), (30.5, 1)])
+def test_the_creator_of_a_task_has_30_seconds_to_await_its_error(run, awaited_after, errors):
+    cluster, _ = run(f"""
+        async def fail(): raise ValueError
+        async def creator():
+            task = asyncio.create_task(fail())
+            await asyncio.sleep({awaited_after})
+            await asyncio.gather(task, return_exceptions=True)
+        seen.append(asyncio.create_task(creator()))
+    """)
+    with cluster.errors_allowed():
+        cluster.run(40)
+    assert cluster.stats().errors == errors
+
+
 def test_a_plain_hook_can_still_run_a_loop_of_its_own(run):
     cluster, seen = run(
         "seen.append(asyncio.run(asyncio.sleep(0, 7))); asyncio.get_running_loop()", "def"
