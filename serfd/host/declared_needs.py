@@ -25,7 +25,7 @@ def declared_needs(config: Config) -> Reasons:
         for plugin in prepare_all(config):
             name = plugin.found.name
             ask = partial(_ask, plugin, Needs(f"[plugins.{name}]", reasons))
-            run_plugin_code(ask, f"plugin {name!r}: {NEEDED_PERMISSIONS} failed", None)
+            run_plugin_code(ask, f"plugin {name!r}: {NEEDED_PERMISSIONS} failed", plugin.found)
     return reasons
 
 
