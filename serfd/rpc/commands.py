@@ -297,7 +297,12 @@ def plugins(session: Session) -> Body:
     for each in found:
         if not each["Hooks"]:
             del each["Hooks"]
-    return {"Plugins": found}
+    return {"Plugins": found, **_ignored_files(session)}
+
+
+def _ignored_files(session: Session) -> dict[str, list[str]]:
+    notes = session.agent.ignored_files
+    return {"IgnoredFiles": list(notes)} if notes else {}
 
 
 def problems(session: Session) -> Body:
@@ -310,6 +315,7 @@ def problems(session: Session) -> Body:
         "Maintenance": maintenance,
         "Withdrawals": msgspec.to_builtins(agent.registry.withdrawals()),
         **({"Kept": kept} if kept else {}),
+        **({"LostEvents": list(lost)} if (lost := agent.lost_events()) else {}),
         **({"Expected": dict(expected)} if (expected := agent.outages.expected) else {}),
     }
 
@@ -335,6 +341,7 @@ async def reload(session: Session) -> Body:
         "NeedsRestart": outcome.needs_restart,
         "Failing": outcome.refused | failing,
         "Plugins": msgspec.to_builtins(outcome.plugins),
+        **_ignored_files(session),
     }
 
 
