@@ -236,7 +236,7 @@ def test_the_settings_in_the_docs_accept_and_reject_the_documented_values(plugin
     assert loaded.settings.interval == 60
     for table, error in (
         ({"interval": "0s"}, "plugin 'a': interval must be longer than 0"),
-        ({"retries": 11}, "plugin 'a': key 'retries' in [plugins.a]: expected `int` <= 10"),
+        ({"retries": 11}, "plugin 'a': key 'retries' in [plugins.a] must be at most 10, not 11"),
     ):
         with pytest.raises(ConfigError) as caught:
             plugins.load(a=table)

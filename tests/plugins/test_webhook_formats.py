@@ -175,7 +175,7 @@ def test_the_tables_of_the_pages_are_valid():
     ("settings", "error"),
     [
         ({"format": "irc"}, "format"),
-        ({"url": ["https://example.org/sesame"]}, "a value that is not shown"),
+        ({"url": ["https://example.org/sesame"]}, "must be a string, not a list"),
         ({"body": '{"sesame":\n $name}'}, "line 2, column 2. Variables belong inside strings"),
         ({"body": '["sesame", NaN]'}, "body is not JSON: it has NaN"),
         ({"body": '["sesame $nmae"]'}, "unknown variable $nmae, expected id, time"),

@@ -160,10 +160,10 @@ def test_a_similar_option_is_suggested():
 @pytest.mark.parametrize(
     ("plugin", "reason"),
     [
-        (None, "plugin 'mine', switched on by [plugins.mine], was not found"),
+        (None, "no plugin 'mine' for [plugins.mine]"),
         ("import nothing_of_this_name", "ModuleNotFoundError: No module named 'nothing_of_this"),
         ("def", "plugin 'mine' cannot be imported"),
-        ("x = 1", "found neither functions marked with @hookimpl nor a class named Plugin"),
+        ("x = 1", "no hooks found; mark them with @hookimpl"),
         ("class Plugin:\n    def __init__(self, agent): 1 / 0", "ZeroDivisionError: division"),
     ],
 )

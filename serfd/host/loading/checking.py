@@ -13,13 +13,12 @@ from msgspec import Struct
 
 from serfd.config import msgspec_errors, unknown_keys
 from serfd.config.durations import Seconds, parse_duration
-from serfd.config.redaction import redacted, without_secrets
+from serfd.config.redaction import SECRET_NAME, redacted, without_secrets
 from serfd.config.settings import ABOVE_TABLES, Config
 from serfd.errors import ConfigError
 from serfd.host.api.specs import HOOKS, PROJECT
 from serfd.host.loading.mistakes import IMPORT_HOOKIMPL, own_line
 from serfd.host.loading.options import RESERVED, PluginOptions, duration
-from serfd.host.loading.secret_names import SECRET_NAME
 from serfd.text import nearest
 
 Definition: TypeAlias = type | ModuleType
@@ -209,9 +208,7 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
     if kind is None:
         if table:
             key = next(iter(table))
-            # A loose resemblance, as of `url` to `durable`, is no misspelling.
-            is_serfds = key in Config.__struct_fields__ or nearest(key, options, cutoff=0.7)
-            advice = _beside_hint(definition) or (_key_hint(key, options) if is_serfds else "")
+            advice = _beside_hint(definition) or _key_hint(key, options)
             raise UnknownKeys(
                 f"plugin {name!r}: {key!r} is set in {section}, but the plugin has no Settings "
                 f"class{advice or _settings_hint(definition, key, table[key])}",
@@ -229,10 +226,12 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
                 f"plugin {name!r}: a setting cannot be named {key!r}, serfd uses that key itself"
             )
     if unknown := [key for key in table if key not in known]:
-        allowed = (*known, *options)
+        hints = {key: _key_hint(key, (*known, *options)) for key in unknown}
         error = unknown_keys.all_of(
-            unknown, lambda key: f"unknown key {key!r} in {section}{_key_hint(key, allowed)}"
+            unknown, lambda key: f"unknown key {key!r} in {section}{hints[key]}"
         )
+        if known and not any(hints.values()):
+            error += f"; its keys are {', '.join(known)}"
         raise UnknownKeys(f"plugin {name!r}: {error}", *filter(table.get, unknown))
     try:
         _check_defaults(kind)
@@ -276,7 +275,9 @@ def _explain(invalid: msgspec_errors.Invalid, section: str) -> str:
     key, found = invalid.place, invalid.found
     where = f"key {key!r} in {section}" if key else section
     if invalid.unknown_key:
-        return f"unknown key {invalid.unknown_key!r} in {where}{_key_hint(invalid.unknown_key, ())}"
+        advice = _key_hint(invalid.unknown_key, invalid.known_keys)
+        table = f"{section[:-1]}.{key}]" if key and "[" not in key else where
+        return f"unknown key {invalid.unknown_key!r} in {table}{advice}"
     # The path of a webhook's URL is a secret too.
     is_secret = bool(SECRET_NAME.search(f"{key} {found!r}")) or "://" in repr(found)
     is_own_check = not (key or invalid.missing_key)  # the plugin's `__post_init__`

@@ -23,7 +23,10 @@ def test_settings_are_typed_and_have_defaults(plugins):
             {"ulr": "x"},
             "plugin 'webhook': unknown key 'ulr' in [plugins.webhook]; did you mean 'url'?",
         ),
-        ({"url": "x", "zzz": 1}, "plugin 'webhook': unknown key 'zzz' in [plugins.webhook]"),
+        (
+            {"url": "x", "zzz": 1},
+            "plugin 'webhook': unknown key 'zzz' in [plugins.webhook]; its keys are url, retries, every, api_token",
+        ),
         (
             {"url": "x", "durabel": True},
             "plugin 'webhook': unknown key 'durabel' in [plugins.webhook]; did you mean 'durable'?",
@@ -83,7 +86,8 @@ def test_errors_in_settings_name_the_plugin_the_key_what_was_found_and_expected(
     [
         ({"inner": {"lst": [1, "x"]}}, "key 'inner.lst[1]' in [plugins.a] must be an integer, "
          "not the string 'x'"),
-        ({"inner": {"zzz": 1}}, "unknown key 'zzz' in key 'inner' in [plugins.a]"),
+        ({"inner": {"zzz": 1}}, "unknown key 'zzz' in [plugins.a.inner]"),
+        ({"inner": {"lsst": 1}}, "in [plugins.a.inner]; did you mean 'lst'?"),
         ({"free": {"w": 1, "x": "y"}}, "key 'free.x' in [plugins.a] must be an integer, "
          "not the string 'y'"),
         ({"inner": {"lst": [-1]}}, "must not be negative"),
