@@ -1,6 +1,8 @@
 """Plugins in real daemons: their events in a cluster, and across a kill, a reload and a failure."""
 
 import json
+import os
+import pty
 import signal
 import subprocess
 from pathlib import Path
@@ -216,3 +218,37 @@ def test_a_stop_that_takes_too_long_sees_its_cancellation(agents, tmp_path):
     agent.wait_for_log("endless: started")
     agent.signal(signal.SIGUSR2)
     agent.wait_for_log("endless: cancelled")
+
+
+def notes_at_a_terminal(agent: AgentProcess, command: str) -> list[str]:
+    """Run a command of serfctl that must succeed; return the notes that a person sees."""
+    screen, terminal = pty.openpty()
+    argv = [SERFCTL, command, f"-rpc-addr={agent.rpc_addr}"]
+    subprocess.run(argv, stdout=terminal, stderr=terminal, check=True)
+    os.write(terminal, b"END\n")
+    with open(screen) as lines, open(terminal):
+        return [line.strip() for line in iter(lines.readline, "END\n") if line.startswith("Note:")]
+
+
+def test_only_a_person_is_told_of_a_lost_event_and_of_a_file_that_never_runs(
+    agents: Agents, tmp_path: Path
+) -> None:
+    diary, dropped = Diary(tmp_path), tmp_path / "dropped"
+    dropped.mkdir(mode=0o755)
+    (dropped / "join.sh").write_text("#!/bin/sh\n")
+    agent = agents.start("serfd", "n1", config=diary.config | {"drop_in_dir": str(dropped)})
+    assert notes_at_a_terminal(agent, "status") == []
+    send_events(agent, "fail")
+    until("the event is lost", lambda: plugins(agent)["diary"]["lost"] == 1)
+    [note] = notes_at_a_terminal(agent, "status")
+    assert note.startswith("Note: plugin diary lost an event at 20")
+    line = DIARY[: DIARY.index("raise ValueError")].count("\n") + 1
+    assert note.endswith(f"diary.py:{line}: user_event('fail'): ValueError: no such luck")
+    for command in "plugins", "reload":
+        [note] = notes_at_a_terminal(agent, command)
+        assert note.startswith(f"Note: serfd does not run {dropped}/join.sh; ")
+    for command in "status", "plugins", "reload":
+        argv = [SERFCTL, command, f"-rpc-addr={agent.rpc_addr}"]
+        assert subprocess.run(argv, check=True, capture_output=True).stderr == b""
+    agent.wait_for_log("Reload complete")
+    assert agent.log.count("[INFO] agent: serfd does not run") == 1
