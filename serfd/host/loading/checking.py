@@ -3,7 +3,7 @@
 import inspect
 import re
 import sys
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from types import ModuleType
 from typing import Any, TypeAlias, get_args
@@ -19,7 +19,6 @@ from serfd.errors import ConfigError
 from serfd.host.api.specs import HOOKS, PROJECT
 from serfd.host.loading.mistakes import IMPORT_HOOKIMPL, own_line
 from serfd.host.loading.options import RESERVED, PluginOptions, duration
-from serfd.text import nearest
 
 Definition: TypeAlias = type | ModuleType
 """What defines a plugin: its class, or a module with its hooks."""
@@ -103,7 +102,8 @@ def check_hooks(name: str, definition: Definition) -> None:
         if hook not in HOOKS:
             if options["optionalhook"]:
                 continue
-            advice = hint(hook_like(hook) or hook, HOOKS) or f"; the hooks are {', '.join(HOOKS)}"
+            near = unknown_keys.hint(hook_like(hook) or hook, HOOKS)
+            advice = near or f"; the hooks are {', '.join(HOOKS)}"
             raise ConfigError(f"{place}: there is no hook {hook!r}{advice}")
         if hook in implemented:
             raise ConfigError(
@@ -165,7 +165,7 @@ def _check_argument(
         advice = "; serfd passes arguments by name"
     else:
         meant = "settings" if parameter.name in _FOR_SETTINGS else parameter.name
-        advice = hint(meant, passed) or f"; serfd passes {', '.join(passed)}"
+        advice = unknown_keys.hint(meant, passed) or f"; serfd passes {', '.join(passed)}"
     raise ConfigError(f"{place}: {hook} has no argument '{parameter}'{advice}")
 
 
@@ -227,6 +227,8 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
             )
     if unknown := [key for key in table if key not in known]:
         hints = {key: _key_hint(key, (*known, *options)) for key in unknown}
+        for key in hints.keys() & vars(kind).keys():
+            hints[key] = f"; give it a type in {where}, as in `{key}: str`"
         error = unknown_keys.all_of(
             unknown, lambda key: f"unknown key {key!r} in {section}{hints[key]}"
         )
@@ -286,12 +288,6 @@ def _explain(invalid: msgspec_errors.Invalid, section: str) -> str:
 
 
 # Errors
-
-
-def hint(found: str, known: Iterable[str]) -> str:
-    """Return `; did you mean 'url'?` if a known name is similar to what was found."""
-    near = nearest(found, known, cutoff=0.5)
-    return f"; did you mean {near!r}?" if near else ""
 
 
 def _settings_hint(definition: Definition, key: str = "url", value: object = "") -> str:

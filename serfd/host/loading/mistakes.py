@@ -35,6 +35,7 @@ _GUESSES = {
         "give the hook the argument `settings`, and the plugin a `class Settings(Struct)`"
     ),
     (PluginAgent, "(set|add)_tags?"): "use agent.update_tags",
+    (PluginAgent, "data_dir|dir|directory"): "use agent.state_dir",
     (PluginAgent | Member, "hostname|node|node_name"): "did you mean 'name'?",
     (Member, "host"): "a member has a name and an ip",
 }

@@ -25,7 +25,8 @@ def test_settings_are_typed_and_have_defaults(plugins):
         ),
         (
             {"url": "x", "zzz": 1},
-            "plugin 'webhook': unknown key 'zzz' in [plugins.webhook]; its keys are url, retries, every, api_token",
+            "plugin 'webhook': unknown key 'zzz' in [plugins.webhook]; "
+            "its keys are url, retries, every, api_token",
         ),
         (
             {"url": "x", "durabel": True},
@@ -178,6 +179,8 @@ def test_an_error_raised_by_settings_is_reported_with_the_plugins_name(plugins, 
     [
         ("@hookimpl\ndef member_jion(self): ...",
          "there is no hook 'member_jion'; did you mean 'member_join'?"),
+        ("@hookimpl\ndef member_added(self): ...", "no hook 'member_added'; the hooks are"),
+        ("@hookimpl\ndef start(self, event): ...", "'event'; serfd passes agent, settings"),
         ("@hookimpl\ndef on_leave(self): ...", "did you mean 'member_leave'?"),
         ("@hookimpl\ndef zzz(self): ...", f"no hook 'zzz'; the hooks are {', '.join(HOOKS)}"),
         ("@hookimpl(specname='member_fail')\ndef zzz(self): ...",

@@ -44,3 +44,13 @@ def test_a_class_with_another_marker_loads_with_a_warning(plugins, caplog):
 def test_a_string_for_a_list_gets_an_example_without_secrets(plugins, key, example):
     plugins.write("a", f"class Plugin:\n  class Settings(Struct):\n    {key}: list[str]")
     assert plugins.error(a={key: "x"}).endswith(f". Write a list, as in {example}")
+
+
+def test_a_setting_without_a_type_is_told_to_have_one(plugins):
+    plugins.write("a", "class Plugin:\n  class Settings(Struct):\n    url = ''")
+    assert plugins.error(a={"url": "x"}).endswith("a type in Plugin.Settings, as in `url: str`")
+
+
+def test_an_init_that_takes_a_config_is_shown_the_class_to_write(plugins):
+    path = plugins.write("a", "class Plugin:\n  def __init__(self, agent, config): ...")
+    assert f"at {path}:6. Add `class Settings(Struct): url: str` to" in plugins.error("a")

@@ -15,6 +15,7 @@ DEEP = "import json; json.loads('{')"
         ("agent.log.info('x')", "; use agent.logger"),
         ("agent.config['url']", "`settings`, and the plugin a `class Settings(Struct)`"),
         ("agent.set_tags({})", "; use agent.update_tags"),
+        ("agent.data_dir", "; use agent.state_dir"),
         ("agent.membres()", "; did you mean 'members'?"),
         ("list(agent.members)", "; call the method, with ()"),
         ("members.name", "so write `for member in members:`"),
