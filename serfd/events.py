@@ -71,6 +71,8 @@ SERVICES_TAG = "svc~"
 """The tag by which a member announces its services."""
 STICKY = "own-"
 """The holder of a sticky resource has a tag whose name is this prefix and the resource's name."""
+UNFIT = "unfit-"
+"""A member that cannot serve a resource now has a tag of this and the key."""
 Unattended: TypeAlias = Literal["", "expected", "overdue"]
 """The values of `Member.unattended`."""
 

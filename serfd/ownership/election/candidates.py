@@ -4,12 +4,12 @@ import math
 from collections.abc import Callable, Collection
 from heapq import nlargest
 
-from serfd.events import STICKY, Event, Member, MemberEvent, MemberEventKind, Status
+from serfd.events import STICKY, UNFIT, Event, Member, MemberEvent, MemberEventKind, Status
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.ownership.election.newcomers import Newcomers
 from serfd.ownership.election.rendezvous import Rank, rank
 from serfd.ownership.election.rules import ElectionRules
-from serfd.ownership.election.voter_index import UNFIT, VoterIndex
+from serfd.ownership.election.voter_index import VoterIndex
 from serfd.ownership.protocol.values import View
 
 VOTERS = 5
@@ -100,6 +100,12 @@ class Candidates:
         able = able - self._index.with_tag(UNFIT + key_text(key)) or able
         able = self._sticking(key_text(key), able) or able
         return max(able, key=rank(key, self._rules.prefer, self._index.hashes), default="")
+
+    def has_newcomer(self) -> bool:
+        """Whether another candidate has yet to settle, and so is not `electable` for now."""
+        self._index.catch_up()
+        newcomers = self._newcomers.refresh(self._agent.reactor.seconds()).keys()
+        return bool((newcomers & self._index.candidates) - {self._agent.name})
 
     def ownership_tags(self) -> dict[str, frozenset[str]]:
         """Return the tags that affect the election, by member."""

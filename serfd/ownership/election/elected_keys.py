@@ -5,10 +5,11 @@ from typing import NamedTuple
 
 from serfd.agent.resources.reports import HELD, RELEASED, Report
 from serfd.agent.resources.resources import Order
+from serfd.events import UNFIT
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.ownership.election.rendezvous import hash_of
 from serfd.ownership.election.rules import ElectionRules
-from serfd.ownership.election.voter_index import DRAINED, UNFIT
+from serfd.ownership.election.voter_index import DRAINED
 
 TAGS_SPARED = 64
 """Bytes of this node's tags that the tags `unfit-KEY` leave for other uses, where they can."""
@@ -27,10 +28,17 @@ class ElectedKeys:
     """Such a key cannot be moved. A drain gives it up by the tag `unfit-KEY`."""
 
     def __init__(
-        self, agent: PluginAgent, rules: ElectionRules, changed: Callable[[], None]
+        self,
+        agent: PluginAgent,
+        rules: ElectionRules,
+        changed: Callable[[], None],
+        has_newcomer: Callable[[], bool],
     ) -> None:
-        """`changed` is called when a drain has begun or ended."""
-        self._agent, self._changed = agent, changed
+        """`changed` is called when a drain has begun or ended.
+
+        `has_newcomer` returns whether another candidate has yet to settle. A drain waits for it.
+        """
+        self._agent, self._changed, self._has_newcomer = agent, changed, has_newcomer
         self._scope = hash_of(rules.scope).to_bytes(8)
         self._keys: dict[str, _Key] = {}
         self._is_drained = False
@@ -85,4 +93,5 @@ class ElectedKeys:
     def _why_kept(self, name: str, tags: Mapping[str, str]) -> str:
         if UNFIT + name not in tags:
             return f"its tags have no room for {UNFIT}{name}"
-        return "it has no other candidate" if UNFIT + name in self._agent.tags else ""
+        is_settled = UNFIT + name in self._agent.tags and not self._has_newcomer()
+        return "it has no other candidate" if is_settled else ""

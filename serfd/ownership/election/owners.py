@@ -16,7 +16,7 @@ from msgspec import Struct
 
 from serfd.agent.view.selection import Selection
 from serfd.arguments import checked, checks_arguments
-from serfd.events import STICKY, Member, Status
+from serfd.events import STICKY, UNFIT, Member, Status
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
 from serfd.ownership.election.candidates import Candidates, key_text
@@ -26,7 +26,6 @@ from serfd.ownership.election.inheritances import Inheritance, Inheritances
 from serfd.ownership.election.lease_view import Position, lease_view
 from serfd.ownership.election.resource_tags import ResourceTags
 from serfd.ownership.election.rules import HEALTH, ElectionRules, check_voters, common_terms
-from serfd.ownership.election.voter_index import UNFIT
 from serfd.ownership.leases.lease import Lease
 from serfd.ownership.protocol.values import ALLOWANCE, TERM
 
@@ -105,7 +104,9 @@ class Owners:
         self._keys: defaultdict[str, _KeyState] = defaultdict(_KeyState)
         self._has_unleased_keys = False
         """Whether the plugin has asked for the owner of a key that has no lease."""
-        self._elected = ElectedKeys(agent, rules, partial(self._plan, 0))
+        self._elected = ElectedKeys(
+            agent, rules, partial(self._plan, 0), lambda: self._candidates.has_newcomer()
+        )
         self._inheritances: Inheritances = agent.shared(Inheritances)
         self._tags = ResourceTags(agent, self._leases, self._elected, partial(self._plan, 0))
         self._is_stopped = self._has_acted_alone = False

@@ -4,10 +4,10 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 
 from serfd.errors import CommandError
-from serfd.events import STICKY
+from serfd.events import STICKY, UNFIT
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.ownership.election.elected_keys import TAGS_SPARED, ElectedKeys
-from serfd.ownership.election.voter_index import DRAINED, UNFIT
+from serfd.ownership.election.voter_index import DRAINED
 from serfd.ownership.leases.lease import Lease
 from serfd.problems import NodeProblem, ProblemSlot
 

@@ -3,13 +3,11 @@
 from collections.abc import Callable
 
 from serfd.agent.view.selection import Selection
-from serfd.events import STICKY, Member, Status, health_in
+from serfd.events import STICKY, UNFIT, Member, Status, health_in
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.ownership.election.rendezvous import hash_of
 from serfd.ownership.election.rules import HEALTH, ElectionRules
 
-UNFIT = "unfit-"
-"""A member that cannot serve a resource now has a tag of this and the key."""
 DRAINED = "drained"
 """The value of such a tag if the member is drained."""
 AILING = ("critical", "maint")

@@ -326,6 +326,24 @@ def test_a_key_without_a_lease_is_given_up_in_a_drain_but_cannot_be_moved(serf_c
     assert (mine, dict(cluster.member("n1").tags)) == ({"n1": True, "n2": False}, {})
 
 
+@pytest.mark.parametrize("stays", [True, False])
+def test_the_drain_of_a_key_without_a_lease_waits_for_a_newcomer(serf_cluster, stays):
+    cluster = serf_cluster(1)
+    owners = Owners(cluster.load(Bystander).agent, prefer=["n1"])
+    owners.on_change(lambda: owners.mine("x"))
+    cluster.run(15)
+    cluster.join("n2")
+    resources(cluster, "n1").set_drained(is_drained=True)
+    kept = []
+    resources(cluster, "n1").handed_over(30).addCallback(kept.append)
+    cluster.run(2)
+    assert kept == []
+    if not stays:
+        cluster.leave("n2")
+    cluster.run(10)
+    assert kept == [[] if stays else ["bystander x stays on n1: it has no other candidate"]]
+
+
 def test_status_says_that_all_candidates_are_drained(lamps):
     cluster = lamps(2)
     drain(cluster, "n2")
