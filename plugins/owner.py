@@ -9,13 +9,14 @@ which holds its lease (`serfd.hooks.OwnedResource`).
 """
 
 import json
-import math
 import re
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from functools import partial
 
 from serfd.hooks import (
     Agent,
+    Holder,
     HolderError,
     HttpAnswer,
     HttpRequest,
@@ -29,13 +30,12 @@ from serfd.hooks import (
     problem,
     readable,
 )
+from serfd.hooks._bundled import UnitState, UnitWatch
 
 THINGS_MAX = 64
 """Resources of one table."""
 ANSWER_MAX = 900
 """Bytes of the answer to a query; a node may send 1024, including its own name."""
-RESTART_GRACE = 30.0
-"""Seconds for which systemd may retry a unit's failed start before that is a problem."""
 
 _NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 _UNIT = re.compile(r"[\w:.\\@][\w:.\\@-]*\.(service|timer|target|socket|path|mount)", re.ASCII)
@@ -141,19 +141,18 @@ class Thing:
         self.settings = settings
         self._agent = agent
         self._name = name
-        self._pending: _PendingStart | None = None
         start_max = sum(settings.timeout for step in (settings.unit, settings.gained) if step)
         self.resource = OwnedResource(agent, name, settings, self._follow, start_max=start_max)
         self.owners = self.resource.owners
         self.holder = self.resource.holder(
             name, take=self._take, release=self._release, changed=self._changed
         )
-        self._tell_supervision = self.resource.supervise(
-            settings.check,
-            take=self._take,
-            failed_unit=self._failed_unit,
-            has_started=lambda: self._pending is None or self._pending.counts_as_started,
-        )
+        self._unit = _Unit(agent, self.holder, settings)
+        self._tell_supervision: Callable[[], None] | None = None
+        if settings.unit or settings.check:
+            self._tell_supervision = self.resource.watch(
+                settings.check, take=self._take, unit=self._unit
+            )
 
     async def settled(self) -> None:
         """Wait until no program is running for the resource."""
@@ -172,95 +171,87 @@ class Thing:
         self.holder.want(is_wanted=self.resource.is_wanted)
 
     async def _take(self) -> None:
-        try:
-            await self._systemctl("start")
-        except HolderError:
-            # A second attempt might run a backup again that has just ended.
-            if await self._unit_state() != "activating":
-                raise
-            # `gained` and the followers start all the same: the unit may need their address.
-            self._pending = self._pending or _PendingStart()
-            await self._review_start(self._pending)
-        else:
-            self._pending = None
+        # `gained` and the followers start even while systemd retries: it may need their address.
+        await self._unit.start()
         await self.holder.run(self.settings.gained)
 
     async def _release(self) -> None:
-        self._pending = None
+        self._unit.forget()
         # In reverse order; a command that fails must not keep the unit running.
         try:
             await self.holder.run(self.settings.lost)
         finally:
-            await self._systemctl("stop")
-
-    async def _systemctl(self, verb: str) -> None:
-        if unit := self.settings.unit:
-            await self.holder.run(("systemctl", "--no-ask-password", verb, unit))
-
-    async def _failed_unit(self) -> str:
-        unit = self.settings.unit
-        if self._pending is not None:
-            await self._review_start(self._pending)
-        if self._pending is not None and self._pending.keeps_failing:
-            return unit
-        return unit if unit and await self._unit_state() == "failed" else ""
-
-    async def _review_start(self, pending: "_PendingStart") -> None:
-        shown = await self._ask_systemd("show", "--property=ActiveState,SubState,Result,NRestarts")
-        properties = dict(re.findall(r"^(\w+)=(.*)", shown, re.MULTILINE))
-        if not pending.goes_on(self._agent.reactor.seconds(), properties):
-            self._pending = None
-
-    async def _unit_state(self) -> str:
-        return await self._ask_systemd("is-active")
-
-    async def _ask_systemd(self, *arguments: str) -> str:
-        """Return what `systemctl` prints about the unit; empty if it cannot be run."""
-        argv = ("systemctl", *arguments, self.settings.unit)
-        try:
-            result = await self._agent.run(argv, timeout=self.settings.timeout)
-        except OSError:
-            return ""
-        return result.stdout.decode(errors="replace").strip()
+            await self._unit.stop()
 
     def _changed(self) -> None:
         self._agent.metrics.gauge(f"held.{self._name}", float(self.holder.is_held is True))
-        if self.settings.unit or self.settings.check:
+        if self._tell_supervision is not None:
             self._tell_supervision()
 
 
-class _PendingStart:
-    """A unit that systemd was still starting when `systemctl start` failed or timed out.
+class _Unit:
+    """Runs `systemctl` for a resource's unit; does nothing if the resource has none."""
 
-    The start is either slow, or fails and is retried because of `Restart=`. A unit cannot start if
-    it still fails `RESTART_GRACE` seconds after its first failure. Time alone proves nothing: a
-    database may fail once for lack of its address, and then replay its log for ten minutes.
-    """
+    def __init__(self, agent: Agent, holder: Holder, settings: ThingSettings) -> None:
+        self._agent, self._holder, self._timeout = agent, holder, settings.timeout
+        self.name = settings.unit
+        self._watch = UnitWatch()
 
-    def __init__(self) -> None:
-        self.counts_as_started: bool | None = True
-        """True while the start is only slow, and None after a failure. False if `keeps_failing`,
-        except during an attempt that has lasted since the previous look: that one may succeed."""
-        self.keeps_failing = False
-        """Whether the unit has failed again `RESTART_GRACE` seconds or more after it first did."""
-        self._first_failed_at = math.inf
-        self._restarts = 0
+    @property
+    def state(self) -> UnitState:
+        """The unit's state at the last start or look."""
+        return self._watch.state
 
-    def goes_on(self, now: float, properties: Mapping[str, str]) -> bool:
-        """Judge the output of `systemctl show`; return False if the unit is up or has ended."""
-        state = properties.get("ActiveState")
-        is_pausing = "auto-restart" in properties.get("SubState", "")
-        has_ended = (is_pausing or state == "inactive") and properties.get("Result") == "success"
-        if has_ended or state in ("active", "reloading"):
-            return False
-        # The pause between two attempts lasts 0.1 s by default, so mostly only the count shows it.
-        restarts = int(properties.get("NRestarts") or self._restarts)
-        has_hit_start_limit = state == "failed" and not self.counts_as_started
-        if is_pausing or restarts > self._restarts or has_hit_start_limit:
-            self._first_failed_at = min(self._first_failed_at, now)
-            self.keeps_failing = now >= self._first_failed_at + RESTART_GRACE
-            self.counts_as_started = False if self.keeps_failing else None
-        elif self.keeps_failing and state == "activating":
-            self.counts_as_started = None
-        self._restarts = restarts
-        return True
+    async def start(self) -> None:
+        """Start the unit. Raises HolderError if that fails, unless systemd goes on trying."""
+        now = self._agent.reactor.seconds
+        began = now()
+        try:
+            await self._order("start")
+        except HolderError:
+            timed_out = now() - began >= self._timeout
+            shown = await self._show()
+            # If systemd goes on, a second attempt might run a backup again that has just ended.
+            if not self._watch.start_failed(now(), shown, timed_out=timed_out):
+                raise
+        else:
+            self._watch.start_succeeded()
+
+    async def look(self) -> Callable[[], Awaitable[None]] | None:
+        """Update `state`. If the unit needs another start, return the function that makes it."""
+        if self.name:
+            shown = await self._show()
+            self._watch.look(self._agent.reactor.seconds(), shown)
+        return self._start_again if self._watch.needs_start else None
+
+    def forget(self) -> None:
+        """Forget how the unit has behaved, because this node releases it."""
+        self._watch = UnitWatch()
+
+    async def stop(self) -> None:
+        """Stop the unit. Raises HolderError."""
+        await self._order("stop")
+
+    async def _start_again(self) -> None:
+        # The next look reports a failure. The holder would list the resource as `taking`.
+        with suppress(HolderError):
+            await self.start()
+
+    async def _order(self, verb: str) -> None:
+        if self.name:
+            await self._holder.run(("systemctl", "--no-ask-password", verb, self.name))
+
+    async def _show(self) -> Mapping[str, str]:
+        """Return the unit's properties; only `ActiveState` if `systemctl show` prints none."""
+        shown = await self._ask("show", f"--property={UnitWatch.PROPERTIES}")
+        properties = dict(re.findall(r"^(\w+)=(.*)", shown, re.MULTILINE))
+        return properties or {"ActiveState": await self._ask("is-active")}
+
+    async def _ask(self, *arguments: str) -> str:
+        """Return what `systemctl` prints about the unit; empty if it cannot be run."""
+        argv = ("systemctl", *arguments, self.name)
+        try:
+            result = await self._agent.run(argv, timeout=self._timeout)
+        except OSError:
+            return ""
+        return result.stdout.decode(errors="replace").strip()

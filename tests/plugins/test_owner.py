@@ -133,7 +133,7 @@ def test_a_unit_that_has_failed_is_a_warning_but_is_not_started_again(serf_clust
         state.write_text(f"{text}\n")
         cluster.run(11)
         assert [(it.cause, it.is_outage) for it in agent.problems()] == expected
-    assert systemctl.read_text().count("start") == 1
+    assert systemctl.read_text().count(" start ") == 1
 
 
 def test_the_state_is_shown_by_a_query_http_and_a_gauge(serf_cluster):

@@ -149,7 +149,11 @@ class AlertRules:
             found.append(self.of_resource(plugin, name, best, reports))
         for (kind, subject, is_outage), members in alike.items():
             # An expectation is about the cluster, so it is one notice whichever members have it.
-            if kind != UNMET:
+            if kind == "owner" and (first := _first_warning(subject, told)) and not is_outage:
+                # A resource moves, so its warning keeps its labels whichever member lists it.
+                labels = {key: it for key, it in first.labels.items() if key == "member"}
+                found.append(self._of_problem(list(members.values()), **labels))
+            elif kind != UNMET:
                 found += self._of_shared_problem(members, told)
             elif is_outage:
                 found.append(self._of_outage(vanished(subject), None))
@@ -302,6 +306,13 @@ def without_consequences(
         key: each._replace(is_due=False) if is_no_news(each.notice) else each
         for key, each in found.items()
     }
+
+
+def _first_warning(subject: str, told: Mapping[str, Alert]) -> Alert | None:
+    """Return the oldest warning about a resource whose end the receiver has not been told."""
+    wanted = "owner", readable(subject), False
+    warnings = (it for it in told.values() if (it.kind, it.subject, it.is_outage) == wanted)
+    return min(warnings, key=lambda each: each.began, default=None)
 
 
 def _checked(member: Member, problem: NodeProblem) -> list[str]:

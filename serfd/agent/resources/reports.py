@@ -5,6 +5,8 @@ from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta, Struct
 
+from serfd.problems import NodeProblem
+
 RELEASED: Final = "released"
 TAKING: Final = "taking"
 HELD: Final = "held"
@@ -14,6 +16,11 @@ UNHELD: Final = "unheld"
 DECIDING: Final = "deciding"
 HANDING_OVER: Final = "handing-over"
 DRAINED: Final = "drained"
+
+WORKS: Final = "works"
+FAILS: Final = "fails"
+UNTESTED: Final = "untested"
+
 
 _STATES = (HELD, TAKING, RELEASING)
 """Those of a member that may be running the resource, the one that says most first."""
@@ -58,6 +65,16 @@ class Report(Struct, frozen=True, array_like=True):
     """Whether all candidates are in maintenance, so that the resource need not run."""
     outage_at: float | None = None
     """If the member's start has failed: when that becomes an outage, on the member's own clock."""
+    condition: str = WORKS
+    """`fails` if the resource has failed on the member, and has worked on none since. Otherwise
+    `untested` until a holder that watches it has seen it work. Releases before 0.11.0 omit this."""
+    fault: NodeProblem | None = None
+    """What the member finds wrong with the resource that it holds. Other members do not get it."""
+
+    @property
+    def is_working(self) -> bool:
+        """Whether the member has started the resource, and has no doubt that it works."""
+        return self.state == HELD and self.condition == WORKS
 
 
 class Resource(Struct, frozen=True):

@@ -5,18 +5,22 @@ process, so the daemon never asks a lease and waits.
 """
 
 import math
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
+from serfd.agent.plugin_stats import PluginStats
 from serfd.agent.resources.downtime import Downtime
 from serfd.agent.resources.drain_rules import Obstacle, needed_vote, obstacles
+from serfd.agent.resources.failures import Failures
 from serfd.agent.resources.questions import Ask, ResourceQuestions, Survey
+from serfd.agent.resources.removals import Removals
 from serfd.agent.resources.reports import (
     DECIDING,
     DRAINED,
+    FAILS,
     HANDING_OVER,
     HELD,
     RELEASED,
@@ -53,14 +57,20 @@ IDLE_QUESTIONS_MAX = 100
 
 
 class Order(NamedTuple):
-    """What the operator wants of one lease."""
+    """What the operator wants of one lease, and what the daemon has learned for it."""
 
     is_drained: bool
     chosen_for: float = 0.0
     """For so many seconds, this node is to try and get the resource."""
+    has_recovered: bool = False
+    """Whether the resource's failure on this node is over, as when it works on another member."""
 
 
 class _Agent(Asker, Protocol):
+    plugins: Callable[[], Sequence[PluginStats]]
+
+    @property
+    def tags(self) -> Mapping[str, str]: ...
     @property
     def votes(self) -> Votes: ...
     def members(self) -> Sequence[Member]: ...
@@ -68,6 +78,9 @@ class _Agent(Asker, Protocol):
     def wall_clock(self) -> float: ...
     def problems(self) -> Sequence[NodeProblem]: ...
     def report_problem(self, problem: NodeProblem) -> Callable[[], None]: ...
+    def update_tags(
+        self, tags: Mapping[str, str], *, delete: Sequence[str], store_first: bool
+    ) -> Deferred[None]: ...
 
 
 @checks_arguments
@@ -94,6 +107,8 @@ class Resources:
         self._surveys = SharedSurvey(self._survey)
         self._questions = ResourceQuestions(agent, self._reply)
         self._downtime = Downtime(agent, self._reports.values, self._ask_living)
+        self._failures = Failures(agent, self._ask_living, self._failure_ended)
+        self._removals = Removals(agent, self._reports.values, self._failures.end)
 
     @property
     def is_stopping(self) -> bool:
@@ -105,6 +120,8 @@ class Resources:
         self._is_stopping = is_stopping
         if is_stopping:
             self._downtime.stop()
+            self._failures.stop()
+            self._removals.stop()
 
     def survey(self) -> "Deferred[ResourceList]":
         """Ask the living members for their resources; a silent one costs about a second."""
@@ -177,7 +194,10 @@ class Resources:
 
         def end() -> None:
             self._listeners.pop(session, None)
-            self._reports.pop(session, None)
+            if (last := self._reports.pop(session, None)) is not None and last.voters:
+                # A plugin's process may have crashed while the resource was failing.
+                self._failures.changed(replace(last, state=RELEASED, fault=None))
+                self._removals.lease_ended(last)
             self._given_up.discard(session)
             self._changes.wake()
 
@@ -187,6 +207,7 @@ class Resources:
         """Replace the report of a lease that follows the orders."""
         self._reports[session] = report
         self._downtime.changed(report)
+        self._failures.changed(report)
         self._changes.wake()
         if self._is_drained and report.state != RELEASED:
             self._given_up.add(session)
@@ -206,8 +227,21 @@ class Resources:
                 self._downtime.told(report, ask.outage_in)
         is_move = bool(ask.name and ask.chosen_for)
         found = {it: self._choose(it, ask) if is_move else self._reports[it] for it in sessions}
-        reports = (replace(it, drain=self._drain_of(each)) for each, it in found.items() if it)
-        return [it if it.since is None else replace(it, since=now - it.since) for it in reports]
+        return [self._as_answer(session, it, now) for session, it in found.items() if it]
+
+    def _as_answer(self, session: int, report: Report, now: float) -> Report:
+        return replace(
+            report,
+            since=None if report.since is None else now - report.since,
+            drain=self._drain_of(session),
+            condition=FAILS if self._failures.has_failed(report) else report.condition,
+            fault=None,
+        )
+
+    def _failure_ended(self, plugin: str, name: str) -> None:
+        for session, report in list(self._reports.items()):
+            if (report.plugin, report.name) == (plugin, name) and session in self._listeners:
+                self._listeners[session](Order(self._is_drained, has_recovered=True))
 
     def _drain_of(self, session: int) -> str:
         if self._is_drained:

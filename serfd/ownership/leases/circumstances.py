@@ -4,6 +4,9 @@ import math
 
 from msgspec import Struct
 
+from serfd.agent.resources.reports import WORKS
+from serfd.problems import NodeProblem
+
 
 class Circumstances(Struct):
     """`LeaseStatus` writes this record; `LeaseProblems` and `LeaseReport` only read it."""
@@ -18,5 +21,9 @@ class Circumstances(Struct):
     """Whether this node is drained."""
     excluded: str = ""
     """Why membership does not make this node a candidate; empty if it does."""
+    condition: str = WORKS
+    """What this node has found by watching the resource: `works`, `fails` or `untested`."""
+    fault: NodeProblem | None = None
+    """Why the resource fails."""
     asked_at: float = -math.inf
     """When the other voters were last sent a ballot."""

@@ -18,6 +18,7 @@ from serfd.ownership.protocol.knowledge import Heard
 from serfd.ownership.protocol.older_releases import Unleased
 from serfd.ownership.protocol.session import Change, Session
 from serfd.ownership.protocol.values import Phase, Terms, View
+from serfd.problems import NodeProblem
 from serfd.wire.ballots import Role
 
 
@@ -64,6 +65,7 @@ class Lease:
         )
         self._departures = Departures(agent.member)
         self._when_abandoned: list[Callable[[], None]] = []
+        self._recovery_listeners: list[Callable[[], None]] = []
         self._reported_holder: tuple[str, str, bool, bool, list[str]] = ("", "", False, False, [])
         self.mark_heard: Callable[[], object] = lambda: None
         """Is called when a vote has raised `mark`, the holders' progress. A plugin may set it."""
@@ -277,6 +279,15 @@ class Lease:
         self.set_leader(leader._name)
         self._session.adopt_terms(leader._session, allowance)
 
+    def _set_condition(self, condition: str, fault: NodeProblem | None) -> None:
+        """Tell the daemon whether the resource works here; it lists `fault` as a warning."""
+        if self._status.set_condition(condition, fault):
+            self._driver.step()
+
+    def _when_recovered(self, function: Callable[[], None]) -> None:
+        """Have `function` called when such a warning ends, as when another member succeeds."""
+        self._recovery_listeners.append(function)
+
     # For `Scores`.
 
     @property
@@ -365,6 +376,8 @@ class Lease:
             self._driver.step()
         if order.chosen_for:
             self.choose(order.chosen_for)
+        for listener in self._recovery_listeners if order.has_recovered else ():
+            listener()
 
     def _advanced(self) -> None:
         self._note_holder()

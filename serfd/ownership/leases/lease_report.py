@@ -77,6 +77,8 @@ class LeaseReport:
             is_last_resort=self._is_last_resort(members),
             is_taken_out=known.view.is_taken_out,
             outage_at=outage_at if is_holding and outage_at < math.inf else None,
+            condition=self._facts.condition,
+            fault=self._facts.fault,
         )  # fmt: skip
         if report != self._last and self._unsubscribe is not None:
             self._last = report

@@ -7,6 +7,7 @@ from serfd.ownership.leases.circumstances import Circumstances
 from serfd.ownership.leases.lease_problems import LeaseProblems
 from serfd.ownership.leases.lease_report import LeaseReport
 from serfd.ownership.protocol.session import Session
+from serfd.problems import NodeProblem
 
 
 class LeaseStatus:
@@ -29,6 +30,12 @@ class LeaseStatus:
         is_news = (error, outage_at) != self._errors.get(user, ("", math.inf))
         if is_news:
             self._errors[user] = error, outage_at
+        return is_news
+
+    def set_condition(self, condition: str, fault: NodeProblem | None) -> bool:
+        """Record whether the resource works here, and why not; return whether that is news."""
+        is_news = (condition, fault) != (self._facts.condition, self._facts.fault)
+        self._facts.condition, self._facts.fault = condition, fault
         return is_news
 
     def set_leader(self, name: str) -> None:

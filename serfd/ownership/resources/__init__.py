@@ -8,6 +8,7 @@
     scores          compares the candidates by `rank` before a start
     fitness         judges the node by `requires` and `give_up_after`
     supervision     runs `check` on the holder, and repeats the start if that keeps failing
+    unit_watch      turns what systemd shows about a held unit into a state
     restarts        carries out `wait_for_restart`
     splits          says when `gained` must be repeated
 """

@@ -15,15 +15,24 @@ from serfd.problems import NodeProblem, ProblemSlot
 
 REST = 60.0
 """Seconds for which a node stays unfit after it has given up, as `give_up_after` demands."""
+TURN_GROWTH = 4
+"""How many times as long a node's next turn is, after systemd's retries have used up one."""
+TURN_MAX = 3600.0
+"""Seconds beyond which a turn does not grow."""
 
 
 class GivingUp:
-    """Carries out `give_up_after`: a holder that has failed for that long is unfit for `REST`."""
+    """Carries out `give_up_after`: a holder that has failed for that long is unfit for `REST`.
+
+    A *turn* is the time for which a holder keeps trying.
+    """
 
     def __init__(self, agent: PluginAgent, after: float, due: Callable[[], None]) -> None:
         """`after` is in seconds; 0: never. `due` is called when `note` should be called again."""
         self._agent = agent
         self.after = after
+        self.turn = self._next_turn = after
+        """The seconds of the present turn."""
         self._trying_since = math.inf
         self._rests_until = -math.inf
         self._timer = Timer.in_plugin(agent, due)
@@ -40,8 +49,10 @@ class GivingUp:
         if not self.after:
             return False
         now, was_resting = self._agent.reactor.seconds(), self.is_resting
+        if not is_trying:
+            self.turn = self._next_turn
         self._trying_since = min(self._trying_since, now) if is_trying else math.inf
-        give_up_at = self._trying_since + self.after if has_failed else math.inf
+        give_up_at = self._trying_since + self.turn if has_failed else math.inf
         if has_succeeded:
             self.has_given_up, self._rests_until = False, -math.inf
         elif now >= give_up_at:
@@ -49,6 +60,15 @@ class GivingUp:
         coming = (at for at in (give_up_at, self._rests_until) if at > now)
         self._timer.set_at(min(coming, default=math.inf))
         return self.is_resting and not was_resting
+
+    def lengthen_next_turn(self) -> None:
+        """Make the next turn longer if the present one is used up; calls in one turn count once."""
+        if self._agent.reactor.seconds() >= self._trying_since + self.turn:
+            self._next_turn = max(self.after, min(TURN_GROWTH * self.turn, TURN_MAX))
+
+    def reset_turns(self) -> None:
+        """Make the turns as long as the setting again."""
+        self.turn = self._next_turn = self.after
 
     def close(self) -> None:
         """Call `due` no more."""
@@ -106,15 +126,27 @@ class Fitness:
         self._giving_up.close()
         self._problem.set(None)
 
-    def note_start(self, *, is_held: bool, has_started: bool, has_failed: bool) -> None:
-        """Record whether this node holds the lease, and how the start of the group is going."""
+    def note_start(
+        self, *, is_held: bool, has_started: bool, has_failed: bool, is_retried: bool
+    ) -> None:
+        """Record whether this node holds the lease, and how the start of the group is going.
+
+        `is_retried` says that it is systemd's retries that fail. They may need longer than any turn
+        so far, as while a lock of the last holder expires, and each move would begin them anew.
+        """
         if self._giving_up.note(
             is_trying=is_held and not has_started, has_succeeded=has_started, has_failed=has_failed
         ):
             self._agent.logger.warning(
                 "%s: not started after %g s; leaving it to another candidate, if there is one",
-                self._name, self._giving_up.after,
+                self._name, self._giving_up.turn,
             )  # fmt: skip
+        if is_retried:
+            self._giving_up.lengthen_next_turn()
+
+    def reset_turns(self) -> None:
+        """Give up after `give_up_after` again, because the resource has worked on some member."""
+        self._giving_up.reset_turns()
 
     def report(self, view: View, *, is_held: bool, strangers: Collection[str]) -> None:
         """Update what `serfctl status` says. `strangers` lack the resource's table."""

@@ -26,7 +26,7 @@ from serfd.ownership.resources.restarts import RestartWait
 from serfd.ownership.resources.scores import Scores
 from serfd.ownership.resources.settings import ResourceSettings, common_resource_settings
 from serfd.ownership.resources.splits import Splits
-from serfd.ownership.resources.supervision import Supervision
+from serfd.ownership.resources.supervision import ReportedUnit, Supervision, Unit
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.subprocesses.command import Command
 
@@ -173,6 +173,17 @@ class OwnedResource:
         failed_unit: Callable[[], Awaitable[str]],
         has_started: Callable[[], bool | None] = lambda: True,
     ) -> Callable[[], None]:
+        """Like `watch`, for a unit that two functions describe.
+
+        `failed_unit` returns the unit's name if it has failed, and else an empty string.
+        `has_started` returns False if systemd keeps failing to start the unit, and None while a
+        retry may still succeed.
+        """
+        return self.watch(check, take=take, unit=ReportedUnit(failed_unit, has_started))
+
+    def watch(
+        self, check: Command, *, take: Callable[[], Awaitable[object]], unit: Unit
+    ) -> Callable[[], None]:
         """Test the resource while its only holder has it, as `Supervision` describes.
 
         Call the result whenever that holder's `is_held` has changed.
@@ -183,11 +194,12 @@ class OwnedResource:
             self._holders[0],
             check=check,
             timeout=self._settings.timeout,
-            restart=partial(self._restart_when_granted, take),
-            failed_unit=failed_unit,
-            has_started=has_started,
+            unit=unit,
+            take=take,
+            when_granted=self._restart_when_granted,
             changed=self._update,
         )
+        self._lease._when_recovered(lambda: self._leader()._fitness.reset_turns())
         return self._supervision.holder_changed
 
     # What is known.
@@ -217,6 +229,9 @@ class OwnedResource:
 
     def _is_working(self) -> bool | None:
         return True if self._supervision is None else self._supervision.is_working
+
+    def _has_fruitless_retries(self) -> bool:
+        return self._supervision is not None and self._supervision.has_fruitless_retries
 
     def _is_running(self) -> bool:
         is_own = bool(self._reported) or any(holder.is_running for holder in self._holders)
@@ -291,6 +306,8 @@ class OwnedResource:
             self._restart.update(
                 is_running=self._is_running(), has_failing_check=self._fitness.has_failing_check
             )
+        if self._supervision is not None:
+            self._lease._set_condition(self._supervision.condition, self._supervision.fault)
         for follower in list(self._followers):
             follower._step()
         self._report()
@@ -402,6 +419,7 @@ class OwnedResource:
             is_held=lease.is_held,
             has_started=all(part._has_started() and part._is_working() for part in parts),
             has_failed=has_failed_start or any(part._is_working() is False for part in parts),
+            is_retried=any(part._has_fruitless_retries() for part in parts),
         )
         fitness.report(lease.view, is_held=lease.is_held, strangers=lease.strangers)
         # A node that has given up must not take the resource from one on which it works.

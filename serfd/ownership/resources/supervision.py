@@ -1,9 +1,12 @@
 """`Supervision`: notices when a resource dies on its holder, and starts it again."""
 
 from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Protocol, TypeAlias
 
 from twisted.internet.defer import CancelledError, Deferred
 
+from serfd.agent.resources.reports import FAILS, UNTESTED, WORKS
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.limits import Backoff
 from serfd.net.timer import Timer
@@ -11,7 +14,8 @@ from serfd.ownership.holding.commands import HolderError, run_command
 from serfd.ownership.holding.holder import RETRY_MAX, Holder
 from serfd.ownership.leases.lease_problems import subject_of
 from serfd.ownership.protocol.holder_state import RETRY_MIN
-from serfd.problems import NodeProblem, ProblemSlot
+from serfd.ownership.resources.unit_watch import UnitState
+from serfd.problems import NodeProblem
 from serfd.subprocesses.command import Command
 
 INTERVAL = 10.0
@@ -19,7 +23,53 @@ INTERVAL = 10.0
 FAILURES = 3
 """How many times in a row `check` must fail before the resource is started again."""
 
+Step: TypeAlias = Callable[[], Awaitable[object]]
+
 _PAUSES = Backoff(first=RETRY_MIN, longest=RETRY_MAX)
+_UNIT_FAULTS = {
+    UnitState.CANNOT_START: "cannot start",
+    UnitState.LONG_ATTEMPT: "cannot start",
+    UnitState.CRASHING: "keeps crashing",
+    UnitState.FAILED: "has failed",
+}
+
+
+class Unit(Protocol):
+    """A resource's systemd unit."""
+
+    @property
+    def name(self) -> str:
+        """What warnings call the unit. Without a name, its state causes none."""
+
+    @property
+    def state(self) -> UnitState:
+        """The unit's state at the last start or look."""
+
+    async def look(self) -> Step | None:
+        """Update `state`. If the unit needs another start, return the function that makes it."""
+
+
+class ReportedUnit:
+    """The `Unit` that the two functions of `OwnedResource.supervise` describe."""
+
+    def __init__(
+        self, failed_unit: Callable[[], Awaitable[str]], has_started: Callable[[], bool | None]
+    ) -> None:
+        self._failed_unit, self._has_started = failed_unit, has_started
+        self.name = ""
+
+    @property
+    def state(self) -> UnitState:
+        """The state that has the effects which the functions' results ask for."""
+        if (has_started := self._has_started()) is None:
+            return UnitState.LONG_ATTEMPT if self.name else UnitState.RETRYING
+        if has_started:
+            return UnitState.FAILED if self.name else UnitState.UP
+        return UnitState.CANNOT_START
+
+    async def look(self) -> None:
+        """Ask whether the unit has failed."""
+        self.name = await self._failed_unit()
 
 
 class Supervision:
@@ -36,9 +86,9 @@ class Supervision:
         *,
         check: Command,
         timeout: float,
-        restart: Callable[[], Awaitable[object]],
-        failed_unit: Callable[[], Awaitable[str]],
-        has_started: Callable[[], bool | None],
+        unit: Unit,
+        take: Step,
+        when_granted: Callable[[Step], Awaitable[object]],
         changed: Callable[[], None],
     ) -> None:
         """Call `holder_changed` whenever `holder.is_held` has changed.
@@ -49,40 +99,56 @@ class Supervision:
             holder: its only holder.
             check: a program that succeeds while the resource works; may be empty.
             timeout: the seconds that `check` may take.
-            restart: starts the resource again.
-            failed_unit: returns the name of the resource's unit if that has failed; else empty.
-            has_started: returns False if systemd keeps failing to start that unit, and None while
-                a retry may still succeed. Each call of `failed_unit` may change the result.
-            changed: is called when a test may have changed `is_working`.
+            unit: the resource's unit.
+            take: starts the whole resource again.
+            when_granted: calls a function that starts something, once the lease allows that.
+            changed: is called when a test may have changed `is_working` or `condition`.
         """
         self._agent, self._name, self._holder = agent, name, holder
-        self._check, self._timeout = check, timeout
-        self._restart, self._failed_unit, self._changed = restart, failed_unit, changed
-        self._has_started = has_started
+        self._check, self._timeout, self._unit = check, timeout, unit
+        self._take, self._when_granted, self._changed = take, when_granted, changed
+        self.condition: str = UNTESTED
+        """What the last test has found since this node took the resource."""
+        self.fault: NodeProblem | None = None
+        """Why `condition` is `fails`."""
         self._passes: bool | None = None if check else True
         """Whether `check` passes; None after a start, until it passes or has failed enough."""
         self._failures = 0
         """How many times in a row `check` has failed."""
         self._restarts = 0
-        """How many times the resource has been started again because of these failures."""
+        """How many times the resource has been started again without coming to work."""
         self._pause_ends_at = 0.0
         """The reactor's time before which the next of those starts must not begin."""
-        self._testing: Deferred[tuple[str, str]] | None = None
-        self._problem = ProblemSlot(agent.report_problem)
+        self._is_test_fresh = False
+        """Whether `changed` is being called with the result of a test."""
+        self._testing: Deferred[tuple[str, Step | None]] | None = None
         self._timer = Timer.in_plugin(agent, self._begin_round)
 
     @property
     def is_working(self) -> bool | None:
-        """Whether `check` passes, or without one, whether the unit has started; None if unknown."""
-        return self._passes if self._check else self._has_started()
+        """Whether `check` passes, or without one, whether the unit has started; None if unknown.
+
+        A unit is known to fail only at the moment of a test. Its next attempt may succeed, and a
+        holder that gave up between two tests would stop a unit that has just come up.
+        """
+        if self._check:
+            return self._passes
+        if self._unit.state is UnitState.CANNOT_START and self._is_test_fresh:
+            return False
+        return None if self._unit.state.is_retried else True
+
+    @property
+    def has_fruitless_retries(self) -> bool:
+        """Whether `is_working` is false, and warned of, because the unit's starts keep failing."""
+        return not self._check and self.is_working is False and self.fault is not None
 
     def holder_changed(self) -> None:
         """Forget all results, and test the resource from now on if it is held."""
         self._timer.cancel()
         if self._testing is not None:
             self._testing.cancel()
-        self._failures = 0
-        self._problem.set(None)
+        self._failures = self._restarts = 0
+        self.condition, self.fault = UNTESTED, None
         self._passes = None if self._check else True
         if self._holder.is_held:
             self._timer.set(INTERVAL)
@@ -94,57 +160,75 @@ class Supervision:
     async def _round(self) -> None:
         self._testing = self._agent.as_task(self._test())
         try:
-            error, unit = await self._testing
+            error, start_unit = await self._testing
         finally:
             self._testing = None
         self._failures = self._failures + 1 if error else 0
-        self._report(error, unit)
+        self._judge(error)
         if not error or self._failures >= FAILURES:
             self._passes = not error
+        self._is_test_fresh = True
         self._changed()
+        self._is_test_fresh = False
         pause = INTERVAL
-        if self._failures < FAILURES:
+        if self._failures >= FAILURES:
+            pause = min(pause, await self._restart_if_due(self._take))
+        elif self._check or not self._unit.state.is_retried:
             self._restarts = 0
-        else:
-            pause = min(pause, await self._restart_if_due())
+        elif start_unit is not None:
+            pause = min(pause, await self._restart_if_due(start_unit))
         if self._holder.is_held:
             self._timer.set(pause)
 
-    async def _restart_if_due(self) -> float:
-        """Start the resource again, unless a pause lasts; return the seconds left of the pause."""
+    async def _restart_if_due(self, start: Step) -> float:
+        """Have the holder call `start`, unless a pause lasts; return the pause's seconds left."""
         now = self._agent.reactor.seconds
         if not self._restarts or now() >= self._pause_ends_at:
             if not self._holder.error:  # else the holder is repeating a start that has failed
-                self._holder.repeat(self._restart)
+                self._holder.repeat(partial(self._when_granted, start))
                 await self._holder.settled()
             self._restarts += 1
             self._pause_ends_at = now() + _PAUSES.pause(self._restarts)
         left: float = self._pause_ends_at - now()
         return max(left, RETRY_MIN)
 
-    async def _test(self) -> tuple[str, str]:
-        """Return why `check` has failed, and the unit if that has failed; each may be empty."""
+    async def _test(self) -> tuple[str, Step | None]:
+        """Return why `check` has failed, which may be empty, and what `Unit.look` returns."""
         error = ""
         try:
             await run_command(self._agent, self._name, self._check, self._timeout)
         except HolderError as why:
             error = str(why)
-        return error, await self._failed_unit()
+        return error, await self._unit.look()
 
-    def _report(self, error: str, unit: str) -> None:
-        subject, problem = subject_of(self._agent, self._name), None
+    def _judge(self, error: str) -> None:
+        """Set `fault` and `condition` after a test in which `check` has failed with `error`."""
+        before, self.fault = self.fault, self._fault(error)
+        if self.fault is not None and self.fault != before:
+            self._agent.logger.warning("%s", self.fault.cause)
+        works = not error if self._check else self._unit.state is UnitState.UP
+        self.condition = FAILS if self.fault is not None else WORKS if works else UNTESTED
+
+    def _fault(self, error: str) -> NodeProblem | None:
+        subject, unit, state = (
+            subject_of(self._agent, self._name),
+            self._unit.name,
+            self._unit.state,
+        )
         if self._failures >= FAILURES:
             remedy = "remove the cause, which the log shows; serfd keeps starting it"
-            cause = f"{subject} fails its check: {error}"
-            problem = NodeProblem("owner", cause, remedy, subject=subject)
-        elif unit and not self._has_started():
-            remedy = f"remove the cause, which systemctl status {unit} shows, and start the unit"
-            cause = f"{subject} is held, but its unit {unit} cannot start"
-            problem = NodeProblem("owner", cause, remedy, subject=subject)
-        elif unit:
+            return NodeProblem(
+                "owner", f"{subject} fails its check: {error}", remedy, subject=subject
+            )
+        if not unit or state not in _UNIT_FAULTS:
+            return None
+        if state is UnitState.FAILED:
             remedy = f"see systemctl status {unit}, and start it; with `check`, serfd does that"
-            cause = f"{subject} is held, but its unit {unit} has failed"
-            problem = NodeProblem("owner", cause, remedy, subject=subject)
-        if problem is not None and problem != self._problem.current:
-            self._agent.logger.warning("%s", problem.cause)
-        self._problem.set(problem)
+        elif state is UnitState.CRASHING:
+            remedy = (
+                f"remove the cause, which journalctl -u {unit} shows; systemd keeps starting it"
+            )
+        else:
+            remedy = f"remove the cause, which systemctl status {unit} shows, and start the unit"
+        cause = f"{subject} is held, but its unit {unit} {_UNIT_FAULTS[state]}"
+        return NodeProblem("owner", cause, remedy, subject=subject)

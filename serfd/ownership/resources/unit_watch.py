@@ -1,0 +1,138 @@
+"""`UnitWatch`: turns what `systemctl show` prints about a held unit into one state, without I/O."""
+
+import math
+from collections.abc import Mapping
+from enum import Enum, auto
+
+GRACE = 30.0
+"""Seconds for which a unit may keep failing before that is a problem, and for which a unit that
+kept crashing must run before the problem ends."""
+
+_ONLY_AFTER_FAILURES = ("on-failure", "on-abnormal", "on-abort", "on-watchdog")
+"""The values of `Restart=` with which systemd never restarts a unit that has succeeded."""
+
+
+class UnitState(Enum):
+    """How a unit is doing on the member that holds it."""
+
+    UP = auto()
+    """It runs, has ended with success, or is restarted after a success."""
+    STARTING = auto()
+    """The first attempt to start it is slow."""
+    RETRYING = auto()
+    """An attempt to start it has failed, and a later one may succeed."""
+    CANNOT_START = auto()
+    """An attempt has failed `GRACE` seconds or more after the first failure."""
+    LONG_ATTEMPT = auto()
+    """After `CANNOT_START`, one attempt has lasted since the previous look. A database may fail
+    for lack of its address, and then replay its log for ten minutes."""
+    RESTARTING = auto()
+    """It has crashed after a good start, and systemd restarts it."""
+    CRASHING = auto()
+    """It has gone on crashing for `GRACE` seconds."""
+    FAILED = auto()
+    """It has failed for good, after a good start or a single slow attempt."""
+
+    @property
+    def is_retried(self) -> bool:
+        """Whether the unit's start has failed, and no attempt has succeeded since."""
+        return self in (UnitState.RETRYING, UnitState.CANNOT_START, UnitState.LONG_ATTEMPT)
+
+
+class UnitWatch:
+    """Follows a unit from its start until this node releases it. Times are in seconds."""
+
+    PROPERTIES = "ActiveState,SubState,Result,NRestarts,Restart"
+    """The properties that the methods read from `shown`."""
+
+    def __init__(self) -> None:
+        self.state = UnitState.UP
+        self.needs_start = False
+        """Whether serfd's start has failed, and systemd has given up retrying it."""
+        self._has_start_failed = False
+        """Whether the last `systemctl start` has reported a failed attempt, and not timed out."""
+        self._ends = 0
+        """How many runs or attempts had ended at the last look, as far as systemd counts them."""
+        self._has_paused_after_failure = False
+        """Whether the last pause that was seen since the unit came up followed a failure."""
+        self._failing_since = math.inf
+        self._last_failing_at = -math.inf
+
+    def start_succeeded(self) -> None:
+        """Record that `systemctl start` has succeeded, which it also does between two crashes."""
+        if self.state not in (UnitState.RESTARTING, UnitState.CRASHING):
+            self._come_up()
+
+    def start_failed(self, now: float, shown: Mapping[str, str], *, timed_out: bool) -> bool:
+        """Record that `systemctl start` has failed or timed out; return whether systemd went on.
+
+        systemd goes on if the start is slow or the unit has `Restart=`. It may have reached the
+        start limit already, which takes only half a second.
+        """
+        active = shown.get("ActiveState")
+        if not (active == "activating" or (active == "failed" and _restarts(shown))):
+            return False
+        if not self.state.is_retried:
+            self.state, self._failing_since = UnitState.STARTING, math.inf
+            # systemd may still show the count of an earlier start.
+            self._ends = _restarts(shown) if timed_out else 0
+        self.look(now, shown)
+        self._has_start_failed = self.state.is_retried and not timed_out
+        return True
+
+    def look(self, now: float, shown: Mapping[str, str]) -> None:
+        """Update `state` and `needs_start` from the unit's properties at the time `now`."""
+        if not (active := shown.get("ActiveState")):
+            return
+        # A pause between two runs lasts 0.1 s by default, so mostly only the count shows an end.
+        is_pausing = "auto-restart" in shown.get("SubState", "")
+        before, self._ends = self._ends, _restarts(shown) + int(is_pausing)
+        has_ended = is_pausing or self._ends > before
+        has_succeeded = (is_pausing or active == "inactive") and shown.get("Result") == "success"
+        if self.state is UnitState.STARTING or self.state.is_retried:
+            if has_succeeded or active in ("active", "reloading"):
+                self._come_up()
+            else:
+                self._judge_start(now, active, has_ended=has_ended)
+        elif active == "failed":
+            self.state = UnitState.FAILED
+        else:
+            if is_pausing:
+                self._has_paused_after_failure = not has_succeeded
+            # While a unit runs again, systemd does not show how its last run has ended.
+            is_bad = self._has_paused_after_failure or shown.get("Restart") in _ONLY_AFTER_FAILURES
+            is_starting = active == "activating" and not has_succeeded
+            self._judge_run(now, has_crashed=has_ended and is_bad, is_starting=is_starting)
+
+    def _come_up(self) -> None:
+        self.state, self._failing_since = UnitState.UP, math.inf
+        self.needs_start = self._has_start_failed = self._has_paused_after_failure = False
+
+    def _judge_start(self, now: float, active: str, *, has_ended: bool) -> None:
+        self.needs_start = self._has_start_failed and active == "failed"
+        if has_ended or (active == "failed" and self.state.is_retried):
+            is_lasting = self._note_failure(now)
+            self.state = UnitState.CANNOT_START if is_lasting else UnitState.RETRYING
+        elif active == "failed":
+            self.state = UnitState.FAILED
+        elif active == "activating" and self.state is UnitState.CANNOT_START:
+            self.state = UnitState.LONG_ATTEMPT
+
+    def _judge_run(self, now: float, *, has_crashed: bool, is_starting: bool) -> None:
+        if has_crashed:
+            self.state = UnitState.CRASHING if self._note_failure(now) else UnitState.RESTARTING
+        elif self.state is UnitState.FAILED:  # an operator or a timer has started it
+            self._come_up()
+        elif is_starting:  # the time in which a restart hangs does not count as a good run
+            self._last_failing_at = now
+        elif now >= self._last_failing_at + GRACE:
+            self.state, self._failing_since = UnitState.UP, math.inf
+
+    def _note_failure(self, now: float) -> bool:
+        """Record a failure, and return whether the unit has been failing for `GRACE` seconds."""
+        self._failing_since, self._last_failing_at = min(self._failing_since, now), now
+        return now >= self._failing_since + GRACE
+
+
+def _restarts(shown: Mapping[str, str]) -> int:
+    return int(shown.get("NRestarts") or 0)

@@ -1,0 +1,104 @@
+"""`UnitWatch` with what systemd 252 shows, at one look every 10 s."""
+
+import pytest
+
+from serfd.ownership.resources.unit_watch import UnitState, UnitWatch
+
+SHOWN = {
+    "run": ("active", "running", "success"),
+    "start": ("activating", "start", "success"),
+    "pause": ("activating", "auto-restart", "exit-code"),
+    "timeout": ("activating", "auto-restart", "timeout"),
+    "rest": ("activating", "auto-restart", "success"),
+    "done": ("inactive", "dead", "success"),
+    "failed": ("failed", "failed", "exit-code"),
+}
+"""`ActiveState`, `SubState` and `Result`. In a sequence, `NRestarts` follows the word."""
+LETTERS = {
+    UnitState.UP: ".",
+    UnitState.STARTING: "s",
+    UnitState.RETRYING: "r",
+    UnitState.CANNOT_START: "N",
+    UnitState.LONG_ATTEMPT: "L",
+    UnitState.RESTARTING: "c",
+    UnitState.CRASHING: "C",
+    UnitState.FAILED: "F",
+}
+"""Capitals are warnings. A `+` after a letter says that the unit needs another start."""
+
+# Each row has `Restart=`, the end of `systemctl start` with what was shown then, the looks, and
+# the states after them.
+RECORDED = {
+    "a server runs": ("always", "ok", "run0 run0 run0 run0", "...."),
+    "oneshot ends": ("no", "ok", "done0 done0", ".."),
+    "oneshot is long": ("on-failure", "slow start0", "start0 start0 start0 start0 done0", "ssss."),
+    "oneshot fails late": ("no", "slow start0", "start0 failed0 failed0", "sFF"),
+    "notify is slow": ("on-failure", "slow start0", "start0 start0 start0 start0 run0", "ssss."),
+    "a worker exits with 0": ("always", "ok", "run9 run11 run14 run16 rest18 run21", "......"),
+    "it rests for 3 s": ("always", "ok", "run1 rest2 run4 rest5 rest6 run8", "......"),
+    "simple crashes once": ("on-failure", "ok", "run0 run1 run1 run1 run1 run1", ".ccc.."),
+    "simple exits at once": ("no", "ok", "failed0 failed0", "FF"),
+    "simple hits the limit": ("always", "ok", "failed5 failed5", "FF"),
+    "simple dies later": ("no", "ok", "run0 run0 failed0", "..F"),
+    "simple crashes after 5 s": ("on-failure", "ok", "run1 run3 run5 run7 run9", "cccCC"),
+    "that looks like a worker": ("always", "ok", "run1 run3 run5 run7 run9", "....."),
+    "notify gets SIGSEGV": ("on-abnormal", "ok", "run0 run1 run1 run2 run3 run3", ".cccCC"),
+    "notify fills its disk": ("on-failure", "ok", "run0 pause2 pause5 pause9 pause12", ".cccC"),
+    "exec exits at once": ("always", "bad pause0", "pause2 pause6 pause9 pause12", "rrNN"),
+    "notify or forking fails": ("on-failure", "bad pause0", "pause2 pause6 pause9", "rrN"),
+    "a lock expires": ("on-failure", "bad pause0", "pause2 pause6 pause9 run22 run22", "rrN.."),
+    "haproxy lacks its address": ("always", "bad pause1", "failed5 failed5 failed5", "r+r+N+"),
+    "the limit comes at once": ("always", "bad failed5", "failed5 failed5 failed5", "r+r+N+"),
+    "notify never notifies": ("on-failure", "bad timeout0", "start1 start2 start3 start3", "rrNL"),
+}
+DERIVED = {
+    "crashes end": ("on-failure", "ok", "run1 run2 run3 run4 run4 run4 run4", "cccCCC."),
+    "crashes are rare": ("on-failure", "ok", "run1 run1 run1 run1 run2 run2", "ccc.cc"),
+    "one long pause": ("on-failure", "ok", "pause0 pause0 pause0 run1 run1 run1", "ccccc."),
+    "restarts hang": ("on-failure", "ok", "start1 start1 start1 start1 start2 start2", "ccccCC"),
+    "a pause shows a crash": ("always", "ok", "pause1 run3 run5 run7", "cccC"),
+    "a rest refutes that": ("always", "ok", "pause1 rest3 run5 run7 run9", "ccc.."),
+    "a worker starts late": ("always", "bad pause0", "run2 run4 run6 run8 run10", "....."),
+    "an operator starts it": ("no", "ok", "failed0 start0 run0", "F.."),
+    "an old count is shown": ("always", "slow start5", "start5 start5 start5 start5", "ssss"),
+    "a backup fails twice": ("on-failure", "slow start0", "start1 start1 start1 failed2", "rrrN"),
+    "systemctl is silent": ("no", "ok", "failed0 nothing failed0", "FFF"),
+}
+
+
+def properties(look, restart):
+    word = look.rstrip("0123456789")
+    if word == "nothing":
+        return {}
+    values = (*SHOWN[word], look.removeprefix(word), restart)
+    return dict(zip(UnitWatch.PROPERTIES.split(","), values, strict=True))
+
+
+@pytest.mark.parametrize("name", RECORDED | DERIVED)
+def test_each_look_leads_to_one_state(name):
+    restart, start, looks, expected = (RECORDED | DERIVED)[name]
+    watch, (outcome, _, first) = UnitWatch(), start.partition(" ")
+    if outcome == "ok":
+        watch.start_succeeded()
+    else:
+        assert watch.start_failed(0, properties(first, restart), timed_out=outcome == "slow")
+    found = ""
+    for number, look in enumerate(looks.split(), 1):
+        watch.look(10 * number, properties(look, restart))
+        found += LETTERS[watch.state] + ("+" if watch.needs_start else "")
+    assert found == expected
+
+
+@pytest.mark.parametrize("look", ["failed0", "done0", "nothing"])
+def test_a_failed_start_that_systemd_does_not_retry_is_left_to_the_holder(look):
+    assert not UnitWatch().start_failed(0, properties(look, "no"), timed_out=False)
+
+
+@pytest.mark.parametrize("timed_out", [False, True])
+def test_a_repeated_start_counts_from_the_first_failure_and_a_slow_one_is_the_last(timed_out):
+    watch = UnitWatch()
+    watch.start_failed(0, properties("pause1", "always"), timed_out=False)
+    watch.look(10, properties("failed5", "always"))
+    watch.start_failed(40, properties("start5", "always"), timed_out=timed_out)
+    watch.look(50, properties("failed10", "always"))
+    assert (watch.state, watch.needs_start) == (UnitState.CANNOT_START, not timed_out)
