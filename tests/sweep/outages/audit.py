@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from math import inf
 
 from tests.sweep.audits import Complaint
-from tests.sweep.outages.truth import LINK, Thing
+from tests.sweep.outages.truth import LINK, QUEUE, Thing
 
 PATIENCE = 120.0
 """Seconds that a thing may be down beyond its own limits, or well, before the rule applies."""
@@ -96,6 +96,11 @@ class Audit:
             if self._shares.judges(f"seconds {state}: the alert", can_post or not spell.is_down):
                 spell.is_alert_judged = True
                 self._compare(thing, spell, "alert", is_told=_tells(told, thing))
+        of_queue = [
+            it for it in firing if it.get("kind") == "owner" and _thing_of_alert(it) == QUEUE
+        ]
+        if len(of_queue) > 1 and QUEUE in dict(self._due()):
+            self._complain(f"several alerts (resource): {of_queue}")
         if self.is_all_well:
             for labels in firing:
                 if labels.get("severity") == "critical":
@@ -219,6 +224,8 @@ def _thing_of_problem(kind, subject, cause):
     # returning after a reboot, one alert tells of both, and it counts only if it names the check.
     if kind == "return" and (check := re.search(r"check '(disk)'", cause)):
         return Thing("check", check[1])
+    if (kind, subject) == ("owner", f"owner {QUEUE.name}"):
+        return QUEUE
     return Thing(kind, "app" if kind == "deploy" else subject)
 
 

@@ -43,6 +43,9 @@ class OutagePlan:
     snapshots: bool = False
     give_up_after: float = 0.0
     """Seconds after which a holder whose start fails lets another try; 0 for never."""
+    queue_turn: float | None = None
+    """The `give_up_after` of the candidates' resource `queue`, which has a `check`; None if they
+    lack that resource."""
     expecting: list[str] = field(default_factory=list)
     """The hosts whose `expected_instances` has all instances of `web` and of `app`."""
     chat: str = "judged"
@@ -87,6 +90,11 @@ class OutagePlan:
         if rng.random() < 0.3:
             arguments = links.draw_slow_link(rng, rng.choice(names))
             plan.steps.append(Action(rng.uniform(0, STORY), "slow_link", arguments))
+        if rng.random() < 0.5:
+            plan.queue_turn = rng.choice((0.0, 10.0, 10.0, 60.0))
+            at, seconds = rng.uniform(0, STORY), rng.uniform(250, 450)
+            victims = rng.sample(plan.candidates, rng.choice((2, 3, 3)))
+            plan.steps.append(Action(at, "fail_queue", (seconds, *victims)))
         plan.steps.sort()
         return plan
 
@@ -143,8 +151,17 @@ class OutagePlan:
         }  # fmt: skip
         if self.give_up_after:
             db["give_up_after"] = f"{self.give_up_after}s"
+        things = {"db": db}
+        if self.queue_turn is not None:
+            things["queue"] = db | {
+                "gained": ["start-queue", str(edits)],
+                "lost": ["stop-queue"],
+                "check": ["queue"],
+                "requires": ["disk"],
+                "give_up_after": f"{self.queue_turn}s",
+            }
         plugins = {
-            "owner": {"things": {"db": db}},
+            "owner": {"things": things},
             "health": {
                 "checks": {"disk": {"command": ["disk"], "interval": "10s"}},
                 "report_warnings": True,

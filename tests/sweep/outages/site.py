@@ -13,6 +13,7 @@ from twisted.internet.defer import Deferred, execute, succeed
 from serfd.agent.joining import ClusterJoin
 from serfd.config.load import load
 from serfd.http.client import HttpPost, HttpReply
+from serfd.ownership.resources.supervision import FAILURES
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import STARTS, End
 from serfd.subprocesses.pid_file import boot_id
@@ -116,6 +117,10 @@ class Host:
         """When it last came back from an orderly reboot."""
         self.faults = Counter()
         """How many steps currently break each program, `receiver` or `network`."""
+        self.queue_checks = None
+        """The results of the checks of `queue` since it was started here; None while it is not."""
+        self.queue_failed_under = None
+        """The daemon under which `queue` has failed here, if it has worked on no host since."""
         self.has_backup_failed, self.backup_at = False, 0.0
         """Whether the job's last run has failed, and when it has ended."""
         self.engine, self.container = None, "absent"
@@ -152,6 +157,8 @@ class Host:
                 site.record.note(
                     self.name, "runs", f"`{program}`{'' if works else ', which fails'}"
                 )
+            if program.endswith("queue") and self.daemon is daemon:
+                self._note_queue(site, program, works=works)
             if program == "backup" and self.daemon is daemon:
                 self.has_backup_failed, self.backup_at = not works, site.now
             if program == "deploy":
@@ -166,8 +173,21 @@ class Host:
         site.after(PROGRAM_TIME, end)
         return ended
 
+    def _note_queue(self, site, program, *, works):
+        if program == "stop-queue":
+            self.queue_checks = None
+        elif program == "start-queue" and self.queue_checks is None:
+            site.record.note(self.name, "starts", "the queue")
+            self.queue_checks = []
+        elif program == "queue" and self.queue_checks is not None:
+            self.queue_checks.append(works)
+            if self.queue_checks[-FAILURES:] == [False] * FAILURES:
+                self.queue_failed_under = self.daemon
+            for host in site.hosts.values() if works else ():
+                host.queue_failed_under = None
+
     def lose_power(self):
-        self.holds = False
+        self.holds, self.queue_checks = False, None
         if self.container == "running" and self.engine.containers[CONTAINER]["state"] == "running":
             self.engine.end(CONTAINER, 255)
 
@@ -333,6 +353,11 @@ class Site(Cluster):
 
     def fail_job(self, seconds):
         self._break(seconds, self.hosts[self.plan.worker], "backup")
+
+    def fail_queue(self, seconds, *keys):
+        """On these hosts the resource `queue` starts, but fails its check."""
+        for key in keys:
+            self.fail_check(seconds, key, "queue")
 
     def fail_starts(self, seconds):
         """An operator gives the resource a `gained` that fails on every host for a while."""

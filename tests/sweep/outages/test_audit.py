@@ -10,7 +10,7 @@ from tests.sweep import plan_files
 from tests.sweep.outages.audit import BRIEF, PATIENCE, Audit
 from tests.sweep.outages.plan import OutagePlan
 from tests.sweep.outages.site import Chat
-from tests.sweep.outages.truth import LINK, WELL, State, Thing
+from tests.sweep.outages.truth import LINK, QUEUE, WELL, State, Thing
 
 WEB = Thing("service", "web")
 DOWN = State(is_down=True)
@@ -158,6 +158,19 @@ def test_in_a_chat_only_a_majority_of_failed_voters_stands_for_a_resource(failed
         audit.take(now, {Thing("resource", "db"): down}, has_reporter=True)
         audit.chat(still_open)
     assert (not audit.complaints) is is_told
+
+
+@pytest.mark.parametrize(
+    ("members", "complaint"),
+    [([], "no alert (resource)"), (["n1"], ""), (["n1", "n2"], "several alerts (resource)")],
+)
+def test_a_resource_that_works_nowhere_needs_exactly_one_warning(members, complaint):
+    audit = Audit(Shares())
+    for now in 0, PATIENCE:
+        audit.take(now, {QUEUE: DOWN}, has_reporter=True)
+    warning = {"alertname": "SerfProblem", "kind": "owner", "subject": "owner queue", "cause": ""}
+    audit.alerts([warning | {"member": name} for name in members])
+    assert "".join(what.partition(":")[0] for _, what in audit.complaints) == complaint
 
 
 def test_a_plan_can_be_stored(tmp_path):

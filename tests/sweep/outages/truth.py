@@ -35,6 +35,8 @@ class State(NamedTuple):
 WELL = State(is_down=False)
 LINK = Thing("link", "between two sides")
 """Each side takes the other for dead, so the failure of any member tells that it is broken."""
+QUEUE = Thing("resource", "queue")
+"""It can fail while a host holds it, so a warning tells of it as well as an outage does."""
 
 
 class Truth:
@@ -80,6 +82,7 @@ class Truth:
             )
         found[Thing("check", "disk")] = self._check()
         found[Thing("resource", "db")] = self._resource()
+        found[QUEUE] = self._queue()
         found[Thing("job", "backup")] = self._job(site.hosts[plan.worker])
         found[Thing("deploy", "app")] = self._deploy()
         return {thing: state for thing, state in found.items() if state is not None}
@@ -205,6 +208,14 @@ class Truth:
             return State(is_down=False, hosts=there) if there else None
         is_known = any(self._is_there(host) for host in hosts if host.name in candidates)
         return State(is_down=True, hosts=candidates) if is_known else None
+
+    def _queue(self):
+        """It is down from a failure until it works on any host, for the daemons that saw one."""
+        there = [host for host in self._site.hosts.values() if self._is_there(host)]
+        if any(it.is_attended and it.queue_failed_under is it.daemon for it in there):
+            return State(is_down=True, hosts=tuple(self._site.plan.candidates))
+        working = tuple(it.name for it in there if it.queue_checks and it.queue_checks[-1])
+        return State(is_down=False, hosts=working) if working else None
 
     def _job(self, host):
         """A job is down from a run that has failed, or was missed, until the next success."""
