@@ -146,7 +146,7 @@ class Record:
             states = self._list_at(place := place_of(each))
             if not states and self._forgotten.pop(place, None) is None:
                 self._unwritten.add(place)
-            if state := self.find(each):
+            if state := next((it for it in states if it.fits(each)), None):
                 states.remove(state)
             else:
                 state = State(each, _row_of(each))
