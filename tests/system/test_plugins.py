@@ -251,4 +251,4 @@ def test_only_a_person_is_told_of_a_lost_event_and_of_a_file_that_never_runs(
         argv = [SERFCTL, command, f"-rpc-addr={agent.rpc_addr}"]
         assert subprocess.run(argv, check=True, capture_output=True).stderr == b""
     agent.wait_for_log("Reload complete")
-    assert agent.log.count("[INFO] agent: serfd does not run") == 1
+    assert agent.log().count("[INFO] agent: serfd does not run") == 1
