@@ -4,25 +4,32 @@ import os
 import tokenize
 import traceback
 from contextlib import suppress
-from itertools import islice
+from itertools import islice, takewhile
 from types import FrameType
 
-from serfd.host.interpreter.plugin_code import callers
+from serfd.host.interpreter.plugin_code import callers, module_of, of_module
 
 FRAMES_MAX = 8
-"""The most stack frames that are logged for a plugin that blocks; the innermost are kept."""
+"""The most stack frames that are logged for a plugin that blocks, besides its own innermost."""
 _HOST = os.path.dirname(os.path.dirname(__file__)) + os.sep
 """The folder of the plugin host, whose frames are left out."""
 
 
 def place_of(frame: FrameType | None) -> str:
-    """Return the innermost frames of a stack as text, without serfd's own that call the plugin."""
-    calls = []
-    for each in islice(callers(frame), FRAMES_MAX):
-        if (file := each.f_code.co_filename).startswith(_HOST):
-            break
-        calls.append((file, each.f_lineno, each.f_code.co_name, _source_line(file, each.f_lineno)))
-    return "".join(traceback.format_list(calls[::-1]))
+    """Return the innermost frames of a stack as text, without serfd's own that call the plugin.
+
+    The innermost frame of a user's plugin is kept too, however deep the library below it is.
+    """
+    stack = list(takewhile(lambda it: not it.f_code.co_filename.startswith(_HOST), callers(frame)))
+    inner = stack[:FRAMES_MAX]
+    own = next((each for each in stack if of_module(module_of(each)).users_modules), None)
+    above = "" if own is None or own in inner else f"{_text(own)}  ...\n"
+    return above + "".join(map(_text, reversed(inner)))
+
+
+def _text(frame: FrameType) -> str:
+    file, line = frame.f_code.co_filename, frame.f_lineno
+    return traceback.format_list([(file, line, frame.f_code.co_name, _source_line(file, line))])[0]
 
 
 def _source_line(file: str, number: int | None) -> str:

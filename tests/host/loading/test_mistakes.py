@@ -1,8 +1,12 @@
 """An error of a plugin's code names the plugin's own line, and a fix only if it would help."""
 
+import sys
+
 import pytest
 
+from serfd.host.interpreter.stack_text import FRAMES_MAX, place_of
 from serfd.host.loading.drop_ins import Refusal
+from serfd.testing.virtual_child import as_built
 
 pytestmark = pytest.mark.usefixtures("both_modes")
 
@@ -100,3 +104,13 @@ def test_a_library_in_the_plugins_folder_is_not_its_own_code(plugins):
 def test_a_syntax_error_names_its_place_once_and_a_drop_in_its_name(plugins):
     path = plugins.write_module("a", "def")
     assert Refusal("a", plugins.error("a")).fault == f"{path}:5: SyntaxError: invalid syntax"
+
+
+def test_the_stack_of_a_stall_has_the_plugins_line_above_a_deep_library(plugins):
+    def library(depth):
+        return library(depth - 1) if depth else place_of(sys._getframe())
+
+    path = plugins.write_module("a", "@hookimpl\ndef start(): ...\ndef call(it): return it(20)")
+    place = as_built(plugins.load("a")[0]).module.call(library)
+    assert place.startswith(f'  File "{path}", line 7, in call\n')
+    assert place.count("in library") == FRAMES_MAX
