@@ -85,7 +85,7 @@ class Hosts:
         states, restarts = self.shown(unit, node)
         output = "ActiveState={}\nSubState={}\nResult={}\nNRestarts={}\nRestart=on-failure\n"
         fails = ("start" in argv or "is-active" in argv) and states != RUNS
-        shown = output.format(*states.split(), restarts).encode()
+        shown = (output if "show" in argv else "{}\n").format(*states.split(), restarts).encode()
         return ProcessResult(int(fails), shown, b"", False, 0.0)
 
     def turns(self, unit="db"):
@@ -162,10 +162,11 @@ def test_a_reload_that_does_not_help_keeps_the_warning(hosts):
     hosts.units["db"] = retries
     hosts.load(db={})
     hosts.cluster.run(35)
-    hosts.cluster.reload("owner", things={"db": {"unit": "db.service", "prefer": PAIR}})
+    changed = {"unit": "db.service", "prefer": PAIR, "settle": "0s", "gained": ["mend"]}
+    hosts.cluster.reload("owner", on=PAIR, things={"db": changed})
     for _ in range(60):
         hosts.cluster.run(1)
-        assert hosts.warnings()
+        assert [it.cause.endswith("cannot start") for it in hosts.warnings()] == [True]
     assert len(hosts.starts) == 2
 
 
