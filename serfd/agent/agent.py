@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
-from twisted.internet.defer import Deferred, gatherResults, succeed
+from twisted.internet.defer import Deferred, gatherResults
 
 from serfd import __version__
 from serfd.agent import asking
@@ -92,17 +92,8 @@ class Agent(RunningNode):
         self.shared_by_plugins: dict[type, Any] = {}
         """The objects that the plugins of this process share, each under its class. A plugin that
         runs in its own process has a separate table."""
-        self.plugins: Callable[[], Sequence[PluginStats]] = tuple
-        """Returns each plugin's state and counts of calls. The daemon sets this function."""
-        self.lost_events: Callable[[], Sequence[str]] = tuple
-        """Returns a note for each hook that has lost its latest event. The daemon sets it."""
         self.ignored_files: Sequence[str] = ()
         """A note for each file that seems to be meant as a plugin, but that never runs."""
-        self.resync_of: Callable[[str], Any] = lambda plugin: None
-        """Returns the `Resync` of a plugin that has `resync_members`, or None. The plugins' host
-        sets this function."""
-        self.before_leave: Callable[[], Deferred[None]] = lambda: succeed(None)
-        """Lets the plugins prepare for this node's leave; never fails. The daemon sets it."""
         self.reload: Callable[[], None] = lambda: None
         """Reads the configuration again, as SIGHUP does. The daemon sets this function."""
         self.watches = Watches(node, lambda: node.trust)
@@ -258,7 +249,7 @@ class Agent(RunningNode):
         _ = self._may_leave.addCallback(
             lambda _: self._driver.run(self._node.leave).chainDeferred(left)
         )
-        _ = self.before_leave().addCallback(lambda _: self._end_preparation())
+        _ = self.plugin_host.prepare_leave().addCallback(lambda _: self._end_preparation())
         return left
 
     def force_leave(self, name: str, *, prune: bool = False) -> "Deferred[None]":
@@ -371,6 +362,14 @@ class Agent(RunningNode):
         """Send a ping by which `serfctl doctor` tests the network, unless the daemon is ending."""
         sent = self._driver.run(self._node.send_test_ping, test_ping, listener)
         _ = sent.addErrback(lambda failure: failure.trap(CommandError))
+
+    def plugins(self) -> Sequence[PluginStats]:
+        """Return each plugin's state and counts of calls."""
+        return self.plugin_host.stats()
+
+    def resync_of(self, plugin: str) -> Any:
+        """Return the `Resync` of a plugin that has had `resync_members`, or None."""
+        return self.plugin_host.resync_of(plugin)
 
     def problems(self) -> list[NodeProblem]:
         """Return what is wrong with this node now, errors first."""

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from typing import TYPE_CHECKING, Any
 
+from serfd.agent.host_link import HostLink, NoHost
 from serfd.effects import Address
 from serfd.events import Status, Trust
 from serfd.formats import unknown_from_members, unknown_in_file
@@ -60,9 +61,16 @@ class Retraction:
 class ProblemList:
     """Derives this node's problems from its state, and holds those that components report."""
 
-    def __init__(self, node: "Node", port: int, internal_errors: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        node: "Node",
+        port: int,
+        internal_errors: Callable[[], int],
+        plugin_host: Callable[[], HostLink] = NoHost,
+    ) -> None:
         self._node = node
         self._internal_errors = internal_errors
+        self._plugin_host = plugin_host
         self._reported: dict[Retraction, NodeProblem] = {}
         self.bound = Address("", port)
         self.join_error = ""
@@ -70,10 +78,6 @@ class ProblemList:
         self.examined: list[NodeProblem] = []
         """The problems of this node that the last run of the doctor (`serfctl doctor`) has
         found."""
-        self.is_starved: Callable[[], bool] = lambda: False
-        """Whether the machine keeps the process off the CPU again and again; set by the daemon."""
-        self.since_stall: Callable[[str], float] = lambda plugin: 0.0
-        """The seconds since a plugin, or with "" the machine, last stalled the daemon. Likewise."""
 
     @property
     def symptoms(self) -> Symptoms:
@@ -109,7 +113,7 @@ class ProblemList:
         Stalls and suspicions are over in a moment, but stay listed for some minutes.
         """
         if problem.kind == "stall":
-            return self.since_stall(problem.subject)
+            return self._plugin_host().since_stall(problem.subject)
         return self.symptoms.since_accusation if problem.kind == "suspected" else 0.0
 
     def on_loopback(self) -> NodeProblem | None:
@@ -224,7 +228,7 @@ class ProblemList:
         yield from filter(None, [unknown_from_members("messages", self.symptoms.unknown_parts)])
 
     def _of_process(self, *, is_slowness_explained: bool) -> Iterator[NodeProblem]:
-        if self.is_starved():
+        if self._plugin_host().is_starved():
             cause = "the machine keeps serfd off the CPU for over 100 ms at a time"
             yield NodeProblem("stall", cause, "reduce the machine's load, or raise its CPU quota")
         score = self._node.memberlist.health_score

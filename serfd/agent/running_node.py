@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 from twisted.internet.defer import Deferred
 
 from serfd.agent.built_in_queries import BuiltInQueries
+from serfd.agent.host_link import HostLink, NoHost
 from serfd.agent.kept_pid_files import KeptPidFiles
 from serfd.agent.listeners import Listeners
 from serfd.agent.problem_list import ProblemList
@@ -76,6 +77,8 @@ class RunningNode(NodeView):
 
     log_suffix = ""
     """Added to the names of the plugins' loggers, to tell simulated nodes apart."""
+    plugin_host: HostLink = NoHost()
+    """Runs this node's plugins. A `PluginHost` puts itself here when it is created."""
 
     def __init__(
         self, config: Config, node: "Node", driver: NodeDriver, reactor: Any, *, port: int
@@ -97,7 +100,9 @@ class RunningNode(NodeView):
         self._event_lines = event_lines(_log)
         self._listeners: Listeners[[Event]] = Listeners()
         self.built_in_queries = BuiltInQueries(self.respond)
-        self.problem_list = ProblemList(node, port, lambda: driver.internal_errors)
+        self.problem_list = ProblemList(
+            node, port, lambda: driver.internal_errors, lambda: self.plugin_host
+        )
         self.unstored_tags: set[str] = set()
         """Tags that are left out of the tags file, so that a restart does not bring them back."""
         self._stored_tags = StoredTags(

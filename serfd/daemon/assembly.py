@@ -114,11 +114,6 @@ class Daemon:
         host.first_tags.drop_in_answered = self.refused_drop_ins.first_tags_answered
         if self.keep_fed is not None:
             host.watchdog.keep_fed(*self.keep_fed)
-        agent.plugins = host.stats
-        agent.lost_events = host.lost_events
-        agent.problem_list.is_starved = lambda: host.watchdog.is_starved
-        agent.problem_list.since_stall = host.since_stall
-        agent.before_leave = host.prepare_leave
         return host
 
     @property

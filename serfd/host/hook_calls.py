@@ -37,7 +37,16 @@ class HookCall(NamedTuple):
 
 START, LEAVING, STOP = HookCall("start"), HookCall("leaving"), HookCall("stop")
 SERVICE_CHANGED = "service_changed"
-_MEMBER_HOOKS = {kind: kind.value.replace("-", "_") for kind in MemberEventKind}
+_MEMBER_HOOKS = {
+    MemberEventKind.JOIN: "member_join",
+    MemberEventKind.LEAVE: "member_leave",
+    MemberEventKind.FAILED: "member_failed",
+    MemberEventKind.UPDATE: "member_update",
+    MemberEventKind.REAP: "member_reap",
+}
+"""The hook for each kind of member event. `call_for` makes a `HookCall` with that name,
+`Deliveries` (delivery/deliveries.py) decides when its turn has come, and `HookCaller.begin`
+(loading/hook_caller.py) calls the plugin's function."""
 
 
 def hook_of(event: Pending) -> str:

@@ -56,7 +56,7 @@ log = logging.getLogger("serfd.hooks.host")
 
 
 class PluginHost:
-    """Runs the plugins of one daemon, from start to stop."""
+    """Runs the plugins of one daemon, from start to stop. It is the agent's `HostLink`."""
 
     def __init__(
         self,
@@ -118,6 +118,7 @@ class PluginHost:
         """Ends the subscription to changes of services; None unless a plugin has
         `service_changed`."""
         self._has_started = self._stopped = False
+        agent.plugin_host = self
 
     def attach(self, loaded: Sequence[LoadedPlugin]) -> None:
         """Take on the plugins at the daemon's start, and set their tags before the node gossips.
@@ -197,6 +198,14 @@ class PluginHost:
     def lost_events(self) -> list[str]:
         """Return a note for each hook that has lost an event, and has not succeeded since."""
         return [note for runner in self._runners.values() for note in runner.lost_events]
+
+    def resync_of(self, plugin: str) -> Any:
+        """Return the `Resync` of a plugin that has had `resync_members`, or None."""
+        return self._resyncs.get(plugin)
+
+    def is_starved(self) -> bool:
+        """Return whether the machine keeps the process off the CPU again and again."""
+        return self.watchdog.is_starved
 
     def since_stall(self, plugin: str) -> float:
         """Return the seconds since the last stall that is listed for a plugin; 0 if none is.

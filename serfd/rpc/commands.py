@@ -315,7 +315,7 @@ def problems(session: Session) -> Body:
         "Maintenance": maintenance,
         "Withdrawals": msgspec.to_builtins(agent.registry.withdrawals()),
         **({"Kept": kept} if kept else {}),
-        **({"LostEvents": list(lost)} if (lost := agent.lost_events()) else {}),
+        **({"LostEvents": list(lost)} if (lost := agent.plugin_host.lost_events()) else {}),
         **({"Expected": dict(expected)} if (expected := agent.outages.expected) else {}),
     }
 

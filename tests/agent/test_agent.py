@@ -12,6 +12,7 @@ from twisted.internet.task import Clock
 
 from serfd import __version__
 from serfd.agent.agent import Agent
+from serfd.agent.host_link import NoHost
 from serfd.config.settings import Config
 from serfd.errors import CommandError, JoinFailed
 from serfd.events import Event, MemberEvent, Status, UserEvent
@@ -195,6 +196,11 @@ def test_a_leave_finishes_and_a_stopped_agent_rejects_commands() -> None:
     assert isinstance(outcome(agent.leave()), CommandError)
 
 
+class PreparingHost(NoHost):
+    def __init__(self, prepare) -> None:
+        self.prepare_leave = prepare
+
+
 def test_a_leave_begins_when_the_plugins_are_prepared() -> None:
     agent, reactor = start_agent()
     prepared: list[Deferred[None]] = []
@@ -203,7 +209,7 @@ def test_a_leave_begins_when_the_plugins_are_prepared() -> None:
         prepared.append(Deferred())
         return prepared[-1]
 
-    agent.before_leave = prepare
+    agent.plugin_host = PreparingHost(prepare)
     left = agent.leave()
     reactor.advance(10)
     assert agent.status_counts() == {Status.ALIVE: 1}
@@ -217,7 +223,7 @@ def test_a_leave_begins_when_the_plugins_are_prepared() -> None:
 
 def test_a_second_leave_ends_the_wait_for_the_plugins() -> None:
     agent, reactor = start_agent()
-    agent.before_leave = Deferred
+    agent.plugin_host = PreparingHost(Deferred)
     first = agent.leave()
     assert str(outcome(agent.leave())) == "Leave already in progress"
     reactor.advance(10)
@@ -227,7 +233,7 @@ def test_a_second_leave_ends_the_wait_for_the_plugins() -> None:
 def test_a_leave_goes_on_when_its_caller_gives_up() -> None:
     agent, reactor = start_agent()
     prepared: Deferred[None] = Deferred()
-    agent.before_leave = lambda: prepared
+    agent.plugin_host = PreparingHost(lambda: prepared)
     left = agent.leave().addErrback(lambda _: None)
     left.cancel()
     prepared.callback(None)

@@ -17,7 +17,7 @@ from serfd.net.timer import Timer
 
 
 class _Agent(Protocol):
-    plugins: Callable[[], Sequence[PluginStats]]
+    def plugins(self) -> Sequence[PluginStats]: ...
 
     @property
     def reactor(self) -> Any: ...

@@ -67,7 +67,7 @@ class Order(NamedTuple):
 
 
 class _Agent(Asker, Protocol):
-    plugins: Callable[[], Sequence[PluginStats]]
+    def plugins(self) -> Sequence[PluginStats]: ...
 
     @property
     def tags(self) -> Mapping[str, str]: ...

@@ -33,7 +33,7 @@ def file(tmp_path):
 
 
 def notes(cluster):
-    return cluster._hosts["n1"].daemon.agent.lost_events()
+    return cluster._hosts["n1"].daemon.agent.plugin_host.lost_events()
 
 
 def lose_a_member(cluster, pager, fault):

@@ -55,7 +55,10 @@ class Resyncs:
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
         self._by_plugin: dict[str, Resync] = {}
-        agent.resync_of = self._by_plugin.get
+
+    def get(self, plugin: str) -> "Resync | None":
+        """Return the `Resync` of the plugin with this name, if `of` has ever made one."""
+        return self._by_plugin.get(plugin)
 
     def of(self, plugin: LoadedPlugin) -> "Resync | NoResync":
         """Return a plugin's `Resync`, if it has `resync_members` and a hook for members."""

@@ -1,0 +1,40 @@
+"""`HostLink`: what the agent asks of the plugin host, which it must not import."""
+
+from collections.abc import Sequence
+from typing import Any, Protocol
+
+from twisted.internet.defer import Deferred, succeed
+
+from serfd.agent.plugin_stats import PluginStats
+
+
+class HostLink(Protocol):
+    """`serfd.host.host.PluginHost` implements this. The bodies are the answers without a host."""
+
+    def stats(self) -> Sequence[PluginStats]:
+        """Return each plugin's state and counts of calls."""
+        return ()
+
+    def lost_events(self) -> Sequence[str]:
+        """Return a note for each hook that has lost its latest event."""
+        return ()
+
+    def resync_of(self, plugin: str) -> Any:
+        """Return the `Resync` of a plugin that has had `resync_members`, or None."""
+        return None
+
+    def prepare_leave(self) -> Deferred[None]:
+        """Let the plugins prepare for this node's leave; the Deferred never fails."""
+        return succeed(None)
+
+    def is_starved(self) -> bool:
+        """Return whether the machine keeps the process off the CPU again and again."""
+        return False
+
+    def since_stall(self, plugin: str) -> float:
+        """Return the seconds since a plugin, or with "" the machine, last stalled the daemon."""
+        return 0.0
+
+
+class NoHost(HostLink):
+    """The link of an embedded node, and of a daemon that has never had a plugin."""
