@@ -33,6 +33,7 @@ def main() -> int:
         return daemon.main(sys.argv[1:], title=name if name in _NAMES else "serfd")
     from serfd.ctl import main as ctl
 
+    gc.freeze()  # so that no collection searches the imported modules, which delays the exit
     return ctl.main(sys.argv[1:])
 
 
