@@ -45,6 +45,8 @@ DETAILS_SIZE_MAX: Final = 16384
 STAMP_SIZE: Final = len("YYYY/MM/DD HH:MM:SS ")
 """Characters of the time at the start of a line."""
 
+_ERRORS: Final = (BaseException, Failure)
+
 logging.addLevelName(TRACE, "TRACE")
 
 
@@ -114,10 +116,10 @@ def message_of(record: logging.LogRecord) -> str:
     except (TypeError, ValueError, KeyError, IndexError):
         # A wrong format is a bug in serfd or a plugin, but logging must never interrupt the caller.
         text = f"{record.msg!r} does not fit its arguments {record.args!r}"
-    values = (record.msg, *(record.args or ()))
-    has_details = record.exc_info or "details" in record.__dict__
-    has_error = any(isinstance(each, BaseException | Failure) for each in values)
-    return redacted(text) if has_details or has_error else text
+    for value in (record.msg, *(record.args or ())):
+        if isinstance(value, _ERRORS):
+            return redacted(text)
+    return redacted(text) if record.exc_info or "details" in record.__dict__ else text
 
 
 def _cut(escaped: str, text: str) -> str:

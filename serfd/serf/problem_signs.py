@@ -47,14 +47,17 @@ class ProblemSigns:
 
     def follow(self, record: Record) -> None:
         """Read the signs of a member that has joined or changed."""
-        meta = record.peer.meta
-        value = decode_tags(meta).get(SIGNS_TAG, "") if _TAG_BYTES in meta else ""
-        problems, *listeners = value.split(",")
-        self._set(record.peer.name, Signs(problems, tuple(listeners)))
+        name, meta = record.peer.name, record.peer.meta
+        if _TAG_BYTES in meta:
+            problems, *listeners = decode_tags(meta).get(SIGNS_TAG, "").split(",")
+            self._set(name, Signs(problems, tuple(listeners)))
+        else:
+            self.forget(name)
 
     def forget(self, member: str) -> None:
-        """Drop the signs of a member that has failed or left."""
-        self._set(member, Signs())
+        """Drop the signs of a member that has failed or left, or that announces none."""
+        if member in self.problems or member in self.listeners:
+            self._set(member, Signs())
 
     def _set(self, member: str, signs: Signs) -> None:
         if signs == self.of(member):
