@@ -67,6 +67,8 @@ _DISTRUST = {
 HealthText: TypeAlias = Literal["passing", "warning", "critical", "maint"]
 HEALTHS: tuple[HealthText, ...] = ("passing", "warning", "critical", "maint")
 """The health states of an instance, from best to worst."""
+HEALTH_TAG = "health"
+"""The tag in which a member announces its own health."""
 SERVICES_TAG = "svc~"
 """The tag by which a member announces its services."""
 STICKY = "own-"
@@ -134,7 +136,7 @@ def derived(tags: Mapping[str, str], derive: Callable[[Mapping[str, str]], T]) -
 
 def health_in(tags: Mapping[str, str]) -> HealthText:
     """Return a member's own health: passing without the tag `health`, a warning if it is odd."""
-    health = tags.get("health", "passing")
+    health = tags.get(HEALTH_TAG, "passing")
     return health if health in HEALTHS else "warning"
 
 

@@ -17,6 +17,8 @@ INTERVAL = 1.0
 EVENT_LINES_RATE, EVENT_LINES_BURST = 20.0, 8192.0
 """Log lines a second, and in a burst, about one kind of event. All members of a large cluster may
 come or go at the same moment, but a stranger can invent members and events endlessly."""
+MEMBERS_MAX = 100_000
+"""Members that a node knows, including failed and left ones; it ignores further ones."""
 SOURCES_MAX = 4096
 """Sources for which a `Rates` keeps a bucket. Beyond that, it drops the least recently seen one."""
 _DOUBLINGS_MAX = 64

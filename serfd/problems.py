@@ -1,7 +1,7 @@
 """What the operator is told: current problems, and entries of the history."""
 
-from collections.abc import Callable, Hashable, Iterable
-from typing import Literal, Protocol, TypeAlias
+from collections.abc import Callable, Hashable, Iterable, MutableMapping
+from typing import Any, Literal, Protocol, TypeAlias
 
 from msgspec import Struct
 
@@ -203,3 +203,17 @@ def unwritable(cause: str) -> NodeProblem:
     """Return the problem of a file that cannot be written."""
     remedy = f"check the free space, and the directory's owner and mode; {REMEDY}"
     return NodeProblem("file", cause, remedy)
+
+
+class Retraction:
+    """A callable that withdraws one report, such as a problem, from the mapping that lists it.
+
+    The object is itself the report's key in that mapping. For a plugin with `own_process`, the
+    daemon calls it when the plugin's process ends.
+    """
+
+    def __init__(self, reported: "MutableMapping[Retraction, Any]") -> None:
+        self._reported = reported
+
+    def __call__(self) -> None:
+        self._reported.pop(self, None)

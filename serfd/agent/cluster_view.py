@@ -8,11 +8,10 @@ from typing import TYPE_CHECKING
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.task import deferLater
 
-from serfd.agent.agent import Agent
+from serfd.agent import services
 from serfd.agent.answers import Answers, Wait, as_deferred
 from serfd.agent.drain.order_messages import MaintenanceOrder
 from serfd.agent.overview.values import ClusterStatus
-from serfd.agent.services.registry import Registry
 from serfd.agent.view.catalog import Catalog, ServiceRule
 from serfd.agent.view.selection import Selection
 from serfd.agent.view.watches import Watch
@@ -25,6 +24,7 @@ from serfd.serf.node_view import NodeView
 from serfd.serf.query_values import QueryParams
 
 if TYPE_CHECKING:
+    from serfd.agent.agent import Agent
     from serfd.agent.drain.values import DrainState
     from serfd.agent.services.withdrawals import Withdrawal
 
@@ -35,7 +35,7 @@ _log = logging.getLogger("serfd.agent")
 class ClusterView(NodeView):
     """The methods that read the cluster at once, for plugins and for programs on any event loop."""
 
-    def __init__(self, agent: Agent, wait: Wait = as_deferred) -> None:
+    def __init__(self, agent: "Agent", wait: Wait = as_deferred) -> None:
         """`wait` adapts a Deferred to the caller's event loop, for awaiting a query's answers."""
         self._agent = agent
         self._layer = agent._layer
@@ -189,7 +189,7 @@ class ClusterAgent(ClusterView):
     """The methods by which a plugin reads and changes the cluster."""
 
     @property
-    def registry(self) -> Registry:
+    def registry(self) -> "services.Registry":
         """The `Registry` of this node's service instances, checks and maintenance."""
         return self._agent.registry
 

@@ -16,7 +16,6 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from serfd import __version__
-from serfd.agent.running_node import RunningNode
 from serfd.agent.view.differences import Difference, differences
 from serfd.events import Event, MemberEvent, MemberEventKind
 from serfd.net.timer import Timer
@@ -26,6 +25,7 @@ from serfd.storage.full_disk import unwritten, write_failure
 from serfd.storage.open_files import LOOK_INTERVAL
 
 if TYPE_CHECKING:
+    from serfd.agent.running_node import RunningNode
     from serfd.storage.history_file import HistoryFile
 
 T = TypeVar("T")
@@ -48,7 +48,7 @@ _log = logging.getLogger("serfd.agent")
 class History:
     """Records members' joins, failures and updates, and the entries that other components add."""
 
-    def __init__(self, agent: RunningNode) -> None:
+    def __init__(self, agent: "RunningNode") -> None:
         self._agent = agent
         self._memory: deque[HistoryEntry] = deque(maxlen=MEMORY_MAX)
         self._batch: deque[HistoryEntry] = deque()

@@ -1,7 +1,7 @@
 """The one list of this node's current problems (docs/operate/troubleshooting.md)."""
 
-from collections.abc import Callable, Iterable, Iterator, MutableMapping
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING
 
 from serfd.agent.host_link import HostLink, NoHost
 from serfd.effects import Address
@@ -9,7 +9,7 @@ from serfd.events import Status, Trust
 from serfd.formats import unknown_from_members, unknown_in_file
 from serfd.gossip.symptoms import DEAF_PROBES, Symptoms
 from serfd.problem_ids import due_to_any
-from serfd.problems import NodeProblem, urgency, with_printable_text
+from serfd.problems import NodeProblem, Retraction, urgency, with_printable_text
 from serfd.storage.full_disk import with_full_disk
 from serfd.text import cut, escape_line
 
@@ -42,20 +42,6 @@ _STREAM_ERRORS = {
 }
 """The kind, cause and remedy of a failed TCP exchange, by a part of the error's text. That text may
 come from another kind of agent, such as Serf."""
-
-
-class Retraction:
-    """A callable that withdraws one report, such as a problem, from the mapping that lists it.
-
-    The object is itself the report's key in that mapping. For a plugin with `own_process`, the
-    daemon calls it when the plugin's process ends.
-    """
-
-    def __init__(self, reported: "MutableMapping[Retraction, Any]") -> None:
-        self._reported = reported
-
-    def __call__(self) -> None:
-        self._reported.pop(self, None)
 
 
 class ProblemList:

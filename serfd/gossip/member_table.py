@@ -28,11 +28,10 @@ from serfd.gossip.decisions import (
 )
 from serfd.gossip.incarnations import LEAP_MAX, OWN_LEAP_MAX, Reach, after
 from serfd.gossip.peer import ADDRESS_SIZES, Peer, State, versions_misfit
+from serfd.limits import MEMBERS_MAX
 from serfd.wire.gomsgpack import as_bytes
 from serfd.wire.swim_messages import Alive, Dead, NodeState, Suspect, name_fault
 
-MEMBERS_MAX = 100_000
-"""Entries in the table; further members are ignored."""
 STATE_SIZE_MAX = 7_864_320
 """Bytes of all entries in a state exchange: 7.5 MiB, or 100,000 short ones. Together with events
 and status times, they stay below the 20 MiB that a peer accepts in encrypted form."""

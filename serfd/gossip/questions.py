@@ -7,20 +7,22 @@ the field and send an ordinary ack, which tells them from a member that is cut o
 
 from collections.abc import Callable
 from functools import partial
-from typing import NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from msgspec import MsgspecError, msgpack
 
 from serfd.effects import Address, Notify
 from serfd.errors import WireError
-from serfd.gossip.acks import AwaitedAcks
-from serfd.gossip.deadlines import GossipContext
-from serfd.gossip.member_table import MemberTable
-from serfd.gossip.pacing import Pacing
-from serfd.gossip.prober import Prober
-from serfd.gossip.sender import Sender
 from serfd.wire.gomsgpack import as_bytes
 from serfd.wire.swim_messages import Ack, Alive, Ping, encode
+
+if TYPE_CHECKING:  # a plugin's own process needs only `Question`
+    from serfd.gossip.acks import AwaitedAcks
+    from serfd.gossip.deadlines import GossipContext
+    from serfd.gossip.member_table import MemberTable
+    from serfd.gossip.pacing import Pacing
+    from serfd.gossip.prober import Prober
+    from serfd.gossip.sender import Sender
 
 QUESTIONS_MAX = 4096
 """Answers that a node waits for; beyond that, it forgets the oldest question."""
@@ -65,13 +67,13 @@ class Questions:
 
     def __init__(
         self,
-        context: GossipContext,
-        table: MemberTable,
+        context: "GossipContext",
+        table: "MemberTable",
         *,
-        acks: AwaitedAcks,
-        pacing: Pacing,
-        prober: Prober,
-        sender: Sender,
+        acks: "AwaitedAcks",
+        pacing: "Pacing",
+        prober: "Prober",
+        sender: "Sender",
     ) -> None:
         self._context = context
         self._table = table

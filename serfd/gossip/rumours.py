@@ -33,14 +33,14 @@ from serfd.gossip.disputes import Dispute, Disputes
 from serfd.gossip.dropped_input import DroppedInput
 from serfd.gossip.incarnations import LEAP_MAX
 from serfd.gossip.lifeguard import Suspicion, suspicion_timeout_min
-from serfd.gossip.member_table import MEMBERS_MAX, MemberTable
+from serfd.gossip.member_table import MemberTable
 from serfd.gossip.outbox import Outbox
 from serfd.gossip.pacing import Pacing
 from serfd.gossip.peer import Peer, State, socket_address
 from serfd.gossip.prober import Prober
 from serfd.gossip.state_requests import StateRequests
 from serfd.gossip.symptoms import Symptoms
-from serfd.limits import Bucket
+from serfd.limits import MEMBERS_MAX, Bucket
 from serfd.wire.swim_messages import Ack, Alive, Dead, Suspect, encode
 
 NAME_LOGGED_MAX = 128

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 from msgspec import Meta, Struct
 
 from serfd.address import is_port
-from serfd.agent.agent import PluginStats
 from serfd.agent.answers import Answers
 from serfd.agent.asking import Encoding, NoAnswer, Topic
 from serfd.agent.built_in_queries import BUILT_IN_QUERIES
@@ -25,12 +24,8 @@ from serfd.agent.overview.values import (
     ClusterProblem,
     ClusterStatus,
 )
+from serfd.agent.plugin_stats import PluginStats
 from serfd.agent.problem_feed.values import PASSING_TIME, MemberProblem, MemberProblems
-from serfd.agent.services.checks import CheckStatus
-from serfd.agent.services.node_checks import CheckResult, NodeChecks
-from serfd.agent.services.provisions import ProvidedInstance
-from serfd.agent.services.registry import Registry
-from serfd.agent.services.withdrawals import Withdrawal
 from serfd.agent.view.catalog import Catalog, ServiceRule
 from serfd.agent.view.differences import differences
 from serfd.agent.view.selection import NOT_WELL, Selection, lacks_tags
@@ -95,6 +90,11 @@ from serfd.user_files import is_litter, read_text
 if TYPE_CHECKING:
     from serfd.agent.resources.reports import Resource, ResourceList
     from serfd.agent.resources.resources import Resources
+    from serfd.agent.services.checks import CheckStatus
+    from serfd.agent.services.node_checks import CheckResult, NodeChecks
+    from serfd.agent.services.provisions import ProvidedInstance
+    from serfd.agent.services.registry import Registry
+    from serfd.agent.services.withdrawals import Withdrawal
     from serfd.checks.plan import CheckPlan
     from serfd.checks.rounds import Rounds
     from serfd.checks.verdict import Health
@@ -278,6 +278,11 @@ __all__ = [
 _HOMES = {
     "agent.resources.reports": "Resource ResourceList",
     "agent.resources.resources": "Resources",
+    "agent.services.checks": "CheckStatus",
+    "agent.services.node_checks": "CheckResult NodeChecks",
+    "agent.services.provisions": "ProvidedInstance",
+    "agent.services.registry": "Registry",
+    "agent.services.withdrawals": "Withdrawal",
     "config.checks": "CheckSettings",
     "checks.plan": "CheckPlan",
     "checks.rounds": "Rounds",

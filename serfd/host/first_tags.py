@@ -3,8 +3,8 @@
 from collections.abc import Callable, Mapping, Sequence
 
 from serfd.agent.agent import Agent
-from serfd.agent.services.node_health import TAG as HEALTH
 from serfd.errors import CommandError, ConfigError, SerfdError
+from serfd.events import HEALTH_TAG
 from serfd.host.interpreter.watchdog import Watchdog
 from serfd.host.loader import is_signal
 from serfd.host.loading.building import FIRST_TAGS, LoadedPlugin, first_tags_of, in_call_order
@@ -81,11 +81,11 @@ class FirstTags:
         """
         if (last := self._results.get(plugin)) is None:
             return result
-        return {k: value for k, value in result.items() if k != HEALTH and last.get(k) != value}
+        return {k: value for k, value in result.items() if k != HEALTH_TAG and last.get(k) != value}
 
     def _abandoned(self, results: Mapping[str, Mapping[str, str]]) -> list[str]:
         """Return the tags that no plugin returns any longer, unless somebody has changed them."""
-        kept = {HEALTH}.union(*(self._results | dict(results)).values())
+        kept = {HEALTH_TAG}.union(*(self._results | dict(results)).values())
         return [
             tag
             for plugin in results

@@ -9,7 +9,7 @@ from weakref import WeakKeyDictionary
 
 from twisted.internet import defer
 
-from serfd.agent.drain.readers import MEMBER_LIST
+from serfd.agent.drain.values import MEMBER_LIST
 from serfd.agent.view.may_act import is_usual_distrust
 from serfd.agent.view.selection import NOT_WELL, Selection
 from serfd.config.redaction import redacted

@@ -16,8 +16,7 @@ from msgspec import Struct
 from serfd.agent.asking import NoAnswer, Topic
 from serfd.agent.drain.rounds import ROUND_INTERVAL
 from serfd.agent.drain.values import MaintenanceChange
-from serfd.agent.services.node_health import TAG
-from serfd.events import Status
+from serfd.events import HEALTH_TAG, Status
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.ownership.election.owners import Owners
 from serfd.ownership.leases.lease_problems import GRACE, PLUGINS_START
@@ -278,5 +277,5 @@ class OneCaller:
             return 0
         found = self._agent.catalog.instances([member])
         healthy = sorted(it.service.id for it in found if it.is_healthy)
-        state = instance in healthy if instance else (healthy, member.tags.get(TAG))
+        state = instance in healthy if instance else (healthy, member.tags.get(HEALTH_TAG))
         return crc32(ascii(state).encode())

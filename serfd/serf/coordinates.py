@@ -11,7 +11,7 @@ from random import Random
 from typing import Any, NamedTuple
 
 from serfd.errors import WireError
-from serfd.gossip.member_table import MEMBERS_MAX
+from serfd.limits import MEMBERS_MAX
 from serfd.wire.gomsgpack import pack, unpack
 
 DIMENSIONS = 8

@@ -8,8 +8,8 @@ from weakref import WeakValueDictionary
 
 from serfd.bounded import BoundedMap
 from serfd.events import Member, MemberEventKind, Service, Status, Tags, Unattended, health_in
-from serfd.gossip.member_table import MEMBERS_MAX
 from serfd.gossip.peer import Peer, State
+from serfd.limits import MEMBERS_MAX
 from serfd.wire.gomsgpack import as_bytes
 from serfd.wire.maintenance_marks import mark_in
 from serfd.wire.serf_messages import decode_tags

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from serfd.gossip.incarnations import NEWCOMER_MAX
-from serfd.gossip.member_table import MEMBERS_MAX
+from serfd.limits import MEMBERS_MAX
 from serfd.serf.handled import is_encoding
 from serfd.serf.lamport import LEAP_MAX
 from serfd.wire.gomsgpack import as_bytes

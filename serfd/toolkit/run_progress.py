@@ -3,11 +3,9 @@
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import NamedTuple
 
-from serfd.agent.drain.readers import MEMBER_LIST
-from serfd.agent.drain.values import MaintenanceChange
-from serfd.agent.services.node_health import TAG
+from serfd.agent.drain.values import MEMBER_LIST, MaintenanceChange
 from serfd.agent.view.selection import Selection
-from serfd.events import SERVICES_TAG
+from serfd.events import HEALTH_TAG, SERVICES_TAG
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.wakeup import Wakeup
 
@@ -74,7 +72,7 @@ class RunProgress:
         If the runs may take place on another member, `wait` does the waiting instead.
         """
         self._phrases = phrases
-        self._tags = {tag: it for tag, it in tags.items() if tag not in (TAG, SERVICES_TAG)}
+        self._tags = {tag: it for tag, it in tags.items() if tag not in (HEALTH_TAG, SERVICES_TAG)}
         before, self._readers = self._readers, {}
         for name in service_names(service) or ("",):
             kept = before.pop(name, None)

@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from serfd.agent import asking
 from serfd.agent.drain.rounds import RENEWAL
+from serfd.agent.drain.values import MEMBER_LIST
 from serfd.agent.plugin_stats import PluginStats
 from serfd.agent.running_node import RunningNode
 from serfd.agent.services.node_health import MAINTENANCE
@@ -25,9 +26,6 @@ from serfd.events import Member, Service, Status, Trust, health_in
 from serfd.net.timer import Timer
 from serfd.wire.drain_messages import READS_ALL, Apply, Outcome, Progress, encode_trailer
 
-MEMBER_LIST = "~members"
-"""The `service` of a reader that follows a list of members. It may route to their instances, or be
-a mere inventory. So a drain of an instance waits for it while it works, and otherwise names it."""
 REQUESTS_MAX = 1024
 """The most drain requests that this node works on at a time; further requests stay pending."""
 SILENCE_MAX = 2 * asking.TIMEOUT + RENEWAL

@@ -7,6 +7,10 @@ from msgspec import Struct
 
 from serfd.errors import DrainIncomplete, LastInstance
 
+MEMBER_LIST = "~members"
+"""The `service` of a reader that follows a list of members. It may route to their instances, or be
+a mere inventory. So a drain of an instance waits for it while it works, and otherwise names it."""
+
 Stage: TypeAlias = Literal["peers", "checks", "readers", "delay", "done"]
 
 ERROR_CODES: Mapping[Any, str] = {LastInstance: "last-instance", DrainIncomplete: "incomplete"}

@@ -15,10 +15,9 @@ from serfd.agent.outages.outages import Outages
 from serfd.agent.outages.records_file import RecordsFile
 from serfd.agent.outages.rules import vanished_services
 from serfd.agent.outages.values import UNMET
-from serfd.agent.problem_list import Retraction
 from serfd.bounded import BoundedMap
 from serfd.net.timer import Timer
-from serfd.problems import ProblemSet, Report
+from serfd.problems import ProblemSet, Report, Retraction
 
 INSTALLED_MAX = 256
 """Services that plugins may expect at a time; one more pushes out the oldest."""

@@ -11,10 +11,10 @@ from msgspec.structs import replace
 
 from serfd.agent.asking import NoAnswer
 from serfd.agent.overview.deploy_values import ClusterDeploys, DeployRecord, ServiceDeploys
-from serfd.agent.problem_list import Retraction
 from serfd.agent.surveys import Asker, LongTopic, SharedSurvey
 from serfd.bounded import BoundedMap
 from serfd.events import Member, Status
+from serfd.problems import Retraction
 
 SERVICES_MAX = 256
 """Services whose deploys plugins may report at a time; one more pushes out the oldest."""

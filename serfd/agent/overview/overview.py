@@ -13,12 +13,11 @@ from serfd.agent.outages.values import UNMET
 from serfd.agent.overview.deploys import DeploySurvey
 from serfd.agent.overview.reports import DeployStep, MemberReport, conclude, own_report
 from serfd.agent.overview.values import ClusterProblem, ClusterStatus
-from serfd.agent.problem_list import Retraction
 from serfd.agent.services.registry import Registry
 from serfd.agent.surveys import Asker, LongTopic, SharedSurvey
 from serfd.bounded import BoundedMap
 from serfd.events import Member, Status
-from serfd.problems import Causes, NodeProblem
+from serfd.problems import Causes, NodeProblem, Retraction
 
 if TYPE_CHECKING:
     from serfd.agent.outages.outages import Outages

@@ -1,11 +1,14 @@
 """Tells other members why an instance of this node does not pass. Gossip has only its health."""
 
 from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
 from serfd.agent.asking import Topic
 from serfd.agent.services.definitions import NODE
-from serfd.agent.services.registry import Registry
 from serfd.events import health_in
+
+if TYPE_CHECKING:  # a plugin's own process needs no core
+    from serfd.agent.services.registry import Registry
 
 CHECK_OUTPUT = Topic("/check", str, str)
 """The question is the id of an instance, and the answer what `output_of` returns."""
@@ -13,7 +16,7 @@ OUTPUT_MAX = 200
 """Characters of a check's output that another member gets for an event or an alert."""
 
 
-def output_of(registry: Registry, instance: str, tags: Mapping[str, str]) -> str:
+def output_of(registry: "Registry", instance: str, tags: Mapping[str, str]) -> str:
     """Return the output of the worst check of an instance, or of the node; empty if all pass."""
     checks = [each for each in registry.checks() if each.instance in (instance, NODE)]
     outputs = [it.output for it in checks if it.status == "critical"]

@@ -12,9 +12,10 @@ from serfd.agent.services.batched_call import BatchedCall
 from serfd.agent.services.check_owner import NodeCheckOwner
 from serfd.agent.services.definitions import NODE
 from serfd.agent.services.maintenance import Maintenance
-from serfd.agent.services.node_health import MAINTENANCE, TAG, NodeHealth, PluginResults
+from serfd.agent.services.node_health import MAINTENANCE, NodeHealth, PluginResults
 from serfd.arguments import checks_arguments
 from serfd.checks.verdict import Health
+from serfd.events import HEALTH_TAG
 
 if TYPE_CHECKING:
     from serfd.agent.services.last_health import LastHealth
@@ -77,8 +78,8 @@ class NodeChecks:
         self._is_awaited |= not self.is_running  # a reload calls the hook again
         earlier = self._last_health.take(NODE)
         if self._health.is_in_maintenance or self._old_maintenance_file() is not None:
-            return {TAG: MAINTENANCE}
-        return {TAG: (Health.CRITICAL if earlier is None else earlier).text}
+            return {HEALTH_TAG: MAINTENANCE}
+        return {HEALTH_TAG: (Health.CRITICAL if earlier is None else earlier).text}
 
     def start(self, failed: Callable[[str], object], *, rate: float) -> Callable[[], object]:
         """Get ready for `run`. Return `stop`, which is also called if the plugin's process ends.

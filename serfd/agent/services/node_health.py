@@ -11,14 +11,13 @@ from serfd.agent.running_node import RunningNode
 from serfd.agent.services.check_owner import NodeCheckOwner
 from serfd.checks.verdict import Health
 from serfd.errors import CommandError, NodeStopped, NotStored
-from serfd.events import Unattended, health_in
+from serfd.events import HEALTH_TAG, Unattended, health_in
 from serfd.net.timer import Timer
 from serfd.problems import NodeProblem, ProblemSlot
 
-TAG = "health"
 MAINTENANCE: Final = "maint"
 
-_CHECK_PREFIX = f"{TAG}-"
+_CHECK_PREFIX = f"{HEALTH_TAG}-"
 _UNWELL = (Health.WARNING.text, Health.CRITICAL.text)
 
 _log = logging.getLogger("serfd.services")
@@ -103,11 +102,11 @@ class NodeHealth:
         Other members see `unattended` as `Member.unattended`.
         """
         self._was_in_maintenance = True
-        was_lasting = TAG not in self._node.unstored_tags
-        self._node.unstored_tags = set() if is_lasting else {TAG}
+        was_lasting = HEALTH_TAG not in self._node.unstored_tags
+        self._node.unstored_tags = set() if is_lasting else {HEALTH_TAG}
         self._node.mark_maintenance(unattended)  # first, so that one rumour carries both
         if not self.is_in_maintenance or is_lasting != was_lasting:
-            self._write({TAG: MAINTENANCE}, {})
+            self._write({HEALTH_TAG: MAINTENANCE}, {})
 
     def end_maintenance(self) -> None:
         """Replace health=maint at once with the status of the node's checks."""
@@ -127,7 +126,7 @@ class NodeHealth:
             self._was_in_maintenance = True
         elif self._was_in_maintenance:
             self.end_maintenance()
-        elif self.status is not None and (TAG not in self._node.tags or self._lacks_room):
+        elif self.status is not None and (HEALTH_TAG not in self._node.tags or self._lacks_room):
             self._announce()
 
     def leave_tag_to(self, listener: Callable[[str], object]) -> Callable[[], None]:
@@ -180,29 +179,29 @@ class NodeHealth:
                 return
         self._announced, self._announced_at = tags, now
         for each in self._plugins.values():
-            each.owner.logger.info("this node is %s", tags[TAG])
+            each.owner.logger.info("this node is %s", tags[HEALTH_TAG])
             each.owner.count("announced")
         self._write(tags, before)
 
     def _is_own(self, tag: str, value: str) -> bool:
         is_of_a_check = tag.startswith(_CHECK_PREFIX) and value in _UNWELL
-        return tag == TAG or (is_of_a_check and bool(self._plugins))
+        return tag == HEALTH_TAG or (is_of_a_check and bool(self._plugins))
 
     def _wanted(self, before: Mapping[str, str]) -> Mapping[str, str]:
         """Return the health tags that the node should have, given its current ones in `before`."""
         if self._listeners and not self._plugins:
             # After maintenance the listener sets the tag; without one the node would seem healthy.
-            return {TAG: Health.CRITICAL.text} if self.is_in_maintenance else before
+            return {HEALTH_TAG: Health.CRITICAL.text} if self.is_in_maintenance else before
         if (status := self.status) is None:
             return {}
         if all(each.is_complete for each in self._plugins.values()):
             return self._with_tags_of_checks(status, before)
         # A reload has replaced the plugin, and its checks have not all run yet: the node keeps its
         # status until they have, unless one of them fails. After a start the tag is critical.
-        has_status = before.get(TAG) not in (None, MAINTENANCE)
+        has_status = before.get(HEALTH_TAG) not in (None, MAINTENANCE)
         if has_status and self._worst_known() is not Health.CRITICAL:
             return before
-        return {**before, TAG: Health.CRITICAL.text}
+        return {**before, HEALTH_TAG: Health.CRITICAL.text}
 
     def _with_tags_of_checks(self, status: Health, before: Mapping[str, str]) -> dict[str, str]:
         """Return the tag `health`, and a tag `health-NAME` for as many failing checks as fit.
@@ -212,7 +211,7 @@ class NodeHealth:
         unwell = {
             name: health for each in self._plugins.values() for name, health in each.tagged.items()
         }
-        tags: dict[str, str] = {TAG: status.text}
+        tags: dict[str, str] = {HEALTH_TAG: status.text}
         for name in sorted(unwell, key=lambda name: (-unwell[name], name)):
             more = {**tags, _CHECK_PREFIX + name: unwell[name].text}
             if self._node.tags_room(more, delete=[*before]) < 0:
@@ -233,8 +232,12 @@ class NodeHealth:
         try:
             self._node.check_tags(tags, delete=[*before])
         except CommandError as error:
-            cause = f"the other members do not learn that this one is {tags.get(TAG)}: {error}"
-            return NodeProblem("tags", cause, "shorten its tags", subject=TAG, may_pass=False)
+            cause = (
+                f"the other members do not learn that this one is {tags.get(HEALTH_TAG)}: {error}"
+            )
+            return NodeProblem(
+                "tags", cause, "shorten its tags", subject=HEALTH_TAG, may_pass=False
+            )
         return None
 
     def _not_written(self, failure: Failure) -> None:

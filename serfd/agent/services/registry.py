@@ -24,7 +24,7 @@ from serfd.agent.services.checks import Checks, CheckStatus
 from serfd.agent.services.definitions import NODE, Definitions
 from serfd.agent.services.maintenance import Maintenance
 from serfd.agent.services.node_checks import NodeChecks
-from serfd.agent.services.node_health import TAG, NodeHealth
+from serfd.agent.services.node_health import NodeHealth
 from serfd.agent.services.provisions import ProvidedInstance
 from serfd.agent.services.registrations import Registrations
 from serfd.agent.services.return_limit import ReturnLimit
@@ -35,7 +35,7 @@ from serfd.checks.verdict import Health, one_line
 from serfd.config.load import convert
 from serfd.config.services import ServiceCheck, ServiceSettings
 from serfd.errors import CommandError
-from serfd.events import Event, MemberEvent, MemberEventKind, Service
+from serfd.events import HEALTH_TAG, Event, MemberEvent, MemberEventKind, Service
 from serfd.net.timer import Timer
 from serfd.storage.state_file import StateFile, load_with_unknowns
 
@@ -206,7 +206,7 @@ class Registry:
         For `NODE`, raise CommandError if the node's tags have no room for the tag `health`.
         """
         if instance == NODE:
-            self._node.check_tags({TAG: Health.CRITICAL.text})
+            self._node.check_tags({HEALTH_TAG: Health.CRITICAL.text})
         elif instance not in self._all.instances:
             raise LookupError(f"this node has no instance {one_line(instance)!r}")
 

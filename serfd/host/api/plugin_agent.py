@@ -12,12 +12,12 @@ from twisted.internet.interfaces import IProtocolFactory
 from twisted.internet.task import deferLater
 
 from serfd import __version__
-from serfd.agent.agent import Agent, PluginStats
 from serfd.agent.asking import INTERVAL, TIMEOUT, A, NoAnswer, Q, Topic, ask
 from serfd.agent.cluster_view import ClusterAgent
 from serfd.agent.history import READ_DEFAULT
 from serfd.agent.outages.values import Outage
 from serfd.agent.overview.deploy_values import ClusterDeploys, ServiceDeploys
+from serfd.agent.plugin_stats import PluginStats
 from serfd.agent.problem_feed.values import MemberProblems
 from serfd.agent.services.check_output import CHECK_OUTPUT
 from serfd.agent.view.watches import Watch
@@ -28,7 +28,6 @@ from serfd.denials import permission_hint
 from serfd.errors import ConfigError
 from serfd.events import Event, Instance, Member, ServiceEvent, Status
 from serfd.formats import ignored
-from serfd.gossip.leases.votes import Ballot, Vote
 from serfd.gossip.questions import Question
 from serfd.host.api.plugin_ports import PluginPorts
 from serfd.host.api.plugin_topics import PluginTopics, Reply, name_on_the_wire
@@ -44,8 +43,10 @@ from serfd.net.timer import Timer
 from serfd.problems import HistoryEntry, NodeProblem
 from serfd.subprocesses.process import ProcessResult, inherited_environment
 from serfd.telemetry.process_figures import measure_process
+from serfd.wire.ballots import Ballot, Vote
 
 if TYPE_CHECKING:
+    from serfd.agent.agent import Agent
     from serfd.agent.drain.values import MaintenanceChange
     from serfd.agent.resources.resources import Resources
 
@@ -71,7 +72,7 @@ class PluginAgent(ClusterAgent):
     list of strings.
     """
 
-    def __init__(self, agent: Agent, plugin: str, state_root: Path | None) -> None:
+    def __init__(self, agent: "Agent", plugin: str, state_root: Path | None) -> None:
         """Wrap the node for the plugin named `plugin`, whose `state_dir` lies in `state_root`."""
         super().__init__(agent)
         self._state_root = state_root
@@ -653,7 +654,7 @@ class PluginMetrics:
 class PluginThreads:
     """Runs blocking functions of one plugin in threads; if too many are running, others wait."""
 
-    def __init__(self, agent: Agent, plugin: str) -> None:
+    def __init__(self, agent: "Agent", plugin: str) -> None:
         self._agent = agent
         self._plugin = plugin
         self._pool = pool_of(plugin)

@@ -15,9 +15,9 @@ from weakref import WeakValueDictionary
 from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
-from serfd.agent.problem_list import Retraction
 from serfd.errors import ConfigError, UnavailableError
 from serfd.host.child.values import Codec
+from serfd.problems import Retraction
 
 HELD_MAX = 100_000
 """The most objects, subscriptions and unfinished commands that one end keeps for the other."""

@@ -2,14 +2,16 @@
 
 from collections.abc import Callable, Iterable
 from threading import RLock
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from twisted.internet.defer import Deferred
 
-from serfd.agent.agent import Agent
 from serfd.agent.view.catalog import ServiceRule
 from serfd.agent.view.watches import Watch, Watches
 from serfd.events import Member, Trust
+
+if TYPE_CHECKING:  # a plugin's own process needs no core
+    from serfd.agent.agent import Agent
 
 
 class Update(NamedTuple):
@@ -26,7 +28,7 @@ class Update(NamedTuple):
 class MemberFeed(Watch):
     """In the daemon: notifies the child of a change, and not again until it has fetched it."""
 
-    def __init__(self, agent: Agent, notify: Callable[[], None]) -> None:
+    def __init__(self, agent: "Agent", notify: Callable[[], None]) -> None:
         super().__init__(agent.watches, lambda _: True, trusted=False)
         self._agent = agent
         self._reloads = 0

@@ -6,11 +6,10 @@ from functools import cached_property, partial, wraps
 from inspect import unwrap
 from operator import attrgetter
 from pathlib import Path
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from twisted.internet.defer import Deferred
 
-from serfd.agent.agent import Agent
 from serfd.agent.mailbox import Pending
 from serfd.agent.view.catalog import ServiceRule
 from serfd.agent.view.watches import Watches
@@ -32,6 +31,9 @@ from serfd.net.threads import ThreadPools
 from serfd.package_files import bundled_plugins
 from serfd.serf.node_view import NodeView
 from serfd.storage.atomic_file import keep_owners_in
+
+if TYPE_CHECKING:  # a plugin's own process needs no core
+    from serfd.agent.agent import Agent
 
 _AHEAD_TIME = 0.1
 """Seconds after which events that were sent ahead are left alone: a reload may take them back."""
@@ -156,7 +158,7 @@ class PluginServer:
         name = self._prepared.found.name
         if state_root is not None:
             keep_owners_in(state_root)
-        agent = ChildAgent(cast(Agent, self._node), name, state_root)
+        agent = ChildAgent(cast("Agent", self._node), name, state_root)
         agent.metrics = _ChildMetrics(self._node.metrics, name)
         self.plugin = plugin = build(self._prepared, agent)
         hooks = {name: hook.options for name, hook in plugin.hooks.items()}
