@@ -126,6 +126,7 @@ def main() -> None:
             time.sleep(PACE)
             print("kill -9 for agent-three.")
             three.process.kill()
+            three.process.wait()
             time.sleep(PACE)
     print("The daemons are stopped. That was all.")
 
