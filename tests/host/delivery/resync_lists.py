@@ -47,9 +47,8 @@ class Database:
     """Outlasts the plugin and its daemon. `fault` is one of `FAULTS`, or empty."""
 
     FAULTS = (
-        "refuses",
+        *("refuses", "loses its replies") * 2,
         "refuses updates",
-        "loses its replies",
         "deletes, but cannot insert",
         "is slow to begin",
         "is slow to reply",

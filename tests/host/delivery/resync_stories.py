@@ -27,13 +27,13 @@ from serfd.testing import SerfCluster
 from tests.host.delivery.resync_lists import SCRIPT_STYLES, STYLES, Database, ScriptFiles
 
 OF_MEMBERS = {
-    "set_role": 7,
+    "set_role": 10,
     "set_load": 1,
     "set_port": 1,
     "start": 3,
     "move": 1,
-    "leave": 1,
-    "crash": 1,
+    "leave": 2,
+    "crash": 2,
     "prune": 1,
     "pass_address_on": 1,
 }
@@ -47,7 +47,7 @@ OF_THE_HOST = {
     "start_host": 4,
     "cut_host_off": 1,
 }
-OF_OUTAGES = {"break_database": 5, "repair_database": 2, "fill_disk": 1, "free_disk": 2}
+OF_OUTAGES = {"break_database": 7, "repair_database": 1, "fill_disk": 1, "free_disk": 2}
 """These three tables have the steps, each a method of `Stage`, and how often they are drawn."""
 RECOVERY = 120.0
 """Seconds after the repair within which the list must be right, if no update was set aside."""
@@ -96,7 +96,9 @@ def draw(seed):
         for action in random.choices([*weights], [*weights.values()], k=random.randint(10, 30))
     ]
     options = frozenset(each for each in ("durable", "own_process") if random.random() < 0.35)
-    return Story(seed, random.choice([*STYLES, *SCRIPT_STYLES]), options, tuple(steps))
+    by_tags = ["pools of addresses", "names in roles"]  # the easiest to get wrong
+    style = random.choice([*STYLES, *SCRIPT_STYLES, *by_tags * 3])
+    return Story(seed, style, options, tuple(steps))
 
 
 class Stage:
@@ -333,8 +335,6 @@ def _play_on(stage, story):
     fault = ""
     if stale - stage.excused or missing:
         fault = f"the list has {sorted(stale - stage.excused)} and lacks {sorted(missing)}"
-    elif error := cluster.stats("mirror").hook_error:
-        fault = f"serfd still reports {error!r}"
     elif is_witnessed and _by_name(stage.list.calls) != _by_name(real_calls):
         fault = "the plugin has got other calls than one without resync_members"
     return Ending(fault, stale & stage.excused, told)

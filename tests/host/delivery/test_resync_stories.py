@@ -26,12 +26,12 @@ def test_a_story_that_ends_wrong_is_shrunk_and_told(monkeypatch):
 
     monkeypatch.setattr(Record, "remove", forget_the_others)
     actions = "set_role", "set_load", "break_database", "set_role", "repair_database", "set_load"
-    steps = [Step(action, "n3", 9 * number, 0.5) for number, action in enumerate(actions)]
+    steps = [Step(action, "n3", number, 0.5) for number, action in enumerate(actions)]
     story = Story(1, "names in roles", frozenset({"durable"}), tuple(steps))
     assert explained(story).splitlines() == [
         "seed 1: names in roles",
         "  the database refuses; 0.5 s pass",
         "  n3 gets role=d; 0.5 s pass",
-        "  n3 gets load=45; 0.5 s pass",
+        "  n3 gets load=5; 0.5 s pass",
         "  In the end, the list has [('n3', '')] and lacks [('n3', 'd')].",
     ]
