@@ -5,7 +5,8 @@ take servers that work away from the program that reads the file. So if no membe
 this node does not trust its member list, `judge` may refuse the selection. The file then keeps its
 old list, and the log and `serfctl status` say why. It is still written in two cases:
 
-- Members in the old list have died, and `KeptList` knows a replacement.
+- Members in the old list have died, and `KeptList` knows a *replacement*: the old list's survivors
+  or, if there are none, live members whose checks fail.
 - Another program has changed or deleted the file, which gets the old list back.
 """
 

@@ -5,7 +5,7 @@
   same command wait for each other and get one reload, which `SharedReloads` arranges.
 - `verify` asks the running program which version of the file it uses, by a digest in the content.
   After each run, the `Verifier` is told the right digest and goes on asking by itself. While the
-  program shows another one, it holds back drains and makes the reload due again.
+  program shows another one, the verifier holds back drains and makes the reload due again.
 """
 
 from collections.abc import Callable, Iterator, Sequence

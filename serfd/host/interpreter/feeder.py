@@ -70,4 +70,5 @@ class Feeder:
             return False
         # A plugin's callback may be waiting in C, where the signal's handler could not find it.
         calls = self._authors.on_stack(sys._current_frames().get(self._reactor_thread))
+        # Each call is a frame with its plugin, and the last is the outermost.
         return bool(calls) and now - iteration_began < calls[-1][1].time_max

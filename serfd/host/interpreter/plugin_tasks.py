@@ -117,6 +117,8 @@ class _StartedTask:
         """The Deferred that gets the outcome. Each cancellation uses one up and makes another."""
         self.result = self._receiver
         self._steps = Steps(self._run(awaitable), loop)
+        """Lets the task await Deferreds; its `wait` stands for the one that is awaited now."""
+        # `StockTask` is asyncio's own class. With `at_once`, the task's first step runs right here.
         self._task = loop.at_once(partial(StockTask, self._steps, loop=loop, context=context))
 
     async def _run(self, awaitable: Awaitable[Any]) -> None:

@@ -1,8 +1,9 @@
 """`SignalTimer`: the SIGALRM timer, by which the watchdog looks at code that does not return.
 
 A timer of the reactor cannot fire while a plugin blocks the reactor. A signal can: Python runs its
-handler in the main thread, in the midst of the code that blocks, and even ends a wait in C code
-for it. An exception that the handler raises appears in that code.
+handler in the main thread, in the midst of the code that blocks. The signal even ends a wait in C
+code, unless the C library resumes that wait without returning to Python. An exception that the
+handler raises appears in the code that blocks.
 
 The timer never rings if it was made outside the main thread, or while other code has the signal.
 """

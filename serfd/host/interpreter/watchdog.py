@@ -291,7 +291,7 @@ class Watchdog:
 
     def _look_for_unannounced(self, frame: FrameType | None, now: float) -> None:
         """Follow the outermost call of a plugin's code on the stack as a step, if there is one."""
-        calls = self._authors.on_stack(frame)
+        calls = self._authors.on_stack(frame)  # pairs of a frame and a plugin, the innermost first
         if self._unannounced is not None and calls and calls[-1][0] is self._unannounced.entry:
             self._unannounced.seen_at = now
             return
