@@ -40,6 +40,15 @@ def test_a_file_that_keeps_the_last_of_its_own_selection_is_waited_for(site):
         web.drain("n1", timeout=5).result()
 
 
+def test_a_file_that_keeps_its_old_list_confirms_the_drain_of_a_member_that_it_lacks(site):
+    web = site()
+    listed = web.file("n3")
+    web.drain("n1").result()
+    web.drain("n2", force=True).result(within=2)
+    assert listed() == ["n2"]
+    assert not web.drain("n1", force=True).result(within=2).unconfirmed
+
+
 def test_a_last_instance_that_is_broken_can_be_drained_for_its_repair(site):
     web = site(webs=1)
     web.file("n3")
