@@ -76,15 +76,6 @@ from serfd.storage.state_file import StateFile
 from serfd.subprocesses.command import argv_of
 from serfd.subprocesses.process import ProcessResult, inherited_environment, last_lines
 from serfd.text import is_printable, readable
-from serfd.toolkit.generated_file import (
-    CannotMake,
-    FilePlugin,
-    FileSettings,
-    FollowedFile,
-    GeneratedFile,
-    RenderError,
-    ServiceListSettings,
-)
 from serfd.user_files import is_litter, read_text
 
 if TYPE_CHECKING:
@@ -116,6 +107,15 @@ if TYPE_CHECKING:
     from serfd.ownership.resources.owned_things import OwnedThings
     from serfd.ownership.resources.settings import OwnedSettings, ResourceSettings
     from serfd.toolkit.backends import Backend, Backends
+    from serfd.toolkit.generated_file import (
+        CannotMake,
+        FilePlugin,
+        FileSettings,
+        FollowedFile,
+        GeneratedFile,
+        RenderError,
+        ServiceListSettings,
+    )
     from serfd.toolkit.long_topic import LongTopic
     from serfd.toolkit.prometheus_targets import prometheus_group, prometheus_instances
     from serfd.toolkit.readiness import why_not_ready
@@ -292,6 +292,10 @@ _HOMES = {
     "http.client": "HttpTarget HttpPost HttpReply",
     "http.unix_client": "UnixHttp StreamedResponse",
     "toolkit.prometheus_targets": "prometheus_instances prometheus_group",
+    "toolkit.generated_file": (
+        "CannotMake FilePlugin FileSettings FollowedFile GeneratedFile RenderError "
+        "ServiceListSettings"
+    ),
     "toolkit.long_topic": "LongTopic",
     "toolkit.readiness": "why_not_ready",
     "toolkit.backends": "Backends Backend",
