@@ -38,9 +38,8 @@ def test_a_program_or_a_misnamed_plugin_is_named(folder, name, text, remedy):
 
 
 def test_what_is_not_meant_to_run_is_not_named(folder):
-    for (
-        name
-    ) in "a.py a.py.off a.sh.off a.sh.bak a.sh~ .a.sh a.sh.dpkg-old a.sh.1 README a.so".split():
+    names = "a.py a.py.off a.sh.off a.sh.bak a.sh~ .a.sh a.sh.dpkg-old a.sh.1 README a.so"
+    for name in names.split():
         (folder / name).write_text(SCRIPT + PLUGIN)
     (folder / "data.json").write_text("{}")
     (folder / "dangling").symlink_to("nowhere")
