@@ -73,8 +73,8 @@ def with_line(source: str, place: str) -> str:
         if os.path.isfile(source):
             text = user_files.read_text(source, size_max=FILE_SIZE_MAX)
             return f"{source}:{toml.line_of(text, place)}"
-    except (OSError, ValueError, LookupError):
-        pass  # the file is JSON, or has changed, or the error is not about one key
+    except (OSError, ValueError, LookupError, TypeError, AttributeError):
+        pass  # the file is JSON or has changed, a key has dots, or the error is not about one key
     return source
 
 

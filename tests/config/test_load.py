@@ -276,6 +276,18 @@ def test_an_error_names_the_line_of_its_key(tmp_path, text, line):
     assert error_of(path).startswith(f"{path}:{line}: ")
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        "[tags]\napp = 'web'\n'app.kubernetes.io' = 4",
+        "[[services.a.checks]]\ntcp = 'a:1'\n[services.'a.checks']\nport = 'x'",
+    ],
+)
+def test_an_error_in_a_key_with_dots_names_only_the_file(tmp_path, text):
+    path = write(tmp_path / "serfd.toml", text)
+    assert error_of(path).startswith(f"{path}: ")
+
+
 def test_an_error_in_a_pipe_names_no_line_because_that_would_read_it_again():
     reading, writing = os.pipe()
     with open(reading, "rb"):
