@@ -5,6 +5,7 @@ import re
 import sys
 import traceback
 from collections.abc import Iterator
+from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -61,7 +62,7 @@ def own_line(error: BaseException, module: str, path: Path | None) -> str:
     def is_in_folder(file: str) -> bool:
         return bool(path and Path(file).is_relative_to(path) and "/site-packages/" not in file)
 
-    if isinstance(error, SyntaxError) and is_in_folder(error.filename or ""):
+    if isinstance(error, SyntaxError) and is_in_folder(str(error.filename or "")):
         return f"{error.filename}:{error.lineno}"
     package, place = module.partition(".")[0], ""
     for frame, line in traceback.walk_tb(error.__traceback__):
@@ -76,6 +77,12 @@ def own_line(error: BaseException, module: str, path: Path | None) -> str:
 
 def advice_for(error: BaseException, path: Path | None) -> str:
     """Return the fix for a common mistake of the plugin at `path`; "" if none is known."""
+    with suppress(Exception):  # the error's objects are the plugin's; even isinstance() can raise
+        return _advice(error, path)
+    return ""
+
+
+def _advice(error: BaseException, path: Path | None) -> str:
     text = str(error)
     if isinstance(error, ImportError | NameError | AttributeError) and _NO_MARKER.search(text):
         return f"write {IMPORT_HOOKIMPL}, and mark each hook with @hookimpl"

@@ -30,6 +30,10 @@ DEEP = "import json; json.loads('{')"
         ("import no_such_library", " no-such-library"),
         ("agent.zzz", "has no attribute 'zzz'"),
         ("''.log", "has no attribute 'log'"),
+        # Like a lazy proxy without its target, this object makes isinstance() raise.
+        ("type('Proxy', (), {'__class__': property(lambda _: 1 / 0)})().log", "attribute 'log'"),
+        ("raise ModuleNotFoundError('no driver', name=5)", "no driver"),
+        ("raise SyntaxError('bad input', (b'feed.xml', 1, 1, ''))", "bad input (line 1)"),
     ],
 )
 def test_a_common_mistake_in_a_hook_gets_its_fix(serf_cluster, plugins, statement, advice):
