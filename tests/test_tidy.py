@@ -278,7 +278,7 @@ def test_no_file_imports_from_a_test_file() -> None:
 def test_no_file_names_a_path_of_a_developers_machine() -> None:
     folders = [rb"/(?:root|Users|home/[\w.-]+)/"]
     if len(ROOT.parents) > 1:  # examples use short paths such as /app, where a checkout may be too
-        folders.append(re.escape(bytes(ROOT)) + rb"\b")
+        folders.append(re.escape(bytes(ROOT)) + rb"(?![\w-])")
     machine = re.compile(b"|".join(folders))
     found = [
         f"{path.relative_to(ROOT)}: {hit[0].decode()}"
