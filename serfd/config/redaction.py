@@ -30,6 +30,10 @@ _WORD = re.compile(
 """One word of a shell's command line. Unlike `shlex`, this keeps `$(a command)` together."""
 _LOGIN_OPTION = re.compile(r"""[\s'"]-(?:a[\s=]+|[pu]\s*)[^\s-]""")
 """An option with a password, as in `redis-cli -a WORD`, `mysql -pWORD` and `curl -u NAME:WORD`."""
+_HARMLESS_OPTION = re.compile(
+    r"(?<![^\s/;&|])(cp|date|env|journalctl|logger|mkdir|rsync|runuser|sort|sudo|tee)\s+-[apu]\s"
+)
+"""A common program for which such an option takes no password, as in `mkdir -p PATH`."""
 
 _secrets: dict[str, list[str]] = {}
 """By the node's name, since the testing kit runs several daemons in one process."""
@@ -62,7 +66,8 @@ def public_command(command: str) -> str:
     """Return a command line; if it shows a sign of a secret, only its program."""
     # In `sh /opt/rotate-keys.sh`, no value follows the word that suggests a secret.
     without_last_path = re.sub(r"\s\.?/[\w./-]+$", "", command)
-    if "://" in command or SECRET_NAME.search(without_last_path) or _LOGIN_OPTION.search(command):
+    has_login = _LOGIN_OPTION.search(_HARMLESS_OPTION.sub(" ", command))
+    if "://" in command or SECRET_NAME.search(without_last_path) or has_login:
         return URL.sub(_host_in_sentence, program_of(command))
     return command
 

@@ -11,7 +11,7 @@ from tests.plugins.http_clients import TOKENS, ask, follow
     [
         "page --token abc", "page --api-key=abc", "PASSWORD=abc page", "page https://a.example/b",
         "page -H 'Authorization: abc'", "page -a abc", "page -pabc", "page -u a:b", "page '-p' abc",
-        "page --key /etc/page.pem",
+        "page --key /etc/page.pem", "page && sudo -u app mysql -pabc", "page --to=tee -a abc",
     ],
 )  # fmt: skip
 def test_a_sign_of_a_secret_leaves_only_the_program(line):
@@ -26,6 +26,8 @@ def test_a_sign_of_a_secret_leaves_only_the_program(line):
         "sh /opt/rotate-keys.sh",
         "rsync -avz a b",
         "a -p -v",
+        "mkdir -p /run/a; cat | /usr/bin/tee -a log",
+        "sudo -u app reload",
     ],
 )
 def test_any_other_line_stays_whole(line):
