@@ -62,6 +62,14 @@ def readable(text: str) -> str:
     return text.encode("utf-8", "surrogateescape").decode("utf-8", "replace")
 
 
+def error_text(error: BaseException) -> str:
+    """Return an exception's type and message. A plugin's `__str__` may raise; this does not."""
+    try:
+        return f"{type(error).__name__}: {error}"
+    except Exception:  # noqa: BLE001 - the caller is reporting another error
+        return f"{type(error).__name__}: str() has failed"
+
+
 def nearest(name: str, known: "Iterable[str]", *, cutoff: float = 0.6) -> str:
     """Return the known name that is most similar to `name`, or an empty string.
 

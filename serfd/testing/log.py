@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from serfd.logs.formats import details_of
+from serfd.text import error_text
 
 __all__ = ["HookFailed", "PluginLog"]
 
@@ -46,7 +47,7 @@ class PluginLog(logging.Handler):
             self.lines.append(details)
         if record.levelno >= logging.ERROR and record.name.startswith(_HOST_LOGGER):
             error = record.exc_info[1] if record.exc_info else None
-            why = f": {type(error).__name__}: {error}" if error is not None else ""
+            why = f": {error_text(error)}" if error is not None else ""
             failure = HookFailed(record.getMessage() + why)
             # A line that has the error's text but no traceback carries the error as `cause`.
             failure.__cause__ = record.__dict__.get("cause", error)

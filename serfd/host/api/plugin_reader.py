@@ -14,6 +14,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from serfd.agent.drain.values import MaintenanceChange
 from serfd.config.redaction import redacted
+from serfd.text import error_text
 from serfd.wire.drain_messages import Apply, Outcome
 
 if TYPE_CHECKING:
@@ -83,9 +84,9 @@ class PluginReader:
             except Exception as error:
                 if not has_failed:
                     self._agent.logger.exception("Applying a change of %s failed", change.member)
-                    self._agent.failed(f"{type(error).__name__}: {error}")
+                    self._agent.failed(error_text(error))
                 has_failed = True
-                change.explain(redacted(f"{type(error).__name__}: {error}"))
+                change.explain(redacted(error_text(error)))
             await self._agent.sleep(RETRY)
         self._readers.report(job, Outcome.APPLIED, "")
 

@@ -27,6 +27,7 @@ from serfd.http.messages import HttpAnswer
 from serfd.limits import LimitedLog
 from serfd.net.ports import Opener
 from serfd.net.threads import CURRENT_POOL, pool_of
+from serfd.text import error_text
 
 T = TypeVar("T")
 
@@ -288,7 +289,7 @@ class HookCaller:
             error.add_note(advice)  # so that the log's traceback has it too
         notes = "".join(f"; {note}" for note in getattr(error, "__notes__", ()))
         self._tally.failed(
-            f"{call}: {type(error).__name__}: {error}{notes}",
+            f"{call}: {error_text(error)}{notes}",
             timed_out=isinstance(error, Interrupted),
             place=own_line(error, self._module, self._path),
         )

@@ -32,6 +32,7 @@ DEEP = "import json; json.loads('{')"
         ("''.log", "has no attribute 'log'"),
         # Like a lazy proxy without its target, this object makes isinstance() raise.
         ("type('Proxy', (), {'__class__': property(lambda _: 1 / 0)})().log", "attribute 'log'"),
+        ("raise type('Odd', (OSError,), {'__str__': lambda _: 404})()", "Odd: str() has failed"),
         ("raise ModuleNotFoundError('no driver', name=5)", "no driver"),
         ("raise SyntaxError('bad input', (b'feed.xml', 1, 1, ''))", "bad input (line 1)"),
     ],
