@@ -48,7 +48,6 @@ RECORDED = {
     "notify or forking fails": ("on-failure", "bad pause0", "pause2 pause6 pause9", "rrN"),
     "a lock expires": ("on-failure", "bad pause0", "pause2 pause6 pause9 run22 run22", "rrN.."),
     "haproxy lacks its address": ("always", "bad pause1", "failed5 failed5 failed5", "r+r+N+"),
-    "the limit comes at once": ("always", "bad failed5", "failed5 failed5 failed5", "r+r+N+"),
     "notify never notifies": ("on-failure", "bad timeout0", "start1 start2 start3 start3", "rrNL"),
 }
 DERIVED = {
@@ -89,7 +88,7 @@ def test_each_look_leads_to_one_state(name):
     assert found == expected
 
 
-@pytest.mark.parametrize("look", ["failed0", "done0", "nothing"])
+@pytest.mark.parametrize("look", ["failed0", "failed5", "done0", "nothing"])
 def test_a_failed_start_that_systemd_does_not_retry_is_left_to_the_holder(look):
     assert not UnitWatch().start_failed(0, properties(look, "no"), timed_out=False)
 

@@ -136,6 +136,24 @@ def test_a_resource_that_fails_everywhere_is_one_alert_until_it_works(
     assert (firing(), len(firing.last)) == ([], 1)
 
 
+def test_two_pairs_have_an_alert_each_for_resources_with_one_name(serf_cluster, receiver):
+    hosts = Hosts(cluster := serf_cluster(4))
+    url = f"http://{receiver.address}"
+    cluster.load("webhook", url=url, format="alertmanager", events=["problems"])
+    firing = Firing(cluster, receiver)
+    hosts.units["db"] = retries
+    for role, pair in {"a": PAIR, "b": ["n3", "n4"]}.items():
+        for node in pair:
+            cluster.update_tags(node, role=role)
+        db = {"unit": "db.service", "tags": {"role": role}, "prefer": pair, "settle": "0s"}
+        cluster.load(hosts.plugin, "owner", on=pair, things={"db": db})
+        cluster.run(105)
+    assert firing() == [ALERT | {"member": "n1"}, ALERT | {"member": "n3"}]
+    hosts.units["db@n1"] = runs
+    cluster.run(80)
+    assert firing() == [ALERT | {"member": "n3"}]
+
+
 def test_a_failover_that_helps_raises_no_alert(hosts, firing):
     hosts.units["db@n1"] = retries
     hosts.load(db={"give_up_after": "70s"})
@@ -184,6 +202,19 @@ def test_the_warning_ends_when_the_resource_need_not_run(hosts, end):
     assert hosts.warnings() == []
 
 
+def test_the_warning_ends_when_a_resource_without_candidates_is_removed(hosts):
+    hosts.units["db"] = retries
+    hosts.cluster.update_tags("n1", role="db")
+    hosts.load(db={"tags": {"role": "db"}})
+    hosts.cluster.run(45)
+    hosts.cluster.update_tags("n1", role=None)
+    hosts.cluster.run(2)
+    assert hosts.warnings()
+    hosts.cluster.unload("owner", on=PAIR)
+    hosts.cluster.run(8)
+    assert hosts.warnings() == []
+
+
 def test_the_report_of_an_older_holder_says_that_the_resource_works():
     assert unpack(pack(["owner", "db", b"key", "held", "n2"]), Report).is_working
 
@@ -200,6 +231,14 @@ def test_a_start_is_repeated_ever_less_often_after_systemd_has_given_up(hosts):
     hosts.units["db"] = lambda age: hits_its_limit(age) if age > 5 else runs(age)
     hosts.cluster.run(200)
     assert len(hosts.starts) == len(times) + 1  # once a start has succeeded, none follows
+
+
+def test_a_start_that_the_limit_refuses_is_an_outage_and_moves_in_time(hosts):
+    hosts.units["db"] = lambda age: hits_its_limit(1)
+    hosts.load(db={"give_up_after": "15s"})
+    hosts.cluster.run(17)
+    assert any(it.is_outage for it in hosts.warnings())
+    assert hosts.starts[-1][2] == "n2"
 
 
 def test_turns_grow_until_the_unit_comes_up_and_are_normal_afterwards(hosts):
@@ -276,6 +315,33 @@ def test_supervise_takes_a_units_state_from_two_functions(serf_cluster):
     ):
         cluster.run(11)
         assert [it.cause for it in cluster.problems()] == causes
+
+
+def test_a_resource_works_if_its_plugin_never_begins_to_supervise_it(serf_cluster):
+    class Plugin:
+        class Settings(ResourceSettings, frozen=True, kw_only=True):
+            check: str = ""
+
+        def __init__(self, agent, settings):
+            self.resource = OwnedResource(agent, "db", settings, self.follow, start_max=1)
+            self.holder = self.resource.holder(
+                "db", take=self.step, release=self.step, changed=lambda: settings.check and tell()
+            )
+            tell = self.resource.supervise(settings.check, take=self.step, failed_unit=self.step)
+
+        def follow(self):
+            self.holder.want(is_wanted=self.resource.is_wanted)
+
+        async def step(self):
+            return ""
+
+    cluster = serf_cluster(1)
+    cluster.load(Plugin, "own", check="false")
+    cluster.run(35)
+    assert [it.subject for it in cluster.problems()] == ["own db"]
+    cluster.reload("own", check="")
+    cluster.run(15)
+    assert cluster.problems() == []
 
 
 @pytest.mark.parametrize("own_process", [False, True])

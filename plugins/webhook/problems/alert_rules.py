@@ -148,13 +148,15 @@ class AlertRules:
             best = max(reports.values(), key=lambda each: bool(each.due_to))
             found.append(self.of_resource(plugin, name, best, reports))
         for (kind, subject, is_outage), members in alike.items():
-            # An expectation is about the cluster, so it is one notice whichever members have it.
-            if kind == "owner" and (first := _first_warning(subject, told)) and not is_outage:
+            # Of these warnings, only that of a resource which fails on several members cannot pass.
+            has_spread = kind == "owner" and not all(it.problem.may_pass for it in members.values())
+            if has_spread and not is_outage and (first := _first_warning(subject, told)):
                 # A resource moves, so its warning keeps its labels whichever member lists it.
                 labels = {key: it for key, it in first.labels.items() if key == "member"}
                 found.append(self._of_problem(list(members.values()), **labels))
             elif kind != UNMET:
                 found += self._of_shared_problem(members, told)
+            # An expectation is about the cluster, so it is one notice whichever members have it.
             elif is_outage:
                 found.append(self._of_outage(vanished(subject), None))
             else:

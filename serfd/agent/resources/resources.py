@@ -194,7 +194,8 @@ class Resources:
 
         def end() -> None:
             self._listeners.pop(session, None)
-            if (last := self._reports.pop(session, None)) is not None and last.voters:
+            last = self._reports.pop(session, None)
+            if last is not None and (last.voters or self._failures.has_failed(last)):
                 # A plugin's process may have crashed while the resource was failing.
                 self._failures.changed(replace(last, state=RELEASED, fault=None))
                 self._removals.lease_ended(last)

@@ -107,7 +107,8 @@ class Supervision:
         self._agent, self._name, self._holder = agent, name, holder
         self._check, self._timeout, self._unit = check, timeout, unit
         self._take, self._when_granted, self._changed = take, when_granted, changed
-        self.condition: str = UNTESTED
+        # A plugin that has nothing to test may never call `holder_changed`.
+        self.condition: str = UNTESTED if check or unit.name else WORKS
         """What the last test has found since this node took the resource."""
         self.fault: NodeProblem | None = None
         """Why `condition` is `fails`."""

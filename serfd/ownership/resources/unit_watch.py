@@ -66,11 +66,10 @@ class UnitWatch:
     def start_failed(self, now: float, shown: Mapping[str, str], *, timed_out: bool) -> bool:
         """Record that `systemctl start` has failed or timed out; return whether systemd went on.
 
-        systemd goes on if the start is slow or the unit has `Restart=`. It may have reached the
-        start limit already, which takes only half a second.
+        systemd goes on if the start is slow or the unit has `Restart=`. At the start limit it does
+        not, and such a start is an outage like any other that has failed for good.
         """
-        active = shown.get("ActiveState")
-        if not (active == "activating" or (active == "failed" and _restarts(shown))):
+        if shown.get("ActiveState") != "activating":
             return False
         if not self.state.is_retried:
             self.state, self._failing_since = UnitState.STARTING, math.inf
