@@ -112,10 +112,10 @@ def test_a_syntax_error_names_its_place_once_and_a_drop_in_its_name(plugins):
 
 
 def test_the_stack_of_a_stall_has_the_plugins_line_above_a_deep_library(plugins):
-    def library(depth):
-        return library(depth - 1) if depth else place_of(sys._getframe())
-
+    # Not in this module, which counts as a plugin's once another test has loaded one from `tests`.
+    names = {"__name__": "deep_library", "place_of": place_of, "sys": sys}
+    exec("def library(it): return library(it - 1) if it else place_of(sys._getframe())", names)
     path = plugins.write_module("a", "@hookimpl\ndef start(): ...\ndef call(it): return it(20)")
-    place = as_built(plugins.load("a")[0]).module.call(library)
+    place = as_built(plugins.load("a")[0]).module.call(names["library"])
     assert place.startswith(f'  File "{path}", line 7, in call\n')
     assert place.count("in library") == FRAMES_MAX
