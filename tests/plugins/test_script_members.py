@@ -5,11 +5,13 @@ from itertools import product
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from twisted.internet.task import deferLater
 
 from serfd.events import Instance, MemberEventKind, Service, ServiceChange, ServiceEvent
 from serfd.hooks import hookimpl
 from serfd.hooks._bundled import resync_of
-from tests.plugins.script_host import Running, member
+from serfd.host.api.plugin_agent import PluginAgent
+from tests.plugins.script_host import Running, member, result
 
 LEAVE, FAILED, UPDATE = MemberEventKind.LEAVE, MemberEventKind.FAILED, MemberEventKind.UPDATE
 PAIR = "member-join=add", "member-leave,member-failed=remove"
@@ -325,6 +327,32 @@ def test_a_move_during_a_restart_reaches_both_a_pair_and_a_script_for_updates(
     new = cluster.member("n3").ip
     calls = [[line for line in noted(tmp_path, each) if " n3 " in line] for each in filters]
     assert calls == [[f"leave n3 {old}", f"join n3 {new}"], [f"update n3 {new}"]]
+
+
+@pytest.mark.parametrize("new_address", [False, True])
+@pytest.mark.parametrize("roles", ["a", "ab"])
+def test_a_slow_script_runs_once_for_each_change_of_a_restart(
+    serf_cluster, monkeypatch, roles, new_address
+):
+    events = []
+
+    def run_slowly(agent, argv, *, env, **_):
+        events.append(env["SERF_EVENT"].removeprefix("member-"))
+        return deferLater(agent.reactor, 30, result)
+
+    monkeypatch.setattr(PluginAgent, "run", run_slowly)
+    cluster = serf_cluster(3)
+    cluster.load("script", handlers=["note"], resync_members=True)
+    cluster.run(60)
+    events.clear()
+    for role in roles:
+        cluster.update_tags("n3", role=role)
+    cluster.leave("n3")
+    while "leave" not in events:
+        cluster.run(1)
+    cluster.restart("n3", new_address=new_address, tags={"role": roles[-1]})
+    cluster.run(200)
+    assert events == ["update"] * len(roles) + ["leave", "join"]
 
 
 def test_an_owed_failure_at_an_old_address_pages_nobody_again(serf_cluster, balancer):

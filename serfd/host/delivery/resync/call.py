@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
 
-from serfd.events import MemberEvent
+from serfd.events import Member, MemberEvent
 
 
 class Call:
@@ -20,6 +20,13 @@ class Call:
         self.failed: set[str] = set()
         """The names of the members for which the hook or a script has failed."""
         self.retry_in: float | None = None
+
+    def change_of(self, member: Member) -> object:
+        """Return a value that is equal for two calls if one run of a script does for both.
+
+        That is the kind of event, or for an update, the new address and tags.
+        """
+        return (member.address, member.tags) if self.event.before else self.event.kind
 
     def extend(self) -> None:
         """Let the call last until one more `end`."""

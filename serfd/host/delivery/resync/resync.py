@@ -153,7 +153,6 @@ class Resync:
         if event.kind is not UPDATE:
             for each in event.members:
                 self._in_question[each.name] = None
-                self.scripts.forget(each.name)  # their success for an update no longer counts
         elif UPDATE not in self._hooks:
             for each in event.members:
                 self._note_update(each)
@@ -216,7 +215,7 @@ class Resync:
             if kind is JOIN:
                 self._joined.discard(member.name)
             self._under_way[key] = call
-            self.scripts.forget(key, but=kind if is_made_up else None)
+            self.scripts.forget(key, but=call.change_of(member) if is_made_up else None)
 
     def hook_crashed(self) -> bool:
         """Before `hook_ended`: count a crash, and return whether it is an update's third.
@@ -488,11 +487,14 @@ class Resync:
             self._forget(place_of(old))
 
     def _end_handled(self, member: Member) -> None:
-        """Remove the state that a successful end has taken away; for a pager, the whole place."""
+        """Remove the state that a successful end has taken away.
+
+        A pager and scripts get one end for all states, so for them, remove the whole place.
+        """
         if self._owed.get(place_of(member)) is not UPDATE or self._live(member.name) is None:
             self._forget_update(member.name)
-        state = self._record.find(member)
-        if JOIN not in self._hooks or state is None or not self._record.remove(state):
+        is_whole = JOIN not in self._hooks or self.scripts.done_for(place_of(member))
+        if is_whole or not (state := self._record.find(member)) or not self._record.remove(state):
             self._forget(place_of(member))
 
     def _is_settled(self, name: str) -> bool:

@@ -29,8 +29,8 @@ class Scripts:
         self._under_way = under_way
         self._owed = owed
         self._script_ended = script_ended
-        self._succeeded: dict[Hashable, tuple[MemberEventKind, tuple[str, ...]]] = {}
-        """By key, the latest change and the scripts that have succeeded for that."""
+        self._succeeded: dict[Hashable, tuple[object, tuple[str, ...]]] = {}
+        """By key, the latest `Call.change_of` and the scripts that have succeeded for that."""
 
     # For the plugin's hooks.
 
@@ -42,12 +42,11 @@ class Scripts:
         """
         if (call := self._current()) is None:
             return []
-        moves = self._owed if gets_updates else {}
         return [
             member.name
             for member, key in zip(call.event.members, call.keys, strict=True)
-            if script in self._done_for(key)
-            or moves.get(place_of(member)) is MemberEventKind.UPDATE
+            if script in self.done_for(key)
+            or (gets_updates and self._owed.get(place_of(member)) is MemberEventKind.UPDATE)
         ]
 
     def begin(self, script: str, names: Sequence[str]) -> Callable[..., None] | None:
@@ -63,7 +62,7 @@ class Scripts:
             succeeded = set(names if has_succeeded else ())
             for member, key in zip(call.event.members, call.keys, strict=True):
                 if member.name in succeeded and self._under_way.get(key) is call:
-                    self._succeeded[key] = call.event.kind, (*self._done_for(key), script)
+                    self._succeeded[key] = call.change_of(member), (*self.done_for(key), script)
             call.end(() if has_succeeded else names)
             self._script_ended()
 
@@ -72,14 +71,15 @@ class Scripts:
 
     # For `Resync`.
 
-    def forget(self, key: Hashable, *, but: MemberEventKind | None = None) -> None:
+    def forget(self, key: Hashable, *, but: object = None) -> None:
         """Let all scripts run again for a key, unless their success was for the change `but`."""
-        if key in self._succeeded and self._succeeded[key][0] is not but:
+        if key in self._succeeded and self._succeeded[key][0] != but:
             del self._succeeded[key]
 
     def forget_all(self) -> None:
         """Let all scripts run again for all members."""
         self._succeeded.clear()
 
-    def _done_for(self, key: Hashable) -> tuple[str, ...]:
+    def done_for(self, key: Hashable) -> tuple[str, ...]:
+        """Return the scripts that have succeeded for the latest change of a key."""
         return self._succeeded[key][1] if key in self._succeeded else ()
