@@ -19,7 +19,7 @@ memory.start()
 """
 
 BETWEEN_OTHERS = """
-filling = [b"x" * 600 for _ in range(20_000)]  # for the gaps left by compiling uncached modules
+filling = [b"x" * size for size in [600] * 20_000]  # for gaps left by compiling uncached modules
 for _ in range(2):
     blocks = [b"x" * size for size in [50_000, 600] * 400]
     kept = blocks[1::2]  # these lie between the large ones, so the heap cannot simply shrink
