@@ -20,11 +20,21 @@ def warnings(caplog):
 @pytest.mark.parametrize(
     "key",
     [
-        "rpc_auth", "node_name", "cluster_label", "state_dir", "tags.dc", "services.a.name",
-        "services.a.meta.dc", "services.a.check.headers.Host", "plugins.runner.secret",
-        "plugins.a.labels.dc", "plugins.a.db.password", "plugins.a.path", "plugins.a.ca_file",
+        "rpc_auth",
+        "node_name",
+        "cluster_label",
+        "state_dir",
+        "tags.dc",
+        "services.a.name",
+        "services.a.meta.dc",
+        "services.a.check.headers.Host",
+        "plugins.runner.secret",
+        "plugins.a.labels.dc",
+        "plugins.a.db.password",
+        "plugins.a.path",
+        "plugins.a.ca_file",
     ],
-)  # fmt: skip
+)
 def test_the_warning_names_the_setting(warnings, key):
     (warning,) = warnings(f"{key} = '${{VALUE}}'")
     assert warning.startswith(f"{key} looks like a variable, but serfd expands none")

@@ -9,11 +9,20 @@ from tests.plugins.http_clients import TOKENS, ask, follow
 @pytest.mark.parametrize(
     "line",
     [
-        "page --token abc", "page --api-key=abc", "PASSWORD=abc page", "page https://a.example/b",
-        "page -H 'Authorization: abc'", "page -a abc", "page -pabc", "page -u a:b", "page '-p' abc",
-        "page --key /etc/page.pem", "page && sudo -u app mysql -pabc", "page --to=tee -a abc",
+        "page --token abc",
+        "page --api-key=abc",
+        "PASSWORD=abc page",
+        "page https://a.example/b",
+        "page -H 'Authorization: abc'",
+        "page -a abc",
+        "page -pabc",
+        "page -u a:b",
+        "page '-p' abc",
+        "page --key /etc/page.pem",
+        "page && sudo -u app mysql -pabc",
+        "page --to=tee -a abc",
     ],
-)  # fmt: skip
+)
 def test_a_sign_of_a_secret_leaves_only_the_program(line):
     assert public_command(line) == "page"
 

@@ -19,10 +19,19 @@ IMPORT_HOOKIMPL = "`from serfd.hooks import hookimpl`"
 """The line with which a plugin gets the marker for its hooks, as errors quote it."""
 
 _PACKAGE_OF = {
-    "yaml": "pyyaml", "dns": "dnspython", "dateutil": "python-dateutil", "jwt": "pyjwt",
-    "OpenSSL": "pyopenssl", "paho": "paho-mqtt", "bs4": "beautifulsoup4", "grpc": "grpcio",
-    "dotenv": "python-dotenv", "PIL": "pillow", "git": "gitpython", "serial": "pyserial",
-}  # fmt: skip
+    "yaml": "pyyaml",
+    "dns": "dnspython",
+    "dateutil": "python-dateutil",
+    "jwt": "pyjwt",
+    "OpenSSL": "pyopenssl",
+    "paho": "paho-mqtt",
+    "bs4": "beautifulsoup4",
+    "grpc": "grpcio",
+    "dotenv": "python-dotenv",
+    "PIL": "pillow",
+    "git": "gitpython",
+    "serial": "pyserial",
+}
 """The PyPI package of common modules whose package has another name, for hints on what to
 install."""
 _SINCE_PYTHON_3 = {"urllib2": "urllib.request", "httplib": "http.client"}
