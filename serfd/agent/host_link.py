@@ -1,4 +1,7 @@
-"""`HostLink`: what the agent asks of the plugin host, which it must not import."""
+"""`HostLink`: what the agent asks of the plugin host, which it must not import.
+
+The agent keeps the link as `plugin_host`. That is a `NoHost` until a `PluginHost` replaces it.
+"""
 
 from collections.abc import Sequence
 from typing import Any, Protocol
@@ -20,7 +23,10 @@ class HostLink(Protocol):
         return ()
 
     def resync_of(self, plugin: str) -> Any:
-        """Return the `Resync` of a plugin that has had `resync_members`, or None."""
+        """Return a plugin's `Resync`, which makes up for the member events that it has missed.
+
+        Returns None unless the plugin has had the setting `resync_members`.
+        """
         return None
 
     def prepare_leave(self) -> Deferred[None]:
