@@ -31,9 +31,11 @@ _WORD = re.compile(
 _LOGIN_OPTION = re.compile(r"""[\s'"]-(?:a[\s=]+|[pu]\s*)[^\s-]""")
 """An option with a password, as in `redis-cli -a WORD`, `mysql -pWORD` and `curl -u NAME:WORD`."""
 _HARMLESS_OPTION = re.compile(
-    r"(?<![^\s/;&|])(cp|date|env|journalctl|logger|mkdir|rsync|runuser|sort|sudo|tee)\s+-[apu]\s"
+    r"(?<![^\s;&|])(?<!\s-h\s)(?<!--host\s)([\w/]*/s?bin/)?"
+    r"(cp|date|env|journalctl|logger|mkdir|rsync|runuser|sort|sudo|tee)\s+-[apu]\s"
 )
-"""A common program for which such an option takes no password, as in `mkdir -p PATH`."""
+"""A common program for which such an option takes no password, as in `mkdir -p PATH`. A host or the
+end of a URL may have the same name, as in `redis-cli -h logger -a WORD`."""
 
 _secrets: dict[str, list[str]] = {}
 """By the node's name, since the testing kit runs several daemons in one process."""

@@ -21,6 +21,9 @@ from tests.plugins.http_clients import TOKENS, ask, follow
         "page --key /etc/page.pem",
         "page && sudo -u app mysql -pabc",
         "page --to=tee -a abc",
+        "page -h logger -a abc",
+        "page --host logger -a abc",
+        "page localhost:8080/actuator/env -u a:b",
     ],
 )
 def test_a_sign_of_a_secret_leaves_only_the_program(line):
@@ -37,6 +40,7 @@ def test_a_sign_of_a_secret_leaves_only_the_program(line):
         "a -p -v",
         "mkdir -p /run/a; cat | /usr/bin/tee -a log",
         "sudo -u app reload",
+        "timeout 5 sudo -n rsync -a a b",
     ],
 )
 def test_any_other_line_stays_whole(line):
