@@ -43,7 +43,8 @@ def state():
 
 
 @pytest.mark.parametrize("own_process", [False, True])
-def test_a_replaced_file_stays_with_the_service(agents, tmp_path, state, own_process):
+def test_a_replaced_file_stays_with_the_service(state, agents, tmp_path, own_process):
+    # `state` comes before `agents`, so that its folder is removed only after the daemon has ended.
     (tmp_path / "writer.py").write_text(WRITER)
     (state / "writer").mkdir()
     (kept := state / "writer/kept").touch()
