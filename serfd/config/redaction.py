@@ -31,11 +31,11 @@ _WORD = re.compile(
 _LOGIN_OPTION = re.compile(r"""[\s'"]-(?:a[\s=]+|[pu]\s*)[^\s-]""")
 """An option with a password, as in `redis-cli -a WORD`, `mysql -pWORD` and `curl -u NAME:WORD`."""
 _HARMLESS_OPTION = re.compile(
-    r"(?<![^\s;&|])(?<!\s-h\s)(?<!--host\s)([\w/]*/s?bin/)?"
+    r"(^|[;&|])\s*((timeout \w+|sudo -n|sudo|nice|exec) )*([\w/]*/s?bin/)?"
     r"(cp|date|env|journalctl|logger|mkdir|rsync|runuser|sort|sudo|tee)\s+-[apu]\s"
 )
-"""A common program for which such an option takes no password, as in `mkdir -p PATH`. A host or the
-end of a URL may have the same name, as in `redis-cli -h logger -a WORD`."""
+"""A common program for which such an option takes no password, as in `mkdir -p PATH`. It counts only
+at the start of a command, because an argument may have the same name: `mysql -h logger -p WORD`."""
 
 _secrets: dict[str, list[str]] = {}
 """By the node's name, since the testing kit runs several daemons in one process."""

@@ -23,6 +23,7 @@ from tests.plugins.http_clients import TOKENS, ask, follow
         "page --to=tee -a abc",
         "page -h logger -a abc",
         "page --host logger -a abc",
+        "page --db logger -p abc",
         "page localhost:8080/actuator/env -u a:b",
     ],
 )
