@@ -34,8 +34,8 @@ _HARMLESS_OPTION = re.compile(
     r"(^|[;&|])\s*((timeout \w+|sudo -n|sudo|nice|exec) )*([\w/]*/s?bin/)?"
     r"(cp|date|env|journalctl|logger|mkdir|rsync|runuser|sort|sudo|tee)\s+-[apu]\s"
 )
-"""A common program for which such an option takes no password, as in `mkdir -p PATH`. It counts only
-at the start of a command, because an argument may have the same name: `mysql -h logger -p WORD`."""
+"""A common program for which such an option takes no password, as in `mkdir -p PATH`. It counts
+only at the start of a command, since an argument may have its name: `mysql -h logger -p WORD`."""
 
 _secrets: dict[str, list[str]] = {}
 """By the node's name, since the testing kit runs several daemons in one process."""
