@@ -329,30 +329,71 @@ def test_a_move_during_a_restart_reaches_both_a_pair_and_a_script_for_updates(
     assert calls == [[f"leave n3 {old}", f"join n3 {new}"], [f"update n3 {new}"]]
 
 
-@pytest.mark.parametrize("new_address", [False, True])
-@pytest.mark.parametrize("roles", ["a", "ab"])
-def test_a_slow_script_runs_once_for_each_change_of_a_restart(
-    serf_cluster, monkeypatch, roles, new_address
-):
+@pytest.fixture
+def slow_script(monkeypatch):
+    """Make each script take 30 s, and fail if it is `false`; return the events that they get."""
     events = []
 
     def run_slowly(agent, argv, *, env, **_):
         events.append(env["SERF_EVENT"].removeprefix("member-"))
-        return deferLater(agent.reactor, 30, result)
+        return deferLater(agent.reactor, 30, result, int(argv[-1] == "false"))
 
     monkeypatch.setattr(PluginAgent, "run", run_slowly)
+    return events
+
+
+@pytest.mark.parametrize("new_address", [False, True])
+@pytest.mark.parametrize("roles", ["a", "ab"])
+def test_a_slow_script_runs_once_for_each_change_of_a_restart(
+    serf_cluster, slow_script, roles, new_address
+):
     cluster = serf_cluster(3)
     cluster.load("script", handlers=["note"], resync_members=True)
     cluster.run(60)
-    events.clear()
+    slow_script.clear()
     for role in roles:
         cluster.update_tags("n3", role=role)
     cluster.leave("n3")
-    while "leave" not in events:
+    while "leave" not in slow_script:
         cluster.run(1)
     cluster.restart("n3", new_address=new_address, tags={"role": roles[-1]})
     cluster.run(200)
-    assert events == ["update"] * len(roles) + ["leave", "join"]
+    assert slow_script == ["update"] * len(roles) + ["leave", "join"]
+
+
+def restart_during_slow_scripts(cluster, events, handlers, role, *, new_address=False):
+    cluster.update_tags("n2", role="first")
+    cluster.load("script", handlers=handlers, resync_members=True)
+    cluster.run(65)
+    events.clear()
+    cluster.update_tags("n2", role="second")
+    cluster.leave("n2")
+    cluster.restart("n2", new_address=new_address, tags={"role": role})
+
+
+@pytest.mark.parametrize("role", ["first", "third"])
+def test_other_tags_after_a_restart_run_no_slow_script_for_updates(serf_cluster, slow_script, role):
+    restart_during_slow_scripts(cluster := serf_cluster(2), slow_script, ["note"], role)
+    cluster.run(200)
+    assert slow_script == ["update", "leave", "join"]
+
+
+def test_an_update_after_a_restart_runs_a_slow_script_once(serf_cluster, slow_script):
+    cluster = serf_cluster(2)
+    restart_during_slow_scripts(cluster, slow_script, ["note"], "third", new_address=True)
+    cluster.update_tags("n2", role="fourth")
+    cluster.run(200)
+    assert slow_script == ["update", "leave", "join", "update"]
+
+
+def test_an_update_makes_up_for_a_leave_that_fails_after_the_members_return(
+    serf_cluster, slow_script
+):
+    handlers = ["member-join,member-update=note", "member-leave=false"]
+    restart_during_slow_scripts(cluster := serf_cluster(2), slow_script, handlers, "third")
+    with cluster.errors_allowed():
+        cluster.run(200)
+    assert slow_script == ["update", "leave", "join", "update"]
 
 
 def test_an_owed_failure_at_an_old_address_pages_nobody_again(serf_cluster, balancer):

@@ -321,6 +321,7 @@ class Resync:
             for other in places:
                 self._owed.setdefault(other, UPDATE)
             self._owed[place] = kind
+            self._under_way.pop(member.name, None)  # the end decides, not an earlier update
         self._record.add((member,))  # so that this end is repeated as it is, if it fails
         self._end_repeats(place, but=kind)
 
@@ -450,7 +451,9 @@ class Resync:
         members = call.event.members
         for old, member, key in zip(call.event.before or members, members, call.keys, strict=True):
             # A later call decides about the member, even if it has ended first.
-            if self._under_way.get(key) is not call:
+            if (latest := self._under_way.get(key)) is not call:
+                if latest and latest.event.kind is JOIN and kind in ENDS:
+                    self._end_overtaken(call, member)
                 continue
             del self._under_way[key]
             self._in_question[member.name] = None
@@ -491,11 +494,19 @@ class Resync:
 
         A pager and scripts get one end for all states, so for them, remove the whole place.
         """
-        if self._owed.get(place_of(member)) is not UPDATE or self._live(member.name) is None:
+        # An update that is under way has come after this end, so the end does not stand for it.
+        keeps_update = self._owed.get(place_of(member)) is UPDATE or member.name in self._under_way
+        if not keeps_update or self._live(member.name) is None:
             self._forget_update(member.name)
         is_whole = JOIN not in self._hooks or self.scripts.done_for(place_of(member))
         if is_whole or not (state := self._record.find(member)) or not self._record.remove(state):
             self._forget(place_of(member))
+
+    def _end_overtaken(self, call: Call, member: Member) -> None:
+        """Remove the states that an end's scripts have taken away, while the next join waits."""
+        if member.name not in call.failed and member.name not in self._under_way:
+            for state in self._record.states(place_of(member))[:-1]:
+                self._record.remove(state)
 
     def _is_settled(self, name: str) -> bool:
         """Whether the plugin is plainly right about a member, which saves a call of `_needed`."""
