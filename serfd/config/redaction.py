@@ -28,11 +28,15 @@ _WORD = re.compile(
     rf"""(?:'[^']*'|"(?:{_SUBSTITUTION}|\\.|[^"\\])*+"|{_SUBSTITUTION}|\\.|[^\s;&|()<>])+"""
 )
 """One word of a shell's command line. Unlike `shlex`, this keeps `$(a command)` together."""
-_LOGIN_OPTION = re.compile(r"""[\s'"]-(?:a[\s=]+|[pu]\s*)[^\s-]""")
-"""An option with a password, as in `redis-cli -a WORD`, `mysql -pWORD` and `curl -u NAME:WORD`."""
+_SYSTEM_PATH = r"/(?:etc|home|opt|run|srv|tmp|usr|var)/"
+_LOGIN_OPTION = re.compile(
+    rf"""[\s'"]-(?:u['"]?\s*[^\s:]*:|(?:a[\s=]+|p\s*)(?!{_SYSTEM_PATH})[^\s-])"""
+)
+"""An option with a password, as in `redis-cli -a WORD`, `mysql -pWORD` and `curl -u NAME:WORD`.
+A user's name alone is no secret, nor is a path."""
 _HARMLESS_OPTION = re.compile(
-    r"(^|[;&|])\s*((timeout \w+|sudo -n|sudo|nice|exec) )*([\w/]*/s?bin/)?"
-    r"(cp|date|env|journalctl|logger|mkdir|rsync|runuser|sort|sudo|tee)\s+-[apu]\s"
+    r"(^|[;&|])\s*((timeout \w+|sudo -n|sudo -u \w+|sudo|nice|exec) )*([\w/]*/s?bin/)?"
+    r"(cp|date|logger|mkdir|rsync|ssh|tee)\s+-[apu]\s"
 )
 """A common program for which such an option takes no password, as in `mkdir -p PATH`. It counts
 only at the start of a command, since an argument may have its name: `mysql -h logger -p WORD`."""

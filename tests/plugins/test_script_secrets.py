@@ -17,6 +17,9 @@ from tests.plugins.http_clients import TOKENS, ask, follow
         "page -a abc",
         "page -pabc",
         "page -u a:b",
+        "page -ua:b",
+        "page '-u' 'a:b'",
+        "page -p /a1/b2",
         "page '-p' abc",
         "page --key /etc/page.pem",
         "page && sudo -u app mysql -pabc",
@@ -42,6 +45,11 @@ def test_a_sign_of_a_secret_leaves_only_the_program(line):
         "mkdir -p /run/a; cat | /usr/bin/tee -a log",
         "sudo -u app reload",
         "timeout 5 sudo -n rsync -a a b",
+        "python3 -u handler.py",
+        "sudo -H -u app reload",
+        "sh -c 'mkdir -p /run/a'",
+        "haproxy -f lb.cfg -p /run/haproxy.pid",
+        "ssh -p 2222 lb reload",
     ],
 )
 def test_any_other_line_stays_whole(line):
