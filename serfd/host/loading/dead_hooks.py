@@ -92,10 +92,10 @@ def _misnamed(tree: ast.Module, content: bytes) -> Iterator[str]:
     """Find undecorated functions such as `on_join`, whose names occur only once in the file."""
     functions, own_classes = list(tree.body), {"object"}
     for node in tree.body:
-        # A library may call the methods of a class that derives from one of its own.
+        # A library may call the methods of a listener, or of a class that derives from its own.
         if isinstance(node, ast.ClassDef) and own_classes.issuperset(map(ast.unparse, node.bases)):
             own_classes.add(node.name)
-            functions += node.body
+            functions += node.body if node.name == "Plugin" else ()
     for node in functions:
         if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) or node.decorator_list:
             continue

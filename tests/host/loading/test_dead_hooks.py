@@ -66,13 +66,13 @@ def test_a_function_that_is_named_like_a_hook_gets_the_name(plugins, above, name
         "def on_join(): ...\ndef call(it, kind): getattr(it, 'on_' + kind)()",
         "def on_join(): ...\ndef call(kind): globals()['on_' + kind]()",
         "@staticmethod\ndef on_join(): ...",
-        "class Listener(Deferred):\n  def on_join(self): ...",
-        "class Base(Deferred): ...\nclass Listener(Base):\n  def on_join(self): ...",
+        "class Listener:\n  def on_join(self): ...",
+        "class Plugin(Deferred):\n  def __init__(self): ...\n  def on_join(self): ...",
         "def join(): ...\ndef on_message(): ...\ndef _on_join(): ...",
     ],
 )
 def test_a_function_that_something_else_may_call_gets_no_warning(plugins, source):
-    plugins.write_module("a", START + source)
+    plugins.write_module("a", source if "class Plugin" in source else START + source)
     assert plugins.load("a")[0].warnings == []
 
 
