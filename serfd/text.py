@@ -62,12 +62,17 @@ def readable(text: str) -> str:
     return text.encode("utf-8", "surrogateescape").decode("utf-8", "replace")
 
 
-def error_text(error: BaseException) -> str:
-    """Return an exception's type and message. A plugin's `__str__` may raise; this does not."""
+def error_message(error: object) -> str:
+    """Return an exception's message. A plugin's `__str__` may raise; this function does not."""
     try:
-        return f"{type(error).__name__}: {error}"
+        return str(error)
     except Exception:  # noqa: BLE001 - the caller is reporting another error
-        return f"{type(error).__name__}: str() has failed"
+        return "str() has failed"
+
+
+def error_text(error: BaseException) -> str:
+    """Return an exception's type and message, as in "OSError: no route"."""
+    return f"{type(error).__name__}: {error_message(error)}"
 
 
 def nearest(name: str, known: "Iterable[str]", *, cutoff: float = 0.6) -> str:

@@ -11,7 +11,7 @@ from twisted.python.failure import Failure
 
 from serfd.config.redaction import redacted
 from serfd.config.settings import LOG_LEVELS
-from serfd.text import escape_line, escape_lines
+from serfd.text import error_message, escape_line, escape_lines
 
 TRACE: Final = 5
 """Below DEBUG: single packets. `log.log(TRACE, ...)`."""
@@ -93,7 +93,7 @@ def details_of(record: logging.LogRecord) -> str:
         text = logging.Formatter().formatException(record.exc_info)
     else:
         details = record.__dict__.get("details", "")
-        text = details.getTraceback() if isinstance(details, Failure) else str(details)
+        text = details.getTraceback() if isinstance(details, Failure) else error_message(details)
     return _without_middle(redacted(text).rstrip("\n"))
 
 

@@ -20,7 +20,7 @@ from serfd.host.hook_calls import RetryLater
 from serfd.net.timer import Timer
 from serfd.ownership.one_caller import OneCaller
 from serfd.problems import NodeProblem, ProblemSet
-from serfd.text import is_printable
+from serfd.text import error_message, is_printable
 from serfd.toolkit.remembered import Remembered
 from serfd.toolkit.run_progress import Phrases
 from serfd.toolkit.runs import Runs, watch_served
@@ -370,7 +370,7 @@ class InStep:
         if isinstance(error, RetryLater):
             why = f"{self._label} has asked to be called again later"
         else:
-            text = " ".join(redacted(str(error)).split())
+            text = " ".join(redacted(error_message(error)).split())
             why = f"{self._label} failed: {type(error).__name__}: {text}".removesuffix(": ")
             self._agent.failed(why)
             self._agent.metrics.count("failures")

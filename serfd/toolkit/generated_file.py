@@ -39,6 +39,7 @@ from serfd.permissions.needs import Needs
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.storage.full_disk import due_to_disk
 from serfd.subprocesses.command import Command, argv_of
+from serfd.text import error_message
 from serfd.toolkit.common_settings import common_settings
 from serfd.toolkit.file_digest import Digests
 from serfd.toolkit.file_members import FileMembers, selection_of
@@ -351,7 +352,7 @@ class GeneratedFile:
 
     def _count_failure(self, error: BaseException | None) -> None:
         self._agent.metrics.count("failures")
-        self._agent.failed(cause := f"{self._settings.target}: {redacted(str(error))}")
+        self._agent.failed(cause := f"{self._settings.target}: {redacted(error_message(error))}")
         if isinstance(error, ProgramError) and error.output:
             cause += f"; it printed: {error.output}"
         self._has_failed = True

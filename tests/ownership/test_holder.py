@@ -85,6 +85,16 @@ def test_a_step_that_fails_is_repeated_after_growing_pauses(steps):
     assert len(steps.running) == 1
 
 
+def test_a_step_is_repeated_even_if_the_message_of_its_error_cannot_be_made(steps):
+    steps.holder.want(is_wanted=True)
+    with steps.cluster.errors_allowed():
+        steps.end("take", type("Odd", (OSError,), {"__str__": lambda _: 404})())
+        steps.cluster.run(1.01)
+    assert steps.cluster.stats().last_error == "x: cannot be taken: str() has failed"
+    steps.end("take")
+    assert steps.holder.is_held
+
+
 def test_after_a_failure_the_opposite_begins_immediately(steps):
     steps.holder.want(is_wanted=True)
     steps.end("take", HolderError("no room"))

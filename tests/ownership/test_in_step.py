@@ -192,6 +192,17 @@ def test_an_error_of_several_lines_is_shown_in_one_and_not_blamed_on_the_member(
     assert problem.remedy.startswith("check that what update() calls works")
 
 
+def test_an_error_whose_message_cannot_be_made_is_listed_and_repeated(web, outside):
+    outside.error = type("Odd", (OSError,), {"__str__": lambda _: 404})()
+    with web.errors_allowed():
+        web.load(outside.plugin(service="web"))
+        web.run(5)
+    assert problems(web) == ["mirror web is out of step: update() failed: Odd: str() has failed"]
+    outside.error = None
+    web.run(5)
+    assert outside.names == ["n1", "n2", "n3"]
+
+
 def lines(cluster, *levels):
     return [each for each in cluster.log.splitlines() if each.startswith(levels)]
 

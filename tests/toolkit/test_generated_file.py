@@ -228,6 +228,7 @@ def test_new_settings_take_effect_immediately(generated, tmp_path):
         (RenderError("no tag"), "no tag"),
         (OSError(5, "Input/output error"), "Input/output error"),
         (ZeroDivisionError("by zero"), "Traceback"),
+        (type("Odd", (Exception,), {"__str__": lambda _: 404})(), "Odd"),
     ],
 )
 def test_a_failed_render_keeps_the_old_file_and_is_retried(generated, caplog, error, logged):

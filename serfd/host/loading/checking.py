@@ -19,6 +19,7 @@ from serfd.errors import ConfigError
 from serfd.host.api.specs import HOOKS, PROJECT
 from serfd.host.loading.mistakes import IMPORT_HOOKIMPL, own_line
 from serfd.host.loading.options import RESERVED, PluginOptions, duration
+from serfd.text import error_text
 
 Definition: TypeAlias = type | ModuleType
 """What defines a plugin: its class, or a module with its hooks."""
@@ -249,7 +250,7 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
     except (TypeError, ValueError, NameError, NotImplementedError) as error:
         raise ConfigError(f"plugin {name!r}: {where} is invalid: {redacted(str(error))}") from None
     except (Exception, SystemExit) as error:  # the plugin's own check, which may read a file
-        why = f"{type(error).__name__}: {redacted(str(error))}"
+        why = redacted(error_text(error))
         place = own_line(error, kind.__module__, None)
         why = f"{place}: {why}" if place else why
         raise ConfigError(f"plugin {name!r}: checking {section} failed: {why}") from error

@@ -33,7 +33,7 @@ from serfd.host.loading.plugin_folders import (
     stamps_of,
     version_of,
 )
-from serfd.text import nearest
+from serfd.text import error_message, nearest
 from serfd.user_files import is_litter, why_unreadable
 
 if TYPE_CHECKING:
@@ -325,7 +325,7 @@ def run_plugin_code(call: Callable[[], T], what: str, found: Found) -> T:
         raise type(error)(f"{what}: {redacted(str(error))}") from error
     # SystemExit: a file that calls sys.exit() must not end a running daemon at its reload.
     except (Exception, SystemExit) as error:
-        place, message = own_line(error, found.home, found.path), str(error)
+        place, message = own_line(error, found.home, found.path), error_message(error)
         if isinstance(error, SyntaxError) and place == f"{error.filename}:{error.lineno}":
             message = error.msg  # without the place, which Python appends
         text = f"{what}: {place or found.source}: {type(error).__name__}: {redacted(message)}"

@@ -26,6 +26,7 @@ from serfd.ownership.protocol.values import ALLOWANCE, TERM
 from serfd.problems import NodeProblem, ProblemSlot
 from serfd.subprocesses.command import Command
 from serfd.subprocesses.process import KILL_AFTER
+from serfd.text import error_message
 
 RETRY_MAX = 60.0
 """The longest pause between two attempts to take or release a resource, in seconds."""
@@ -264,7 +265,7 @@ class Holder:
     def _failed(self, error: Exception) -> float:
         """Report a failed `take` or `release`; return the seconds until the next attempt."""
         state, before = self._state, self.error
-        pause = state.step_failed(redacted(str(error)) or type(error).__name__)
+        pause = state.step_failed(redacted(error_message(error)) or type(error).__name__)
         what = f"{self._name}: cannot be {'taken' if state.is_taking else 'released'}: {self.error}"
         details = {} if isinstance(error, HolderError) else {"details": error}
         next_one = f"; next attempt in {pause:g} s" if state.is_step_wanted else ""

@@ -19,6 +19,7 @@ from serfd.ownership.protocol.older_releases import Unleased
 from serfd.ownership.protocol.session import Change, Session
 from serfd.ownership.protocol.values import Phase, Terms, View
 from serfd.problems import NodeProblem
+from serfd.text import error_message
 from serfd.wire.ballots import Role
 
 
@@ -415,5 +416,5 @@ class Lease:
         try:
             self._changed()
         except Exception as error:  # noqa: BLE001 - a plugin's function must not end the renewals
-            log.error("%s: %s", self._name, error, extra={"details": error})
-            self._agent.failed(f"{self._name}: {error}")
+            log.error("%s: %s", self._name, error_message(error), extra={"details": error})
+            self._agent.failed(f"{self._name}: {error_message(error)}")

@@ -119,3 +119,18 @@ def test_the_stack_of_a_stall_has_the_plugins_line_above_a_deep_library(plugins)
     place = as_built(plugins.load("a")[0]).module.call(names["library"])
     assert place.startswith(f'  File "{path}", line 7, in call\n')
     assert place.count("in library") == FRAMES_MAX
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "{}",
+        "class Plugin:\n  def __init__(self): {}",
+        "class Plugin:\n  class Settings(Struct):\n    def __post_init__(self): {}",
+    ],
+)
+def test_an_error_without_a_message_names_the_plugins_line(plugins, source):
+    statement = "raise type('Odd', (OSError,), {'__str__': lambda _: 404})()"
+    path = plugins.write_module("a", source.format(statement))
+    line = len(path.read_text().splitlines())
+    assert plugins.error("a").endswith(f"{path}:{line}: Odd: str() has failed")
