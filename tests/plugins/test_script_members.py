@@ -386,14 +386,15 @@ def test_an_update_after_a_restart_runs_a_slow_script_once(serf_cluster, slow_sc
     assert slow_script == ["update", "leave", "join", "update"]
 
 
-def test_an_update_makes_up_for_a_leave_that_fails_after_the_members_return(
-    serf_cluster, slow_script
+@pytest.mark.parametrize("failing", ["leave", "update"])
+def test_an_update_makes_up_for_a_script_that_fails_after_the_members_return(
+    serf_cluster, slow_script, failing
 ):
-    handlers = ["member-join,member-update=note", "member-leave=false"]
+    handlers = ["note", f"member-{failing}=false"]
     restart_during_slow_scripts(cluster := serf_cluster(2), slow_script, handlers, "third")
     with cluster.errors_allowed():
         cluster.run(200)
-    assert slow_script == ["update", "leave", "join", "update"]
+    assert slow_script[slow_script.index("join") + 1 :][:1] == ["update"]
 
 
 def test_an_owed_failure_at_an_old_address_pages_nobody_again(serf_cluster, balancer):

@@ -20,6 +20,8 @@ class Call:
         self.failed: set[str] = set()
         """The names of the members for which the hook or a script has failed."""
         self.retry_in: float | None = None
+        self.additions = 0
+        """`Record.additions` when the call began."""
 
     def change_of(self, member: Member) -> object:
         """Return a value that is equal for two calls if one run of a script does for both.

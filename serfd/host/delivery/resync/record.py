@@ -65,6 +65,8 @@ class State(Struct, eq=False, gc=False):
     `member_update` does not follow them."""
     crashes: int = 0
     """How often the plugin's process has crashed during an update from this state."""
+    addition: int = 0
+    """`Record.additions` when the state was last added."""
 
     def fits(self, member: Member) -> bool:
         """Return whether a member at this state's place is in this state."""
@@ -95,6 +97,8 @@ class Record:
         self._timer = Timer(agent.reactor, self._write_changes)
         self.follows_updates = False
         """Whether the plugin gets updates. Otherwise a place has one state, with the last tags."""
+        self.additions = 0
+        """How often `add` has been called."""
         self._states: dict[str, dict[Place, list[State]]] = {}
         """By name and place, the states that the plugin may hold; the oldest of both come first."""
         self._by_address: dict[Address, tuple[Place, ...]] = {}
@@ -142,6 +146,7 @@ class Record:
         Returns whether the file lacks any of their places.
         """
         is_lacking = False
+        self.additions += 1
         for each in members:
             states = self._list_at(place := place_of(each))
             if not states and self._forgotten.pop(place, None) is None:
@@ -152,6 +157,7 @@ class Record:
                 state = State(each, _row_of(each))
                 self._write_later()
             state.member, state.has_services = each, self.follows_updates
+            state.addition = self.additions
             if not self.follows_updates:
                 states.clear()
             elif len(states) >= STATES_MAX:
@@ -166,6 +172,11 @@ class Record:
             states.remove(state)
             self._write_later()
         return has_others
+
+    def remove_unless_added(self, member: Member, *, since: int) -> None:
+        """`remove` a member's state, unless it was added again after `additions` was `since`."""
+        if (state := self.find(member)) and state.addition <= since:
+            self.remove(state)
 
     def forget(self, place: Place) -> None:
         """Remove a place with all its states, if it is recorded."""

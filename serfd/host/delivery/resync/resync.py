@@ -216,6 +216,7 @@ class Resync:
                 self._joined.discard(member.name)
             self._under_way[key] = call
             self.scripts.forget(key, but=call.change_of(member) if is_made_up else None)
+        call.additions = self._record.additions
 
     def hook_crashed(self) -> bool:
         """Before `hook_ended`: count a crash, and return whether it is an update's third.
@@ -450,10 +451,11 @@ class Resync:
         failed = []
         members = call.event.members
         for old, member, key in zip(call.event.before or members, members, call.keys, strict=True):
-            # A later call decides about the member, even if it has ended first.
-            if (latest := self._under_way.get(key)) is not call:
-                if latest and latest.event.kind is JOIN and kind in ENDS:
-                    self._end_overtaken(call, member)
+            # A later call decides about the member, even if it has ended first. This call has only
+            # taken its own state away.
+            if self._under_way.get(key) is not call:
+                if kind is not JOIN and member.name not in call.failed:
+                    self._record.remove_unless_added(old, since=call.additions)
                 continue
             del self._under_way[key]
             self._in_question[member.name] = None
@@ -501,12 +503,6 @@ class Resync:
         is_whole = JOIN not in self._hooks or self.scripts.done_for(place_of(member))
         if is_whole or not (state := self._record.find(member)) or not self._record.remove(state):
             self._forget(place_of(member))
-
-    def _end_overtaken(self, call: Call, member: Member) -> None:
-        """Remove the states that an end's scripts have taken away, while the next join waits."""
-        if member.name not in call.failed and member.name not in self._under_way:
-            for state in self._record.states(place_of(member))[:-1]:
-                self._record.remove(state)
 
     def _is_settled(self, name: str) -> bool:
         """Whether the plugin is plainly right about a member, which saves a call of `_needed`."""
