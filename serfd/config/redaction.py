@@ -30,13 +30,13 @@ _WORD = re.compile(
 """One word of a shell's command line. Unlike `shlex`, this keeps `$(a command)` together."""
 _SYSTEM_PATH = r"/(?:etc|home|opt|run|srv|tmp|usr|var)/"
 _LOGIN_OPTION = re.compile(
-    rf"""[\s'"]-(?:u['"]?\s*[^\s:]*:|(?:a[\s=]+|p\s*)(?!{_SYSTEM_PATH})[^\s-])"""
+    rf"""[\s'"]-(?:u['"]?\s*(?:[^\s:]*[:,]|\S.*\s-P)|(?:a[\s=]+|p\s*)(?!{_SYSTEM_PATH})[^\s-])"""
 )
 """An option with a password, as in `redis-cli -a WORD`, `mysql -pWORD` and `curl -u NAME:WORD`.
-A user's name alone is no secret, nor is a path."""
+A user's name is no secret, unless a password follows after `:`, `,` or `-P`. Nor is a path."""
 _HARMLESS_OPTION = re.compile(
     r"(^|[;&|])\s*((timeout \w+|sudo -n|sudo -u \w+|sudo|nice|exec) )*([\w/]*/s?bin/)?"
-    r"(cp|date|logger|mkdir|rsync|ssh|tee)\s+-[apu]\s"
+    r"(cp|date|journalctl|logger|mkdir|rsync|runuser|ssh|tee)\s+-[apu]\s"
 )
 """A common program for which such an option takes no password, as in `mkdir -p PATH`. It counts
 only at the start of a command, since an argument may have its name: `mysql -h logger -p WORD`."""
