@@ -428,3 +428,31 @@ def test_the_calls_of_an_older_copy_of_this_plugin_still_work(serf_cluster, own_
     cluster.load(Copy)
     cluster.run(30)
     assert skipped == [[], ["n1"]]
+
+
+def test_without_a_script_for_joins_an_update_moves_a_member_whose_leave_has_failed(
+    serf_cluster, slow_script
+):
+    cluster = serf_cluster(2)
+    handlers = ["member-update=note", "member-leave=false"]
+    cluster.load("script", handlers=handlers, resync_members=True)
+    with cluster.errors_allowed():
+        cluster.leave("n2")
+        cluster.run(30.5)
+        cluster.restart("n2", new_address=True)
+        cluster.run(200)
+    assert slow_script[-1] == "update"
+
+
+def test_a_failed_update_is_repeated_although_a_leave_has_waited_behind_it(
+    serf_cluster, slow_script
+):
+    cluster = serf_cluster(2)
+    cluster.load("script", handlers=["member-update=false", "member-leave=l"], resync_members=True)
+    with cluster.errors_allowed():
+        for _ in range(2):
+            cluster.leave("n2")
+            cluster.restart("n2", tags={"role": "a"})
+            cluster.run(1)
+        cluster.run(200)
+    assert slow_script[-1] == "update"

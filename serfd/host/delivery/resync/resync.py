@@ -322,7 +322,6 @@ class Resync:
             for other in places:
                 self._owed.setdefault(other, UPDATE)
             self._owed[place] = kind
-            self._under_way.pop(member.name, None)  # the end decides, not an earlier update
         self._record.add((member,))  # so that this end is repeated as it is, if it fails
         self._end_repeats(place, but=kind)
 
@@ -418,6 +417,10 @@ class Resync:
             )
             self._forget(old.pop(0))
         if KINDS[member.status] is JOIN and UPDATE in self._hooks:
+            if JOIN not in self._hooks:  # no join will come, so an update must move the member
+                for each in old:
+                    if each not in self._under_way:
+                        self._cancel_end(each)
             if not self._leaves_on_move:
                 # Updates take the oldest place away, and all if the plugin has no leave for them.
                 places = list(self._record.places(member.name))
@@ -466,7 +469,7 @@ class Resync:
                 if kind is JOIN:
                     self._joined.add(member.name)
                 elif kind is UPDATE:
-                    self._update_handled(old, member)
+                    self._update_handled(old, member, since=call.additions)
                 else:
                     self._end_handled(member)
                 if self._is_settled(member.name):
@@ -477,9 +480,15 @@ class Resync:
             self._restore_successors(call.event)
         self._may_have_event = True
 
-    def _update_handled(self, old: Member, new: Member) -> None:
-        """Remove the state that a successful update has taken away."""
+    def _update_handled(self, old: Member, new: Member, *, since: int) -> None:
+        """Remove the state that a successful update has taken away.
+
+        `since` is `Record.additions` when the update began.
+        """
         self._unfinished.discard(new.name)
+        if place_of(old) == place_of(new) and place_of(old) in self._under_way:
+            self._record.remove_unless_added(old, since=since)  # a later end or join decides
+            return
         state, present = self._record.find(old), self._record.find(new)
         if state is None or present is None or place_of(old) in self._owed:
             return
@@ -496,7 +505,7 @@ class Resync:
 
         A pager and scripts get one end for all states, so for them, remove the whole place.
         """
-        # An update that is under way has come after this end, so the end does not stand for it.
+        # The end does not stand for a live member's update that is still under way.
         keeps_update = self._owed.get(place_of(member)) is UPDATE or member.name in self._under_way
         if not keeps_update or self._live(member.name) is None:
             self._forget_update(member.name)
