@@ -207,3 +207,24 @@ def test_a_lease_that_is_given_back_ends_no_other_on_its_node(serf_cluster):
     nodes[0].owners[0].close()
     cluster.run(10)
     assert [node.taken for node in nodes] == [2, 0, 0]
+
+
+@pytest.mark.parametrize(
+    ("error", "message"),
+    [
+        (OSError("no room"), "no room"),
+        (type("Odd", (OSError,), {"__str__": lambda _: 404})(), "str() has failed"),
+    ],
+)
+def test_a_lease_whose_callback_fails_reports_that_and_is_still_renewed(
+    serf_cluster, error, message
+):
+    def changed():
+        raise error
+
+    cluster = serf_cluster(1)
+    lease = Owners(agent_in(cluster, "keeper"), quorum=1).lease("x", changed)
+    with cluster.errors_allowed():
+        cluster.run(60)
+    assert cluster.stats().last_error == f"x: {message}"
+    assert lease.is_held
