@@ -152,6 +152,8 @@ class Record:
             if not states and self._forgotten.pop(place, None) is None:
                 self._unwritten.add(place)
             if state := next((it for it in states if it.fits(each)), None):
+                if state is not states[-1]:  # the file has the order of the states too
+                    self._write_later()
                 states.remove(state)
             else:
                 state = State(each, _row_of(each))

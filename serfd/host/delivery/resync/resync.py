@@ -449,10 +449,13 @@ class Resync:
 
     def _ended(self, call: Call) -> None:
         kind = call.event.kind
+        members = call.event.members
         if self._made_up.get(kind) is call:
             del self._made_up[kind]
+        elif kind in ENDS:  # after a real end, no earlier update of a script counts as done
+            for member in members:
+                self.scripts.forget(member.name)
         failed = []
-        members = call.event.members
         for old, member, key in zip(call.event.before or members, members, call.keys, strict=True):
             # A later call decides about the member, even if it has ended first. This call has only
             # taken its own state away.
