@@ -55,7 +55,9 @@ DERIVED = {
     "crashes are rare": ("on-failure", "ok", "run1 run1 run1 run1 run2 run2", "ccc.cc"),
     "one long pause": ("on-failure", "ok", "pause0 pause0 pause0 run1 run1 run1", "ccccc."),
     "restarts hang": ("on-failure", "ok", "start1 start1 start1 start1 start2 start2", "ccccCC"),
-    "a pause shows a crash": ("always", "ok", "pause1 run3 run5 run7", "cccC"),
+    "one pause outlasts 30 s": ("always", "ok", "pause0 pause0 pause0 pause0", "cccC"),
+    "pauses show crashes": ("always", "ok", "pause1 run3 run5 run7 pause8 run10", "ccccCC"),
+    "a worker recovers": ("always", "ok", "pause1 pause9 run11 run12 run13 run14", "cccccc"),
     "a rest refutes that": ("always", "ok", "pause1 rest3 run5 run7 run9", "ccc.."),
     "a worker starts late": ("always", "bad pause0", "run2 run4 run6 run8 run10", "....."),
     "an operator starts it": ("no", "ok", "failed0 start0 run0", "F.."),
@@ -86,6 +88,14 @@ def test_each_look_leads_to_one_state(name):
         watch.look(10 * number, properties(look, restart))
         found += LETTERS[watch.state] + ("+" if watch.needs_start else "")
     assert found == expected
+
+
+def test_the_warning_about_a_worker_ends_although_no_look_meets_a_pause_after_success():
+    watch, letters = UnitWatch(), ""
+    for number in range(30):
+        watch.look(10 * number, properties(f"{'pause' if number < 4 else 'run'}{number}", "always"))
+        letters += LETTERS[watch.state]
+    assert letters == "ccc" + "C" * 20 + "." * 7
 
 
 @pytest.mark.parametrize("look", ["failed0", "failed5", "done0", "nothing"])

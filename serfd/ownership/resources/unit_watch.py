@@ -8,6 +8,10 @@ GRACE = 30.0
 """Seconds for which a unit may keep failing before that is a problem, and for which a unit that
 kept crashing must run before the problem ends."""
 
+DOUBT = 180.0
+"""Seconds after a crash during which a restart of unknown cause may be another crash. Such a
+restart keeps a warning up, but raises none: a worker that exits with 0 by design looks the same."""
+
 _ONLY_AFTER_FAILURES = ("on-failure", "on-abnormal", "on-abort", "on-watchdog")
 """The values of `Restart=` with which systemd never restarts a unit that has succeeded."""
 
@@ -53,8 +57,8 @@ class UnitWatch:
         """Whether the last `systemctl start` has reported a failed attempt, and not timed out."""
         self._ends = 0
         """How many runs or attempts had ended at the last look, as far as systemd counts them."""
-        self._has_paused_after_failure = False
-        """Whether the last pause that was seen since the unit came up followed a failure."""
+        self._doubt_until = -math.inf
+        """When `DOUBT` ends. A pause after a success ends it at once."""
         self._failing_since = math.inf
         self._last_failing_at = -math.inf
 
@@ -97,15 +101,18 @@ class UnitWatch:
             self.state = UnitState.FAILED
         else:
             if is_pausing:
-                self._has_paused_after_failure = not has_succeeded
+                self._doubt_until = -math.inf if has_succeeded else now + DOUBT
             # While a unit runs again, systemd does not show how its last run has ended.
-            is_bad = self._has_paused_after_failure or shown.get("Restart") in _ONLY_AFTER_FAILURES
+            has_paused_after_failure = is_pausing and not has_succeeded
+            is_bad = has_paused_after_failure or shown.get("Restart") in _ONLY_AFTER_FAILURES
             is_starting = active == "activating" and not has_succeeded
-            self._judge_run(now, has_crashed=has_ended and is_bad, is_starting=is_starting)
+            is_unclear = is_starting or (has_ended and now < self._doubt_until)
+            self._judge_run(now, has_crashed=has_ended and is_bad, is_unclear=is_unclear)
 
     def _come_up(self) -> None:
         self.state, self._failing_since = UnitState.UP, math.inf
-        self.needs_start = self._has_start_failed = self._has_paused_after_failure = False
+        self.needs_start = self._has_start_failed = False
+        self._doubt_until = -math.inf
 
     def _judge_start(self, now: float, active: str, *, has_ended: bool) -> None:
         self.needs_start = self._has_start_failed and active == "failed"
@@ -117,12 +124,12 @@ class UnitWatch:
         elif active == "activating" and self.state is UnitState.CANNOT_START:
             self.state = UnitState.LONG_ATTEMPT
 
-    def _judge_run(self, now: float, *, has_crashed: bool, is_starting: bool) -> None:
+    def _judge_run(self, now: float, *, has_crashed: bool, is_unclear: bool) -> None:
         if has_crashed:
             self.state = UnitState.CRASHING if self._note_failure(now) else UnitState.RESTARTING
         elif self.state is UnitState.FAILED:  # an operator or a timer has started it
             self._come_up()
-        elif is_starting:  # the time in which a restart hangs does not count as a good run
+        elif is_unclear:  # a restart that hangs, or that may be a crash, is no good run
             self._last_failing_at = now
         elif now >= self._last_failing_at + GRACE:
             self.state, self._failing_since = UnitState.UP, math.inf
