@@ -58,6 +58,7 @@ DERIVED = {
     "one pause outlasts 30 s": ("always", "ok", "pause0 pause0 pause0 pause0", "cccC"),
     "pauses show crashes": ("always", "ok", "pause1 run3 run5 run7 pause8 run10", "ccccCC"),
     "a worker recovers": ("always", "ok", "pause1 pause9 run11 run12 run13 run14", "cccccc"),
+    "a slow worker recovers": ("always", "ok", "pause0 rest1 start2 start2 start3", "ccc.."),
     "a rest refutes that": ("always", "ok", "pause1 rest3 run5 run7 run9", "ccc.."),
     "a worker starts late": ("always", "bad pause0", "run2 run4 run6 run8 run10", "....."),
     "an operator starts it": ("no", "ok", "failed0 start0 run0", "F.."),
@@ -90,10 +91,11 @@ def test_each_look_leads_to_one_state(name):
     assert found == expected
 
 
-def test_the_warning_about_a_worker_ends_although_no_look_meets_a_pause_after_success():
+@pytest.mark.parametrize("seen", ["run", "start"])
+def test_the_warning_about_a_worker_ends_although_no_look_meets_a_pause_after_success(seen):
     watch, letters = UnitWatch(), ""
     for number in range(30):
-        watch.look(10 * number, properties(f"{'pause' if number < 4 else 'run'}{number}", "always"))
+        watch.look(10 * number, properties(f"{'pause' if number < 4 else seen}{number}", "always"))
         letters += LETTERS[watch.state]
     assert letters == "ccc" + "C" * 20 + "." * 7
 

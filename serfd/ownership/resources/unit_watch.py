@@ -10,7 +10,7 @@ kept crashing must run before the problem ends."""
 
 DOUBT = 180.0
 """Seconds after a crash during which a restart of unknown cause may be another crash. Such a
-restart keeps a warning up, but raises none: a worker that exits with 0 by design looks the same."""
+restart is no good run, but raises no warning: a worker that exits with 0 looks the same."""
 
 _ONLY_AFTER_FAILURES = ("on-failure", "on-abnormal", "on-abort", "on-watchdog")
 """The values of `Restart=` with which systemd never restarts a unit that has succeeded."""
@@ -57,6 +57,8 @@ class UnitWatch:
         """Whether the last `systemctl start` has reported a failed attempt, and not timed out."""
         self._ends = 0
         """How many runs or attempts had ended at the last look, as far as systemd counts them."""
+        self._ends_at_crash = -1
+        """The value of `_ends` at the last crash, which tells the start that follows that crash."""
         self._doubt_until = -math.inf
         """When `DOUBT` ends. A pause after a success ends it at once."""
         self._failing_since = math.inf
@@ -106,7 +108,9 @@ class UnitWatch:
             has_paused_after_failure = is_pausing and not has_succeeded
             is_bad = has_paused_after_failure or shown.get("Restart") in _ONLY_AFTER_FAILURES
             is_starting = active == "activating" and not has_succeeded
-            is_unclear = is_starting or (has_ended and now < self._doubt_until)
+            hangs_after_crash = is_starting and self._ends == self._ends_at_crash
+            is_in_doubt = (is_starting or has_ended) and now < self._doubt_until
+            is_unclear = hangs_after_crash or is_in_doubt
             self._judge_run(now, has_crashed=has_ended and is_bad, is_unclear=is_unclear)
 
     def _come_up(self) -> None:
@@ -126,6 +130,7 @@ class UnitWatch:
 
     def _judge_run(self, now: float, *, has_crashed: bool, is_unclear: bool) -> None:
         if has_crashed:
+            self._ends_at_crash = self._ends
             self.state = UnitState.CRASHING if self._note_failure(now) else UnitState.RESTARTING
         elif self.state is UnitState.FAILED:  # an operator or a timer has started it
             self._come_up()
