@@ -95,7 +95,7 @@ def _misnamed(tree: ast.Module, content: bytes) -> Iterator[str]:
         # A library may call the methods of a listener, or of a class that derives from its own.
         if isinstance(node, ast.ClassDef) and own_classes.issuperset(map(ast.unparse, node.bases)):
             own_classes.add(node.name)
-            functions += node.body if node.name == "Plugin" and not _passes_self(node) else ()
+            functions += node.body if node.name == "Plugin" and not _passes_self(tree) else ()
     for node in functions:
         if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) or node.decorator_list:
             continue
@@ -105,11 +105,11 @@ def _misnamed(tree: ast.Module, content: bytes) -> Iterator[str]:
             yield f"{name} in line {node.lineno} is never called; {how_to_hook(name, hook)}"
 
 
-def _passes_self(class_: ast.ClassDef) -> bool:
-    """Whether a class hands its instance to other code, which may then call any method."""
-    calls = (each for each in ast.walk(class_) if isinstance(each, ast.Call))
-    passed = (it for call in calls for it in (*call.args, *(each.value for each in call.keywords)))
-    return any(isinstance(it, ast.Name) and it.id == "self" for it in passed)
+def _passes_self(tree: ast.Module) -> bool:
+    """Whether a file uses `self` other than in `self.name`, so that a library may get it."""
+    nodes = list(ast.walk(tree))
+    dotted = {each.value for each in nodes if isinstance(each, ast.Attribute)}
+    return any(isinstance(it, ast.Name) and it.id == "self" and it not in dotted for it in nodes)
 
 
 def _sources_of_classes(definition: Definition, module: ModuleType) -> Iterator[str]:

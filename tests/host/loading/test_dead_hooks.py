@@ -69,7 +69,8 @@ def test_a_function_that_is_named_like_a_hook_gets_the_name(plugins, above, name
         "class Listener:\n  def on_join(self): ...",
         "class Plugin(Deferred):\n  def __init__(self): ...\n  def on_join(self): ...",
         "class Plugin:\n  def __init__(self): [].append(self)\n  def on_join(self): ...",
-        "class Plugin:\n  def __init__(self): dict(listener=self)\n  def on_join(self): ...",
+        "class Plugin:\n  def __init__(self): self.to = [self]\n  def on_join(self): ...",
+        "class A:\n  def __init__(self): id(self)\nclass Plugin(A):\n  def on_join(self): ...",
         "def join(): ...\ndef on_message(): ...\ndef _on_join(): ...",
     ],
 )
