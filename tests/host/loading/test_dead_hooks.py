@@ -53,7 +53,7 @@ def test_the_class_may_come_from_another_module_of_the_folder(plugins):
 )
 @pytest.mark.parametrize("above", [START, "class Plugin:\n  x = 1\n  "], ids=["function", "method"])
 def test_a_function_that_is_named_like_a_hook_gets_the_name(plugins, above, name, hook):
-    plugins.write_module("a", f"{above}def {name}(self): ...")
+    plugins.write_module("a", f"{above}def {name}(self): return self.x")
     assert plugins.load("a")[0].warnings == [
         f"{name} in line 7 is never called; rename {name} to {hook}, and mark it with @hookimpl"
     ]
