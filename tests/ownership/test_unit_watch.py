@@ -12,6 +12,7 @@ SHOWN = {
     "rest": ("activating", "auto-restart", "success"),
     "done": ("inactive", "dead", "success"),
     "failed": ("failed", "failed", "exit-code"),
+    "stopped": ("failed", "failed", "signal"),
 }
 """`ActiveState`, `SubState` and `Result`. In a sequence, `NRestarts` follows the word."""
 LETTERS = {
@@ -26,8 +27,8 @@ LETTERS = {
 }
 """Capitals are warnings. A `+` after a letter says that the unit needs another start."""
 
-# Each row has `Restart=`, the end of `systemctl start` with what was shown then, the looks, and
-# the states after them.
+# Each row has `Restart=` with any `RestartForceExitStatus=`, the end of `systemctl start` with what
+# was shown then, the looks, and the states after them.
 RECORDED = {
     "a server runs": ("always", "ok", "run0 run0 run0 run0", "...."),
     "oneshot ends": ("no", "ok", "done0 done0", ".."),
@@ -57,9 +58,14 @@ DERIVED = {
     "restarts hang": ("on-failure", "ok", "start1 start1 start1 start1 start2 start2", "ccccCC"),
     "one pause outlasts 30 s": ("always", "ok", "pause0 pause0 pause0 pause0", "cccC"),
     "pauses show crashes": ("always", "ok", "pause1 run3 run5 run7 pause8 run10", "ccccCC"),
+    "a rest refutes that": ("always", "ok", "pause1 rest3 run5 run7 run9", "ccc.."),
     "a worker recovers": ("always", "ok", "pause1 pause9 run11 run12 run13 run14", "cccccc"),
     "a slow worker recovers": ("always", "ok", "pause0 rest1 start2 start2 start3", "ccc.."),
-    "a rest refutes that": ("always", "ok", "pause1 rest3 run5 run7 run9", "ccc.."),
+    "a worker forces restarts": ("on-failure 3", "ok", "run1 run2 run3 run4 run5", "....."),
+    "an operator stops a retry": ("on-failure", "bad pause0", "stopped1 stopped1", "rr"),
+    "it exits with 1 at the stop": ("on-failure", "bad pause0", "start1 failed1 failed1", "rrN"),
+    "the limit follows a retry": ("on-failure", "bad pause0", "start1 failed5", "rr+"),
+    "the limit follows a pause": ("on-failure", "bad pause0", "pause4 failed5", "rr+"),
     "a worker starts late": ("always", "bad pause0", "run2 run4 run6 run8 run10", "....."),
     "an operator starts it": ("no", "ok", "failed0 start0 run0", "F.."),
     "an old count is shown": ("always", "slow start5", "start5 start5 start5 start5", "ssss"),
@@ -72,7 +78,8 @@ def properties(look, restart):
     word = look.rstrip("0123456789")
     if word == "nothing":
         return {}
-    values = (*SHOWN[word], look.removeprefix(word), restart)
+    restart, _, forcing = restart.partition(" ")
+    values = (*SHOWN[word], look.removeprefix(word), restart, forcing)
     return dict(zip(UnitWatch.PROPERTIES.split(","), values, strict=True))
 
 

@@ -46,7 +46,7 @@ class UnitState(Enum):
 class UnitWatch:
     """Follows a unit from its start until this node releases it. Times are in seconds."""
 
-    PROPERTIES = "ActiveState,SubState,Result,NRestarts,Restart"
+    PROPERTIES = "ActiveState,SubState,Result,NRestarts,Restart,RestartForceExitStatus"
     """The properties that the methods read from `shown`."""
 
     def __init__(self) -> None:
@@ -57,6 +57,8 @@ class UnitWatch:
         """Whether the last `systemctl start` has reported a failed attempt, and not timed out."""
         self._ends = 0
         """How many runs or attempts had ended at the last look, as far as systemd counts them."""
+        self._was_attempting = False
+        """Whether an attempt to start the unit was under way at the last look."""
         self._ends_at_crash = -1
         """The value of `_ends` at the last crash, which tells the start that follows that crash."""
         self._doubt_until = -math.inf
@@ -94,6 +96,12 @@ class UnitWatch:
         before, self._ends = self._ends, _restarts(shown) + int(is_pausing)
         has_ended = is_pausing or self._ends > before
         has_succeeded = (is_pausing or active == "inactive") and shown.get("Result") == "success"
+        # `systemctl stop` during an attempt leaves a failed unit too, which must stay stopped. It
+        # sends a signal and counts no restart, whereas systemd counts one that its limit refuses.
+        is_stopped = shown.get("Result") == "signal" or (self._was_attempting and not has_ended)
+        if active == "failed" and is_stopped:
+            self._has_start_failed = False
+        self._was_attempting = active in ("activating", "deactivating") and not is_pausing
         if self.state is UnitState.STARTING or self.state.is_retried:
             if has_succeeded or active in ("active", "reloading"):
                 self._come_up()
@@ -106,7 +114,7 @@ class UnitWatch:
                 self._doubt_until = -math.inf if has_succeeded else now + DOUBT
             # While a unit runs again, systemd does not show how its last run has ended.
             has_paused_after_failure = is_pausing and not has_succeeded
-            is_bad = has_paused_after_failure or shown.get("Restart") in _ONLY_AFTER_FAILURES
+            is_bad = has_paused_after_failure or _restarts_only_after_failures(shown)
             is_starting = active == "activating" and not has_succeeded
             hangs_after_crash = is_starting and self._ends == self._ends_at_crash
             is_in_doubt = (is_starting or has_ended) and now < self._doubt_until
@@ -143,6 +151,10 @@ class UnitWatch:
         """Record a failure, and return whether the unit has been failing for `GRACE` seconds."""
         self._failing_since, self._last_failing_at = min(self._failing_since, now), now
         return now >= self._failing_since + GRACE
+
+
+def _restarts_only_after_failures(shown: Mapping[str, str]) -> bool:
+    return shown.get("Restart") in _ONLY_AFTER_FAILURES and not shown.get("RestartForceExitStatus")
 
 
 def _restarts(shown: Mapping[str, str]) -> int:
