@@ -1,5 +1,7 @@
 """`UnitWatch` with what systemd 252 shows, at one look every 10 s."""
 
+import re
+
 import pytest
 
 from serfd.ownership.resources.unit_watch import UnitState, UnitWatch
@@ -15,6 +17,10 @@ SHOWN = {
     "stopped": ("failed", "failed", "signal"),
 }
 """`ActiveState`, `SubState` and `Result`. In a sequence, `NRestarts` follows the word."""
+LEFT_INACTIVE = 5_000_000
+MAIN_EXITED = {"": 0, "<": LEFT_INACTIVE - 500, ">": LEFT_INACTIVE + 6_000}
+"""A look ends in `<` if systemd scheduled a retry after the main process had exited, and in `>` if
+it did not. Without either, no main process has exited. The times are in microseconds."""
 LETTERS = {
     UnitState.UP: ".",
     UnitState.STARTING: "s",
@@ -48,7 +54,11 @@ RECORDED = {
     "exec exits at once": ("always", "bad pause0", "pause2 pause6 pause9 pause12", "rrNN"),
     "notify or forking fails": ("on-failure", "bad pause0", "pause2 pause6 pause9", "rrN"),
     "a lock expires": ("on-failure", "bad pause0", "pause2 pause6 pause9 run22 run22", "rrN.."),
-    "haproxy lacks its address": ("always", "bad pause1", "failed5 failed5 failed5", "r+r+N+"),
+    "haproxy lacks its address": ("always", "bad pause1", "failed5< failed5< failed5<", "r+r+N+"),
+    "notify is killed each time": ("always", "bad pause1", "stopped5< stopped5<", "r+r+"),
+    "a status prevents restarts": ("on-failure", "bad pause0", "failed1> failed1>", "rr"),
+    "a retry fails without a crash": ("on-abort", "bad pause0", "failed1>", "r"),
+    "a stopped retry exits with 1": ("on-failure", "bad pause0", "failed1>", "r"),
     "notify never notifies": ("on-failure", "bad timeout0", "start1 start2 start3 start3", "rrNL"),
 }
 DERIVED = {
@@ -75,12 +85,12 @@ DERIVED = {
 
 
 def properties(look, restart):
-    word = look.rstrip("0123456789")
+    word, restarts, order = re.fullmatch(r"([a-z]+)(\d*)([<>]?)", look).groups()
     if word == "nothing":
         return {}
     restart, _, forcing = restart.partition(" ")
-    values = (*SHOWN[word], look.removeprefix(word), restart, forcing)
-    return dict(zip(UnitWatch.PROPERTIES.split(","), values, strict=True))
+    values = (*SHOWN[word], restarts, restart, forcing, MAIN_EXITED[order], LEFT_INACTIVE)
+    return dict(zip(UnitWatch.PROPERTIES.split(","), map(str, values), strict=True))
 
 
 @pytest.mark.parametrize("name", RECORDED | DERIVED)

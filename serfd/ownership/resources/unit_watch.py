@@ -46,13 +46,16 @@ class UnitState(Enum):
 class UnitWatch:
     """Follows a unit from its start until this node releases it. Times are in seconds."""
 
-    PROPERTIES = "ActiveState,SubState,Result,NRestarts,Restart,RestartForceExitStatus"
+    PROPERTIES = (
+        "ActiveState,SubState,Result,NRestarts,Restart,RestartForceExitStatus,"
+        "ExecMainExitTimestampMonotonic,InactiveExitTimestampMonotonic"
+    )
     """The properties that the methods read from `shown`."""
 
     def __init__(self) -> None:
         self.state = UnitState.UP
         self.needs_start = False
-        """Whether serfd's start has failed, and systemd has given up retrying it."""
+        """Whether serfd's start has failed, and systemd's retries have hit the start limit."""
         self._has_start_failed = False
         """Whether the last `systemctl start` has reported a failed attempt, and not timed out."""
         self._ends = 0
@@ -96,10 +99,7 @@ class UnitWatch:
         before, self._ends = self._ends, _restarts(shown) + int(is_pausing)
         has_ended = is_pausing or self._ends > before
         has_succeeded = (is_pausing or active == "inactive") and shown.get("Result") == "success"
-        # `systemctl stop` during an attempt leaves a failed unit too, which must stay stopped. It
-        # sends a signal and counts no restart, whereas systemd counts one that its limit refuses.
-        is_stopped = shown.get("Result") == "signal" or (self._was_attempting and not has_ended)
-        if active == "failed" and is_stopped:
+        if active == "failed" and not self._has_hit_start_limit(shown, has_ended=has_ended):
             self._has_start_failed = False
         self._was_attempting = active in ("activating", "deactivating") and not is_pausing
         if self.state is UnitState.STARTING or self.state.is_retried:
@@ -120,6 +120,19 @@ class UnitWatch:
             is_in_doubt = (is_starting or has_ended) and now < self._doubt_until
             is_unclear = hangs_after_crash or is_in_doubt
             self._judge_run(now, has_crashed=has_ended and is_bad, is_unclear=is_unclear)
+
+    def _has_hit_start_limit(self, shown: Mapping[str, str], *, has_ended: bool) -> bool:
+        """Return whether a unit is `failed` because its start limit has refused a retry.
+
+        `Result` does not tell. `systemctl stop` during an attempt, or a failure that the unit's
+        settings exclude from restarts, leaves a failed unit too, which must stay stopped.
+        """
+        if exited_at := int(shown.get("ExecMainExitTimestampMonotonic") or 0):
+            # A unit leaves the inactive state whenever systemd schedules a retry.
+            return exited_at <= int(shown.get("InactiveExitTimestampMonotonic") or 0)
+        # The attempt ended before it had a main process, as in `ExecStartPre=`. A stop sends a
+        # signal and counts no restart, whereas systemd counts one that its limit refuses.
+        return shown.get("Result") != "signal" and (has_ended or not self._was_attempting)
 
     def _come_up(self) -> None:
         self.state, self._failing_since = UnitState.UP, math.inf
