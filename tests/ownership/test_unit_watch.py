@@ -1,4 +1,4 @@
-"""`UnitWatch` with what systemd 252 shows, at one look every 10 s."""
+"""`UnitWatch` with what systemd 252 and 257 show, at one look every 10 s."""
 
 import re
 
@@ -12,6 +12,7 @@ SHOWN = {
     "pause": ("activating", "auto-restart", "exit-code"),
     "timeout": ("activating", "auto-restart", "timeout"),
     "rest": ("activating", "auto-restart", "success"),
+    "queued": ("activating", "auto-restart-queued", "signal"),
     "done": ("inactive", "dead", "success"),
     "failed": ("failed", "failed", "exit-code"),
     "stopped": ("failed", "failed", "signal"),
@@ -59,6 +60,7 @@ RECORDED = {
     "a status prevents restarts": ("on-failure", "bad pause0", "failed1> failed1>", "rr"),
     "a retry fails without a crash": ("on-abort", "bad pause0", "failed1>", "r"),
     "a stopped retry exits with 1": ("on-failure", "bad pause0", "failed1>", "r"),
+    "a dependency is slow": ("on-failure", "ok", "queued1 queued1 queued1 queued1", "cccc"),
     "notify never notifies": ("on-failure", "bad timeout0", "start1 start2 start3 start3", "rrNL"),
 }
 DERIVED = {
@@ -78,6 +80,13 @@ DERIVED = {
     "the limit follows a pause": ("on-failure", "bad pause0", "pause4 failed5", "rr+"),
     "a worker starts late": ("always", "bad pause0", "run2 run4 run6 run8 run10", "....."),
     "an operator starts it": ("no", "ok", "failed0 start0 run0", "F.."),
+    "restarted, it fails": (
+        "always",
+        "slow start0",
+        "failed0> start1 start3 start5 start7",
+        "FrrrN",
+    ),
+    "restarted, it is slow": ("always", "slow start0", "failed0> start0 start0 run0", "Fss."),
     "an old count is shown": ("always", "slow start5", "start5 start5 start5 start5", "ssss"),
     "a backup fails twice": ("on-failure", "slow start0", "start1 start1 start1 failed2", "rrrN"),
     "systemctl is silent": ("no", "ok", "failed0 nothing failed0", "FFF"),

@@ -58,6 +58,8 @@ class UnitWatch:
         """Whether serfd's start has failed, and systemd's retries have hit the start limit."""
         self._has_start_failed = False
         """Whether the last `systemctl start` has reported a failed attempt, and not timed out."""
+        self._is_start_pending = False
+        """Whether the unit has not come up since a start that failed or timed out."""
         self._ends = 0
         """How many runs or attempts had ended at the last look, as far as systemd counts them."""
         self._was_attempting = False
@@ -82,6 +84,7 @@ class UnitWatch:
         """
         if shown.get("ActiveState") != "activating":
             return False
+        self._is_start_pending = True
         if not self.state.is_retried:
             self.state, self._failing_since = UnitState.STARTING, math.inf
             # systemd may still show the count of an earlier start.
@@ -95,14 +98,14 @@ class UnitWatch:
         if not (active := shown.get("ActiveState")):
             return
         # A pause between two runs lasts 0.1 s by default, so mostly only the count shows an end.
-        is_pausing = "auto-restart" in shown.get("SubState", "")
+        is_pausing = shown.get("SubState") == "auto-restart"
         before, self._ends = self._ends, _restarts(shown) + int(is_pausing)
         has_ended = is_pausing or self._ends > before
         has_succeeded = (is_pausing or active == "inactive") and shown.get("Result") == "success"
         if active == "failed" and not self._has_hit_start_limit(shown, has_ended=has_ended):
             self._has_start_failed = False
         self._was_attempting = active in ("activating", "deactivating") and not is_pausing
-        if self.state is UnitState.STARTING or self.state.is_retried:
+        if self._is_start_pending:
             if has_succeeded or active in ("active", "reloading"):
                 self._come_up()
             else:
@@ -136,7 +139,7 @@ class UnitWatch:
 
     def _come_up(self) -> None:
         self.state, self._failing_since = UnitState.UP, math.inf
-        self.needs_start = self._has_start_failed = False
+        self.needs_start = self._has_start_failed = self._is_start_pending = False
         self._doubt_until = -math.inf
 
     def _judge_start(self, now: float, active: str, *, has_ended: bool) -> None:
@@ -146,6 +149,8 @@ class UnitWatch:
             self.state = UnitState.CANNOT_START if is_lasting else UnitState.RETRYING
         elif active == "failed":
             self.state = UnitState.FAILED
+        elif self.state is UnitState.FAILED:  # an operator or a timer has started it
+            self.state = UnitState.STARTING
         elif active == "activating" and self.state is UnitState.CANNOT_START:
             self.state = UnitState.LONG_ATTEMPT
 
