@@ -98,8 +98,19 @@ def properties(look, restart):
     if word == "nothing":
         return {}
     restart, _, forcing = restart.partition(" ")
-    values = (*SHOWN[word], restarts, restart, forcing, MAIN_EXITED[order], LEFT_INACTIVE)
-    return dict(zip(UnitWatch.PROPERTIES.split(","), map(str, values), strict=True))
+    return as_shown(
+        **dict(zip(("ActiveState", "SubState", "Result"), SHOWN[word], strict=True)),
+        NRestarts=restarts,
+        Restart=restart,
+        RestartForceExitStatus=forcing,
+        ExecMainExitTimestampMonotonic=MAIN_EXITED[order],
+        InactiveExitTimestampMonotonic=LEFT_INACTIVE,
+    )
+
+
+def as_shown(**values):
+    """Return as text those of the values for which `UnitWatch` asks."""
+    return {name: str(values[name]) for name in UnitWatch.PROPERTIES.split(",") if name in values}
 
 
 @pytest.mark.parametrize("name", RECORDED | DERIVED)
@@ -124,6 +135,35 @@ def test_the_warning_about_a_worker_ends_although_no_look_meets_a_pause_after_su
         watch.look(10 * number, properties(f"{'pause' if number < 4 else seen}{number}", "always"))
         letters += LETTERS[watch.state]
     assert letters == "ccc" + "C" * 20 + "." * 7
+
+
+PAUSES = {
+    "ExecStop fails after an exit with 0": ("exit-code", 0, 100, 101, UnitState.UP),
+    "RuntimeMaxSec ends the run": ("timeout", 15, 100, 101, UnitState.UP),
+    "the program exits with 1": ("exit-code", 1, 100, 101, UnitState.CRASHING),
+    "the program is killed": ("signal", 9, 100, 101, UnitState.CRASHING),
+    "ExecStartPre fails": ("exit-code", 0, 0, 50, UnitState.CRASHING),
+    "ExecStartPost fails": ("exit-code", 0, 100, 50, UnitState.CRASHING),
+    "the start times out": ("timeout", 15, 100, 50, UnitState.CRASHING),
+}
+"""`Result`, `ExecMainStatus`, when the main process started, when the unit last became active,
+and the state to which a long pause leads."""
+
+
+@pytest.mark.parametrize("restart", ["always", "on-failure"])
+@pytest.mark.parametrize("name", PAUSES)
+def test_a_run_that_ends_as_planned_is_no_crash_although_systemd_calls_it_failed(name, restart):
+    result, status, started_at, active_at, expected = PAUSES[name]
+    watch = UnitWatch()
+    shown = properties("pause1", restart) | as_shown(
+        Result=result,
+        ExecMainStatus=status,
+        ExecMainStartTimestampMonotonic=started_at,
+        ActiveEnterTimestampMonotonic=active_at,
+    )
+    for now in range(10, 60, 10):
+        watch.look(now, shown)
+    assert watch.state is expected
 
 
 @pytest.mark.parametrize("look", ["failed0", "failed5", "done0", "nothing"])

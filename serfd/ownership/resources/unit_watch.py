@@ -47,8 +47,9 @@ class UnitWatch:
     """Follows a unit from its start until this node releases it. Times are in seconds."""
 
     PROPERTIES = (
-        "ActiveState,SubState,Result,NRestarts,Restart,RestartForceExitStatus,"
-        "ExecMainExitTimestampMonotonic,InactiveExitTimestampMonotonic"
+        "ActiveState,SubState,Result,NRestarts,Restart,RestartForceExitStatus,ExecMainStatus,"
+        "ExecMainStartTimestampMonotonic,ExecMainExitTimestampMonotonic,"
+        "ActiveEnterTimestampMonotonic,InactiveExitTimestampMonotonic"
     )
     """The properties that the methods read from `shown`."""
 
@@ -88,7 +89,7 @@ class UnitWatch:
         if not self.state.is_retried:
             self.state, self._failing_since = UnitState.STARTING, math.inf
             # systemd may still show the count of an earlier start.
-            self._ends = _restarts(shown) if timed_out else 0
+            self._ends = _number(shown, "NRestarts") if timed_out else 0
         self.look(now, shown)
         self._has_start_failed = self.state.is_retried and not timed_out
         return True
@@ -99,9 +100,9 @@ class UnitWatch:
             return
         # A pause between two runs lasts 0.1 s by default, so mostly only the count shows an end.
         is_pausing = shown.get("SubState") == "auto-restart"
-        before, self._ends = self._ends, _restarts(shown) + int(is_pausing)
+        before, self._ends = self._ends, _number(shown, "NRestarts") + int(is_pausing)
         has_ended = is_pausing or self._ends > before
-        has_succeeded = (is_pausing or active == "inactive") and shown.get("Result") == "success"
+        has_succeeded = (is_pausing or active == "inactive") and _has_ended_as_planned(shown)
         if active == "failed" and not self._has_hit_start_limit(shown, has_ended=has_ended):
             self._has_start_failed = False
         self._was_attempting = active in ("activating", "deactivating") and not is_pausing
@@ -116,8 +117,7 @@ class UnitWatch:
             if is_pausing:
                 self._doubt_until = -math.inf if has_succeeded else now + DOUBT
             # While a unit runs again, systemd does not show how its last run has ended.
-            has_paused_after_failure = is_pausing and not has_succeeded
-            is_bad = has_paused_after_failure or _restarts_only_after_failures(shown)
+            is_bad = not has_succeeded and (is_pausing or _restarts_only_after_failures(shown))
             is_starting = active == "activating" and not has_succeeded
             hangs_after_crash = is_starting and self._ends == self._ends_at_crash
             is_in_doubt = (is_starting or has_ended) and now < self._doubt_until
@@ -130,9 +130,9 @@ class UnitWatch:
         `Result` does not tell. `systemctl stop` during an attempt, or a failure that the unit's
         settings exclude from restarts, leaves a failed unit too, which must stay stopped.
         """
-        if exited_at := int(shown.get("ExecMainExitTimestampMonotonic") or 0):
+        if exited_at := _number(shown, "ExecMainExitTimestampMonotonic"):
             # A unit leaves the inactive state whenever systemd schedules a retry.
-            return exited_at <= int(shown.get("InactiveExitTimestampMonotonic") or 0)
+            return exited_at <= _number(shown, "InactiveExitTimestampMonotonic")
         # The attempt ended before it had a main process, as in `ExecStartPre=`. A stop sends a
         # signal and counts no restart, whereas systemd counts one that its limit refuses.
         return shown.get("Result") != "signal" and (has_ended or not self._was_attempting)
@@ -171,9 +171,22 @@ class UnitWatch:
         return now >= self._failing_since + GRACE
 
 
+def _has_ended_as_planned(shown: Mapping[str, str]) -> bool:
+    """Return whether the run that has just ended was a good one.
+
+    systemd also calls a run failed if `RuntimeMaxSec=` has ended it, or if `ExecStop=` fails after
+    the program has exited with 0, as `kill $MAINPID` does.
+    """
+    result, started_at = shown.get("Result"), _number(shown, "ExecMainStartTimestampMonotonic")
+    if not 0 < started_at <= _number(shown, "ActiveEnterTimestampMonotonic"):  # it never came up
+        return result == "success"
+    has_exited_well = result == "exit-code" and shown.get("ExecMainStatus") == "0"
+    return result in ("success", "timeout") or has_exited_well
+
+
 def _restarts_only_after_failures(shown: Mapping[str, str]) -> bool:
     return shown.get("Restart") in _ONLY_AFTER_FAILURES and not shown.get("RestartForceExitStatus")
 
 
-def _restarts(shown: Mapping[str, str]) -> int:
-    return int(shown.get("NRestarts") or 0)
+def _number(shown: Mapping[str, str], name: str) -> int:
+    return int(shown.get(name) or 0)
