@@ -60,7 +60,8 @@ RECORDED = {
     "a status prevents restarts": ("on-failure", "bad pause0", "failed1> failed1>", "rr"),
     "a retry fails without a crash": ("on-abort", "bad pause0", "failed1>", "r"),
     "a stopped retry exits with 1": ("on-failure", "bad pause0", "failed1>", "r"),
-    "a dependency is slow": ("on-failure", "ok", "queued1 queued1 queued1 queued1", "cccc"),
+    "a restart stays queued": ("on-failure", "ok", "queued1 queued1 queued1 queued1", "cccC"),
+    "a retry stays queued": ("on-failure", "bad pause0", "queued5 queued5 queued5", "rrN"),
     "notify never notifies": ("on-failure", "bad timeout0", "start1 start2 start3 start3", "rrNL"),
 }
 DERIVED = {

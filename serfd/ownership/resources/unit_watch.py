@@ -99,7 +99,8 @@ class UnitWatch:
         if not (active := shown.get("ActiveState")):
             return
         # A pause between two runs lasts 0.1 s by default, so mostly only the count shows an end.
-        is_pausing = shown.get("SubState") == "auto-restart"
+        # A restart that waits for a dependency is `auto-restart-queued`, for good if that fails.
+        is_pausing = "auto-restart" in shown.get("SubState", "")
         before, self._ends = self._ends, _number(shown, "NRestarts") + int(is_pausing)
         has_ended = is_pausing or self._ends > before
         has_succeeded = (is_pausing or active == "inactive") and _has_ended_as_planned(shown)
