@@ -80,6 +80,7 @@ DERIVED = {
     "the limit follows a retry": ("on-failure", "bad pause0", "start1 failed5", "rr+"),
     "the limit follows a pause": ("on-failure", "bad pause0", "pause4 failed5", "rr+"),
     "a worker starts late": ("always", "bad pause0", "run2 run4 run6 run8 run10", "....."),
+    "it starts late and crashes": ("on-failure", "bad pause0", "run1 run2 failed5", ".cF"),
     "an operator starts it": ("no", "ok", "failed0 start0 run0", "F.."),
     "restarted, it fails": (
         "always",
@@ -143,6 +144,7 @@ PAUSES = {
     "RuntimeMaxSec ends the run": ("timeout", 15, 100, 101, UnitState.UP),
     "the program exits with 1": ("exit-code", 1, 100, 101, UnitState.CRASHING),
     "the program is killed": ("signal", 9, 100, 101, UnitState.CRASHING),
+    "it exits with 0 at the watchdog's signal": ("watchdog", 0, 100, 101, UnitState.CRASHING),
     "ExecStartPre fails": ("exit-code", 0, 0, 50, UnitState.CRASHING),
     "ExecStartPost fails": ("exit-code", 0, 100, 50, UnitState.CRASHING),
     "the start times out": ("timeout", 15, 100, 50, UnitState.CRASHING),
