@@ -1,3 +1,3 @@
 """serfd: a cluster agent that speaks Serf and runs plugins in-process."""
 
-__version__ = "0.11.0"
+__version__ = "0.12.0"

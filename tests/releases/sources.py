@@ -19,6 +19,7 @@ COMMITS = {
     "0.8.0": "4f392a8e",
     "0.9.0": "c5207f57",
     "0.10.0": "e3d93521",
+    "0.11.0": "393ac61b",
 }
 LAST = list(COMMITS)[-1]
 """The version of the last release."""
