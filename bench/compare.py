@@ -46,6 +46,7 @@ from events import event, events, query, query_command
 from failures import fail_after, fail_after_simulated
 from footprint import connections, ctl, start, stats
 from handlers import plugins, script, unruly
+from plugin_memory import plugin_memory
 
 MERGE_STEPS = 300
 """Milliseconds, each with one slice of work, in which a node has merged 10,000 members."""
@@ -245,7 +246,7 @@ BENCHMARKS = {
         idle, ctl, start, stats, connections, join, storm, intake, merge, kill, leave, exchange,
         simulator, fail_after, fail_after_simulated,
         events, event, query, query_command, members_rpc, subscribers, slow_handler,
-        script, plugins, unruly,
+        script, plugins, plugin_memory, unruly,
     )
 }  # fmt: skip
 
