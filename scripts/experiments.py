@@ -298,7 +298,6 @@ def main() -> None:
     parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="how many runs at a time")
     given = parser.parse_args()
     logging.getLogger("serfd").setLevel(logging.CRITICAL + 1)
-    began = time.monotonic()
     parts = []
     # Each run has a process of its own, so it need not search its many objects for garbage.
     with get_context("fork").Pool(given.jobs, gc.disable, maxtasksperchild=1) as pool:
@@ -311,8 +310,7 @@ def main() -> None:
             print(parts[-1], flush=True)
     if not given.quick:
         head, _, rest = PAGE.read_text().partition(START)
-        took = f"These runs took {(time.monotonic() - began) / 60:.0f} minutes.\n\n"
-        PAGE.write_text(head + START + "\n" + "".join(parts) + took + END + rest.partition(END)[2])
+        PAGE.write_text(head + START + "\n" + "".join(parts) + END + rest.partition(END)[2])
 
 
 if __name__ == "__main__":
