@@ -224,8 +224,8 @@ class Daemon:
         from serfd.host.loader import load
 
         return load(
-            config, self.agent, held=self.host.kept(), spawn=self._surroundings.spawn,
-            watchdog=self.host.watchdog, refused=refusals.append,
+            config, self.agent, held=self.host.kept(), failed=self.host.failed(),
+            spawn=self._surroundings.spawn, watchdog=self.host.watchdog, refused=refusals.append,
         )  # fmt: skip
 
     async def _load_again(self, config: Config, refusals: list[Refusal]) -> "list[LoadedPlugin]":
@@ -239,9 +239,9 @@ class Daemon:
             return self._load(config, refusals)
         from serfd.host.loader import load_again
 
-        held, watchdog = self.host.kept(), self.host.watchdog
+        held, failed, watchdog = self.host.kept(), self.host.failed(), self.host.watchdog
         return await load_again(
-            config, self.agent, held=held, watchdog=watchdog, refused=refusals.append
+            config, self.agent, held=held, failed=failed, watchdog=watchdog, refused=refusals.append
         )
 
     async def _run_plugins(self) -> None:

@@ -184,6 +184,10 @@ class PluginHost:
         """Return the plugins that a reload may keep. Those that have failed are built again."""
         return [runner.plugin for runner in self._runners.values() if not runner.has_failed]
 
+    def failed(self) -> list[LoadedPlugin]:
+        """Return the plugins that a reload keeps only if it cannot build them again."""
+        return [runner.plugin for runner in self._runners.values() if runner.has_failed]
+
     def stats(self) -> list[PluginStats]:
         """Return each plugin's state and counters, in the order of the configuration.
 

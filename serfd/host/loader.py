@@ -21,7 +21,7 @@ from serfd.host.interpreter.watchdog import Watchdog, load_time
 from serfd.host.loading.building import LoadedPlugin as LoadedPlugin
 from serfd.host.loading.building import Prepared, build, prepare
 from serfd.host.loading.checking import UnknownKeys, typed_settings
-from serfd.host.loading.drop_ins import DropIns, Refusal
+from serfd.host.loading.drop_ins import DropIns, Refusal, is_switched_off
 from serfd.host.loading.finding import Found, InstalledPlugin, Places, PluginFile, UnsafeFile
 from serfd.host.loading.options import PluginOptions, read_options, split_table
 from serfd.package_files import bundled_plugins
@@ -43,6 +43,7 @@ def load(
     agent: Agent,
     *,
     held: Sequence[LoadedPlugin] = (),
+    failed: Sequence[LoadedPlugin] = (),
     bundled: Path | None = None,
     spawn: Spawn | None = None,
     watchdog: Watchdog | None = None,
@@ -59,17 +60,19 @@ def load(
         config: the configuration.
         agent: the node.
         held: the plugins that run.
+        failed: the plugins that have failed, and so are built again even if nothing has changed.
         bundled: the directory of the plugins that come with serfd.
         spawn: starts a plugin's own process; by default a real one.
         watchdog: limits the time of the plugins' code in this process; by default nothing does.
         refused: gets each file of `drop_in_dir` that cannot be loaded. Such a file is then left
-            out, or its plugin of `held` is returned. By default it is an error like any other.
+            out, or its plugin of `held` or `failed` is returned. By default it is an error like
+            any other.
 
     Raises:
         ConfigError: it names the plugin or file, what was found and what was expected.
     """
     return without_waiting(
-        _Loader(config, agent, bundled, spawn, watchdog, refused, blocking=True).load(held)
+        _Loader(config, agent, bundled, spawn, watchdog, refused, blocking=True).load(held, failed)
     )
 
 
@@ -78,12 +81,14 @@ async def load_again(
     agent: Agent,
     *,
     held: Sequence[LoadedPlugin],
+    failed: Sequence[LoadedPlugin] = (),
     watchdog: Watchdog | None = None,
     refused: Callable[[Refusal], None] | None = None,
 ) -> list[LoadedPlugin]:
     """Load the plugins for a reload, as `load` does, but without blocking on files or processes."""
     importlib.invalidate_caches()  # a library may have been installed since the start
-    return await _Loader(config, agent, None, None, watchdog, refused, blocking=False).load(held)
+    loader = _Loader(config, agent, None, None, watchdog, refused, blocking=False)
+    return await loader.load(held, failed)
 
 
 def prepare_all(config: Config) -> Iterator[Prepared]:
@@ -132,6 +137,12 @@ class _Enabled:
         self.drop_ins = DropIns(config)
         named = _tables(config)
         self.tables = named | {k: v for k, v in self.drop_ins.tables.items() if k not in named}
+        for name, table in named.items():
+            file = str(table.get("plugin", name))
+            is_off = file not in self.drop_ins.files and is_switched_off(config, file)
+            # A drop-in may have replaced another plugin, to which the table now applies again.
+            if is_off and not self._is_elsewhere(name, file):
+                self._skip(name)
 
     def find(self, name: str, file: str) -> Found:
         """Find the code of the plugin `name`, whose file is named `file`. Raises ConfigError."""
@@ -152,11 +163,27 @@ class _Enabled:
         """Whether a plugin's file is in `drop_in_dir`, or may be, as that folder is unreadable."""
         file = str(self.tables[name].get("plugin", name))
         if self.drop_ins.is_unreadable:
-            try:
-                self._places.find(name, file)
-            except ConfigError:
-                return True
+            return not self._is_elsewhere(name, file)
         return file in self.drop_ins.files
+
+    def _is_elsewhere(self, name: str, file: str) -> bool:
+        try:
+            self._places.find(name, file)
+        except ConfigError:
+            return False
+        return True
+
+    def _skip(self, name: str) -> None:
+        """Leave out the table of a drop-in that is switched off; refuse serfd's settings in it."""
+        table = self.tables.pop(name)
+        log.info("plugin %s: switched off, because its file's name ends in .off", name)
+        if keys := sorted((table.keys() - PluginOptions._fields) & {*Config.__struct_fields__}):
+            why = (
+                f"plugin {name!r}: it is switched off, but [plugins.{name}] has {', '.join(keys)}. "
+                f"{ABOVE_TABLES}; comment out a key that is the plugin's own"
+            )
+            with_value = tuple(filter(table.get, keys))
+            self.drop_ins.refusals.append(Refusal(name, why, unknown_keys=with_value))
 
 
 class _Loader:
@@ -183,10 +210,16 @@ class _Loader:
         """For each plugin, the cleanup if loading fails: end its new process, forget its new
         module."""
         self._held: dict[str, LoadedPlugin] = {}
+        self._previous: dict[str, LoadedPlugin] = {}
+        """The held and the failed plugins. A drop-in among them stays, with the events that wait
+        for it, if its new version is refused."""
         self._warnings: dict[str, str] = {}
         """Why a plugin keeps the module that was imported before its data files changed."""
 
-    async def load(self, held: Sequence[LoadedPlugin]) -> list[LoadedPlugin]:
+    async def load(
+        self, held: Sequence[LoadedPlugin], failed: Sequence[LoadedPlugin]
+    ) -> list[LoadedPlugin]:
+        self._previous = {plugin.name: plugin for plugin in (*held, *failed)}
         self._held = {plugin.name: plugin for plugin in held}
         for refusal in self._enabled.drop_ins.refusals:
             if self._refused is None:
@@ -229,10 +262,11 @@ class _Loader:
                 raise
             self._undo[name].close()
             # A plugin that other users can change stops: it may still import its other modules.
-            kept = None if isinstance(error, UnsafeFile) else self._held.get(name)
+            kept = None if isinstance(error, UnsafeFile) else self._previous.get(name)
             why = str(error) if isinstance(error, SerfdError) else repr(error)
             if kept is not None:
-                why = f"{why} (its previous version keeps running)"
+                fate = "keeps running" if name in self._held else "stays, with its waiting events"
+                why = f"{why} (its previous version {fate})"
             unknown = error.args[1:] if isinstance(error, UnknownKeys) else ()
             why = " ".join(why.split())
             self._refused(Refusal(name, why, is_running=kept is not None, unknown_keys=unknown))

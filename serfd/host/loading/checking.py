@@ -317,6 +317,12 @@ def _beside_hint(definition: Definition) -> str:
 
 def _key_hint(key: str, known: Collection[str]) -> str:
     """Return where a key belongs if it is one of serfd's own settings; otherwise a related key."""
+    own = [each for each in known if each not in PluginOptions._fields]
+    if key in ("enabled", "enable", "disabled", "disable") and not unknown_keys.hint(key, own):
+        return (
+            ". To switch a drop-in off, rename its file to NAME.py.off; "
+            "for any other plugin, remove its table"
+        )
     return f". {ABOVE_TABLES}" if key in Config.__struct_fields__ else unknown_keys.hint(key, known)
 
 

@@ -77,6 +77,12 @@ class DropIns:
                 break
 
 
+def is_switched_off(config: Config, file: str) -> bool:
+    """Whether `drop_in_dir` has the plugin's file or folder with `.off` added to its name."""
+    paths = (os.path.join(config.drop_in_dir, file + end) for end in (".py.off", ".off"))
+    return bool(config.drop_in_dir) and any(map(os.path.lexists, paths))
+
+
 def is_safe_name(table: str) -> bool:
     """Whether files can be named after a table: they stay in `state_dir`, and can be listed."""
     return not _UNSAFE_NAME.search(table)
@@ -113,9 +119,15 @@ def files_without_table(config: Config, config_paths: Sequence[str]) -> Iterator
         for file in plugins_in(Path(text)):
             what = f"the plugin {file} in {text} does not run"
             if text not in config.plugin_dirs:
-                yield f'{what}: set drop_in_dir = "{text}"'
+                yield f"{what}: {how_to_enable(text, config)}"
             elif file not in used:
                 yield f"{what}: add [plugins.{file}], or make that directory the drop_in_dir"
+
+
+def how_to_enable(folder: str, config: Config) -> str:
+    """Return the advice that makes a directory's plugins run where they cannot block the daemon."""
+    apart = "" if config.own_process else "set own_process = true, and "
+    return f'{apart}set drop_in_dir = "{folder}"'
 
 
 def plugins_in(folder: Path) -> list[str]:

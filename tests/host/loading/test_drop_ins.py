@@ -303,3 +303,28 @@ def test_a_plugin_with_the_name_of_a_missing_library_is_told_to_install_it(folde
         folder.drop(file, text)
     assert folder.names() == []
     assert "install pager" in str(folder.refused)
+
+
+@pytest.mark.parametrize("file", ["a.py.off", "a.off/__init__.py"])
+def test_the_tables_of_a_plugin_that_is_switched_off_are_skipped(folder, file):
+    folder.drop(file, WITH_SETTINGS)
+    tables = {"a": {"n": 1, "own_process": True, "hook_timeout": "5m"}, "b": {"plugin": "a"}}
+    assert (folder.names(**tables), folder.refused) == ([], {})
+    with pytest.raises(ConfigError, match="no plugin 'aa'"):
+        folder.load(aa={})
+    folder.load(a={"retry_join": ["n1"]})
+    assert "[plugins.a] has retry_join. Settings belong above" in folder.refused["a"]
+
+
+def test_a_copy_that_is_switched_off_stops_no_other_plugin_of_its_name(folder):
+    for name in ("a.py", "a.py.off", "script.py.off"):
+        folder.drop(name)
+    assert folder.names(a={}, script={"handlers": ["true"]}) == ["a", "script"]
+
+
+@pytest.mark.parametrize("text", [GOOD, WITH_SETTINGS])
+@pytest.mark.parametrize("key", ["enabled", "disable"])
+def test_a_guess_at_a_switch_is_told_how_to_switch_off(folder, text, key):
+    folder.drop("a.py", text)
+    folder.load(a={key: False})
+    assert "rename its file to NAME.py.off" in folder.refused["a"]
