@@ -15,7 +15,7 @@ from serfd.address import GOSSIP_PORT, RPC_ADDR, split_address, unix_path
 from serfd.config import files
 from serfd.config.toml import value_text
 from serfd.config.value_checks import chosen_network, decode_key
-from serfd.ctl.invocation import Failure, Misuse, read_secret, wants_json
+from serfd.ctl.invocation import Failure, Misuse, complain, read_secret, wants_json
 from serfd.ctl.output import json_text
 from serfd.errors import ConfigError
 from serfd.net import interfaces
@@ -57,13 +57,16 @@ def init(given: Parsed) -> str:
     joins = [word for seed in _distinct([*seeds, address]) for word in ("-join", seed)]
     further = shlex.join(["serfctl", "init", *joins, *same_port, "-key-file", KEY_FILE])
     start, drain = _start_command(folder), _drain_command()
+    warning = "" if effective.get("drop_in_dir") else _why_no_drop_ins(folder)
     if as_json:
+        if warning:
+            complain(warning.rstrip())
         commands = {"start": start, "drain": drain, "join": further}
         return json_text({"files": [*texts], "address": address, **commands})
     return (
         f"Wrote {' and '.join(texts)}.\n"
         f"Other members will reach this node at {address}; if that is wrong, edit `bind`.\n\n"
-        f"{_access_text(settings, effective)}"
+        f"{_access_text(settings, effective)}{warning}"
         f"Start serfd:\n    {start}\n\n"
         f"To drain this machine's services before each shutdown or reboot:\n    {drain}\n\n"
         f"On each further machine, with a copy of {key_file if key_file in texts else 'the key'} "
@@ -144,6 +147,19 @@ def _access_text(written: Mapping[str, Any], effective: Mapping[str, Any]) -> st
     return (
         f"Only root and serfd's own user{others} may use serfctl and RPC here. Give other\n"
         'users and applications a right, such as rpc_users.NAME = "register" or "admin".\n\n'
+    )
+
+
+def _why_no_drop_ins(folder: str) -> str:
+    """Return the paragraph that says why `drop_in_dir` was not set, and how to set it."""
+    path = os.path.join(folder, DROP_IN_DIR)
+    if os.path.isdir(path):
+        why, step = "already has files", "If all plugins in it should run,"
+    else:
+        why, step = "is not a directory", "Move it aside, create the directory, and"
+    return (
+        f"Warning: drop-in plugins stay off, because {path} {why}.\n"
+        f"{step} add this line to {CONFIG_FILE}:\n    drop_in_dir = {value_text(path)}\n\n"
     )
 
 

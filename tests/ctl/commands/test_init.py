@@ -109,6 +109,20 @@ def test_files_that_are_in_the_plugins_folder_already_do_not_begin_to_run(run, t
     assert load([tmp_path]).drop_in_dir == ""
 
 
+@pytest.mark.parametrize("as_json", [False, True])
+@pytest.mark.parametrize(
+    ("file", "why"), [("plugins.d/a.py", "already has files"), ("plugins.d", "is not a directory")]
+)
+def test_it_says_why_it_has_left_drop_ins_off(run, tmp_path, file, why, as_json):
+    (tmp_path / file).parent.mkdir(exist_ok=True)
+    (tmp_path / file).touch()
+    code, out, err = run("init", f"-dir={tmp_path}", f"-format={'json' if as_json else 'text'}")
+    said = err if as_json else out
+    assert code == 0
+    assert f"stay off, because {tmp_path}/plugins.d {why}" in said
+    assert f'drop_in_dir = "{tmp_path}/plugins.d"' in said
+
+
 @pytest.mark.parametrize(
     ("bind", "further"),
     [
