@@ -12,6 +12,10 @@ import sys
 
 from serfd import standard_files
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
 _NAMES = ("serf", "serfd", "serfctl")
 
 
@@ -30,11 +34,28 @@ def main() -> int:
         gc.disable()  # imports leave hardly any garbage; `lean_imports` enables it after the last
         from serfd.daemon import main as daemon
 
-        return daemon.main(sys.argv[1:], title=name if name in _NAMES else "serfd")
+        title = name if name in _NAMES else "serfd"
+        return _run_to_exit(lambda: daemon.main(sys.argv[1:], title=title))
     from serfd.ctl import main as ctl
 
     gc.freeze()  # so that no collection searches the imported modules, which delays the exit
-    return ctl.main(sys.argv[1:])
+    return _run_to_exit(ctl.main)
+
+
+def _run_to_exit(command: Callable[[], int]) -> int:
+    """Return a command's exit status, and end the process soon, even if plugins have threads."""
+    status = 1  # Python's own, after an exception
+    try:
+        status = command()
+    except SystemExit as request:  # a signal has ended the daemon's start
+        status = request.code if isinstance(request.code, int) else status
+        raise
+    finally:
+        if "serfd.host.loader" in sys.modules:  # any other command is spared the import
+            from serfd.daemon.stop_deadline import end_after_verdict
+
+            end_after_verdict(status)
+    return status
 
 
 def _use_utf8() -> None:

@@ -167,8 +167,7 @@ class ProblemList:
         elif trust is Trust.ISOLATED:
             yield NodeProblem("isolated", trust.reason, _DOCTOR, "error")
         elif trust is Trust.JOINING and not self.join_error:
-            remedy = f"{_DOCTOR}; the first node of a cluster needs bootstrap = true"
-            yield NodeProblem("join", trust.reason, remedy, "error")
+            yield self._not_joined()
         elif trust in (Trust.RECOVERING, Trust.FETCHING):
             yield NodeProblem("view", trust.reason, f"if this lasts for a minute, {_DOCTOR}")
         if count := self._node.layer.services.crowded_out:
@@ -190,6 +189,16 @@ class ProblemList:
             cause, remedy = f"never joined: {self.join_error}", _explained(self.join_error)[2]
             yield NodeProblem("join", cause, remedy, "warning" if trust else "error")
         yield from self._of_fail_after(due_to)
+
+    def _not_joined(self) -> NodeProblem:
+        reason = Trust.JOINING.reason
+        if slow := [it.name for it in self._plugin_host().stats() if it.state == "starting"]:
+            cause = f"{reason}; plugins that are still starting: {', '.join(slow)}"
+            remedy = "retry_join waits for the hook start, so move its slow work into a task"
+            # With this subject, an alert has the same label during the start and after it.
+            return NodeProblem("join", cause, remedy, "error", subject=reason)
+        remedy = f"{_DOCTOR}; the first node of a cluster needs bootstrap = true"
+        return NodeProblem("join", reason, remedy, "error")
 
     def _of_fail_after(self, due_to_missing: str) -> Iterator[NodeProblem]:
         heartbeats, due_to = self._node.memberlist.heartbeats, ""

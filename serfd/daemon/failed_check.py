@@ -21,6 +21,9 @@ from serfd.errors import ConfigError, DropInsRefused, SerfdError
 _FILE = "refused-reload"
 _NO_VERDICT = "serfd --check has crashed or timed out; the unit's journal has the details"
 
+_dismissals: list[Callable[[], object]] = []
+"""Dismisses the child of a check whose verdict lets the reload go on."""
+
 
 def run(check: Callable[[], int]) -> int:
     """Return the exit status from `check`. If it raises or never ends, the unit's daemon is told.
@@ -28,19 +31,25 @@ def run(check: Callable[[], int]) -> int:
     Call this before the process has a second thread.
     """
     dismiss = _watch_this_process()
-    # A thread that a plugin has started can still delay the exit until systemd's timeout. Python
-    # waits for such threads before it calls the functions of `atexit`.
+    # Only at the exit: a thread that a plugin has started can still crash the process.
+    atexit.register(confirm_verdict)
     try:
         status = check()
     except DropInsRefused:  # the reload goes on without these files
-        atexit.register(dismiss)
+        _dismissals.append(dismiss)
         raise
     except SerfdError as error:
         tell_daemon(str(error))
         dismiss()
         raise
-    atexit.register(dismiss)
+    _dismissals.append(dismiss)
     return status
+
+
+def confirm_verdict() -> None:
+    """Tell a check's child that the process ends in good order. `os._exit` does not call this."""
+    while _dismissals:
+        _dismissals.pop()()
 
 
 def tell_daemon(why: str) -> None:

@@ -50,6 +50,7 @@ from serfd.host.loading.drop_ins import Refusal, files_without_table
 from serfd.logs import setup as logs
 from serfd.logs.ring import LogRing
 from serfd.metrics import Metrics, report
+from serfd.net.busy_threads import warn_of_busy_threads
 from serfd.net.reactor import install
 from serfd.net.sockets import find_group, rpc_address
 from serfd.problems import Reloaded
@@ -99,6 +100,7 @@ class Service:
         self._files = files
         self._read_config = read_again
         self._phase = _Phase.RUNNING
+        self._is_ready = False
         self._status = EXIT_DONE
         self._threads_until = 0.0
         """The reactor's time at which a stop abandons the threads that are still working."""
@@ -249,7 +251,7 @@ class Service:
         node.driver.take_blocked_time = daemon.take_blocked_time
         if (interval := systemd.watchdog_interval()) is not None:
             # The node may have fed it a whole interval before a plugin begins to block.
-            daemon.keep_fed = (systemd.feed_watchdog, interval / 2)
+            daemon.keep_fed = (self._feed_if_ready, interval / 2)
         self._status_report = systemd.StatusReport(agent, reactor, is_ending=self._is_ending)
         doctor = Doctor(agent, config.gossip, joining, Random())
         agent.examine = doctor.examine
@@ -289,13 +291,23 @@ class Service:
         await self._daemon.keep_joining()
 
     async def _get_ready(self) -> None:
+        # Hooks that block run one after the other, so their limits add up.
+        if limits := [it.agent.hook_timeout for it in self._daemon.plugins if "start" in it.hooks]:
+            systemd.extend_start(sum(limits))
         await self._daemon.start()
+        self._is_ready = True
         if systemd.is_listening():
             interval = systemd.watchdog_interval()
             if interval is not None:
                 self._node.driver.watch(interval, systemd.feed_watchdog)
             self._status_report.follow()
         systemd.notify("READY=1", self._status_report.line())
+
+    def _feed_if_ready(self) -> None:
+        # The first feeding starts systemd's watchdog. It would then end a daemon that is waiting
+        # for a plugin's `start`, because the node feeds it only afterwards.
+        if self._is_ready:
+            systemd.feed_watchdog()
 
     def _cannot_start(self, failure: Any) -> None:
         if self._phase >= _Phase.STOPPING:
@@ -408,6 +420,8 @@ class Service:
         _log.info("shutdown complete")
         wait = max(self._threads_until - self._reactor.seconds(), EXIT_TIME)
         self._end_within(wait)
+        if wait > EXIT_TIME:
+            warn_of_busy_threads(_log, "the stop")
         if self._reactor.running:
             self._reactor.stop()
         if self._daemon.has_host:

@@ -12,8 +12,9 @@ import time
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
-from types import FrameType
 
+from serfd.daemon import failed_check
+from serfd.net.busy_threads import THREAD_ADVICE, busy_threads
 from serfd.storage import queued_output
 from serfd.storage.disk_deadline import WRITE_TIME_MAX
 from serfd.subprocesses.process import KILL_AFTER
@@ -23,57 +24,49 @@ STOP_MARGIN_MAX = KILL_AFTER + WRITE_TIME_MAX
 EXIT_TIME = 1.0
 """Seconds that threads and Python's exit have at least, when everything else has stopped."""
 
-_WAITING_MODULES = ("threading", "queue")
-_WORKER_LOOPS = (
-    ("concurrent.futures.thread", "_worker"),
-    ("twisted._threads._threadworker", "work"),
-)
-"""The module and function in which the idle threads of pools wait for work."""
+_THREAD = "stop deadline"
 
 _log = logging.getLogger("serfd.agent")
 
 
 def end_within(seconds: float, exit_status: Callable[[], int]) -> None:
     """End the process after this time, with the status that it has by then, if it still runs."""
+    _end_after(seconds, _log_abandoned, exit_status)
 
+
+def end_after_verdict(status: int) -> None:
+    """End a command that is done, such as `--check` or a failed start, unless it has a deadline.
+
+    Such a command has called no plugin's `stop`. So a thread that remains is no fault, and is not
+    logged.
+    """
+    if not any(thread.name == _THREAD for thread in threading.enumerate()):
+        seconds = EXIT_TIME if busy_threads() else STOP_MARGIN_MAX  # for the functions of `atexit`
+        _end_after(seconds, failed_check.confirm_verdict, lambda: status)
+
+
+def _end_after(
+    seconds: float, last_step: Callable[[], None], exit_status: Callable[[], int]
+) -> None:
     def wait_and_end() -> None:
         time.sleep(seconds)  # noqa: TID251 - in a thread of its own
         try:
-            for name, stack in _busy_threads():
-                _log.error(
-                    "the stop has reached its deadline: abandoning the thread %r. It is here:",
-                    name,
-                    extra={"details": stack},
-                )
+            last_step()
             queued_output.finish()
         finally:
             os._exit(exit_status())
 
     with suppress(RuntimeError):  # the system allows no more threads
-        threading.Thread(target=wait_and_end, name="stop deadline", daemon=True).start()
+        threading.Thread(target=wait_and_end, name=_THREAD, daemon=True).start()
 
 
-def _busy_threads() -> list[tuple[str, str]]:
-    """Return the name and stack of each thread that keeps the process from ending.
-
-    The main thread is only named if there is no other, for which it would be waiting.
-    """
-    frames = sys._current_frames()
-    main = threading.main_thread()
-    busy = [
-        thread
-        for thread in threading.enumerate()
-        if thread is not main and not thread.daemon and not _is_idle(frames.get(thread.ident or 0))
-    ]
-    return [
-        (thread.name, "".join(traceback.format_stack(frames[thread.ident or 0])))
-        for thread in busy or [main]
-    ]
-
-
-def _is_idle(frame: FrameType | None) -> bool:
-    while frame is not None and frame.f_globals.get("__name__") in _WAITING_MODULES:
-        if frame.f_back is None:
-            return False  # its target is a function like `Event.wait`
-        frame = frame.f_back
-    return frame is None or (frame.f_globals.get("__name__"), frame.f_code.co_name) in _WORKER_LOOPS
+def _log_abandoned() -> None:
+    """Log each busy thread; the main one only if there is no other, for which it would wait."""
+    busy, main = busy_threads(), threading.main_thread()
+    for name, frame in busy or [(main.name, sys._current_frames()[main.ident or 0])]:
+        _log.error(
+            "the stop has reached its deadline: abandoning the thread %r. %sThe thread is here:",
+            name,
+            f"{THREAD_ADVICE}. " if busy else "",
+            extra={"details": "".join(traceback.format_stack(frame))},
+        )

@@ -18,6 +18,9 @@ busy with something else."""
 STATUS_WITHIN = 0.2
 """Seconds from a change of members to the status that systemd shows."""
 
+START_TIME = 90.0
+"""Seconds that systemd allows for a start by default."""
+
 
 def notify(*lines: str, wait: float = WAIT_MAX) -> bool:
     """Send `READY=1`, `STATUS=…` and the like; do nothing if systemd did not start this process.
@@ -51,6 +54,11 @@ def _to_systemd() -> socket.socket:
 def feed_watchdog() -> None:
     """Tell systemd's watchdog that this process still works."""
     notify("WATCHDOG=1", wait=0)
+
+
+def extend_start(seconds: float) -> None:
+    """Ask for this much time from now on, in addition to the usual time of a start."""
+    notify(f"EXTEND_TIMEOUT_USEC={(START_TIME + seconds) * 1e6:.0f}")
 
 
 def reloading() -> None:

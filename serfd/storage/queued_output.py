@@ -10,6 +10,7 @@ import stat
 import sys
 import threading
 from collections.abc import Callable
+from functools import partial
 from io import RawIOBase, TextIOWrapper
 from operator import call
 from typing import Any, NamedTuple
@@ -21,7 +22,8 @@ QUEUE_MAX = 1 << 20
 EXIT_WAIT_MAX = 1.0
 """Seconds for which a process that ends waits for its last lines to be written."""
 
-_queues: list["OutputQueue"] = []
+_queues: dict[int, "OutputQueue"] = {}
+"""The queue of each descriptor; both have the same if they lead to one file."""
 _streams: list[TextIOWrapper] = []
 """Keeps the streams open when a plugin replaces them with its own wrappers of their `buffer`."""
 
@@ -223,7 +225,7 @@ def install() -> None:
     """Replace `sys.stdout` and `sys.stderr`. If both lead to one file, they keep their order."""
     out = OutputQueue(1)
     err = out if os.path.sameopenfile(1, 2) else OutputQueue(2)
-    _queues[:] = {out, err}
+    _queues.update({1: out, 2: err})
     _streams[:] = (
         TextIOWrapper(raw, encoding="utf-8", errors="backslashreplace", write_through=True)
         for raw in (_Raw(1, out), _Raw(2, err))
@@ -232,17 +234,31 @@ def install() -> None:
         stream.mode = "w"  # type: ignore[misc]
     sys.stdout, sys.stderr = _streams
     atexit.register(finish)
-    for queue in _queues:
+    for queue in _queues.values():
         os.register_at_fork(after_in_child=queue.do_without_thread)
+
+
+def divert(send: Callable[[int, bytes], object]) -> None:
+    """After `install`, pass all output to `send`, with its descriptor. A fork writes by itself."""
+    for descriptor, queue in _queues.items():
+        queue.write = partial(send, descriptor)
+
+
+def write(descriptor: int, data: bytes) -> None:
+    """Write what another process has diverted, as if this one had printed it."""
+    if _queues:
+        _queues[descriptor].write(data)
+    else:
+        OutputQueue(descriptor)._write_now(data)
 
 
 def report_to(losses: Losses) -> None:
     """Report the lines that stdout and stderr drop from now on."""
-    for queue in _queues:
+    for queue in _queues.values():
         queue.losses = losses
 
 
 def finish() -> None:
     """Wait briefly for the last lines. Python's exit calls this, but `os._exit` does not."""
-    for queue in _queues:
+    for queue in _queues.values():
         queue.finish()

@@ -51,10 +51,8 @@ def test_another_service_that_runs_the_check_is_left_alone(main_process):
 
 HOOK = "from serfd.hooks import hookimpl\n@hookimpl\ndef start(): pass"
 HANG = "print('hangs', flush=True); threading.Event().wait()"
-LATE_HANG = (
-    f"def hang():\n    threading.main_thread().join(); {HANG}\n"
-    "threading.Thread(target=hang).start()"
-)
+LATE_HANG = f"import atexit\n@atexit.register\ndef hang(): {HANG}"
+THREAD = "threading.Thread(target=threading.Event().wait).start()"
 PLUGINS = {
     "crashes": "os.kill(os.getpid(), signal.SIGSEGV)",
     "hangs": HANG,
@@ -85,7 +83,11 @@ def test_a_check_that_crashes_or_times_out_is_a_refused_reload(main_process, tmp
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("code", [HOOK, "def ("], ids=["good", "drop-in refused"])
+@pytest.mark.parametrize(
+    "code",
+    [HOOK, "def (", f"{THREAD}\n{HOOK}", THREAD],
+    ids=["good", "drop-in refused", "good, with a thread", "refused, with a thread"],
+)
 def test_a_check_that_lets_the_reload_go_on_tells_nothing(main_process, tmp_path, code):
     daemon = main_process("serfd")
     with check_with(code, tmp_path) as check:

@@ -175,6 +175,42 @@ def test_an_invalid_configuration_is_not_tried_again(one: Machine) -> None:
     assert "event_bufer" in one.log()
 
 
+SLOW_PLUGIN = """\
+import threading, time
+from serfd.hooks import hookimpl
+
+stopped = threading.Event()
+threading.Thread(target=stopped.wait).start()
+
+@hookimpl
+async def start(agent):
+    time.sleep(1)
+    await agent.sleep(12)
+
+@hookimpl
+def stop():
+    stopped.set()
+"""
+
+
+@pytest.mark.parametrize("own_process", ["false", "true"])
+def test_systemd_waits_for_a_slow_plugin_and_reloads_despite_its_thread(
+    one: Machine, own_process: str
+) -> None:
+    one.write("/etc/serfd/slow.d/slow.py", SLOW_PLUGIN)
+    one.configure(
+        f'drop_in_dir = "slow.d"\nown_process = {own_process}',
+        unit="[Service]\nTimeoutStartSec=10\nWatchdogSec=5\n",
+    )
+    one.run("systemctl start serfd")
+    one.run("systemctl reload serfd")
+    one.until(
+        "journalctl _SYSTEMD_INVOCATION_ID=$(systemctl show -P InvocationID serfd)"
+        " | grep 'Reload complete'"
+    )
+    assert "Failed to reload" not in one.log()
+
+
 @pytest.mark.parametrize("cause", CAUSES)
 def test_systemd_starts_serfd_again_after_a(one: Machine, cause: str) -> None:
     one.write("/etc/serfd/plugins.d/hanging.py", HANGING_PLUGIN)

@@ -24,6 +24,7 @@ from serfd.host.loading.hook_caller import Runtime
 from serfd.logs import setup as logs
 from serfd.logs.formats import LINE_SIZE_MAX, details_of, message_of
 from serfd.logs.ring import Listener, LogRing
+from serfd.net.busy_threads import warn_of_busy_threads
 from serfd.net.ports import Bound, Place, PortOpener
 from serfd.net.reactor import install
 from serfd.storage import queued_output
@@ -33,6 +34,7 @@ _READ_SIZE = 1 << 16
 
 def main() -> None:
     """Serve the daemon, on the descriptors that `ChildProcess` names."""
+    name = sys.argv[-2]
     *sockets, stack = descriptors = [int(word) for word in sys.argv[-1].split(",")]
     for descriptor in descriptors:
         os.set_inheritable(descriptor, False)  # noqa: FBT003 - positional only
@@ -42,15 +44,16 @@ def main() -> None:
     faulthandler.register(STACK_SIGNAL, stack, chain=True)
     with suppress(OSError), open("/proc/self/oom_score_adj", "w") as score:
         score.write("1000")  # if memory runs out, the kernel spares the daemon
-    # As in the daemon, `print` drops what it cannot write. But it needs no queue here, and a queue
-    # would lose the last lines of a process that is killed.
     queued_output.install()
-    queued_output.finish()
     reactor = install()
     link = _Link(reactor, *(socket.socket(fileno=each) for each in sockets))
+    # Output waits in the daemon's queue: one here would lose the last lines at a crash, and without
+    # any, `print` would block while nobody reads the log.
+    queued_output.divert(link.print)
     reactor.addReader(link)
     reactor.callWhenRunning(_leave_signals_to_daemon)
     reactor.run()
+    warn_of_busy_threads(logging.getLogger("serfd.hooks.child"), f"plugin {name}: its stop")
 
 
 def _leave_signals_to_daemon() -> None:
@@ -80,6 +83,13 @@ class _Link:
         # A worker that the plugin forks has no socket to the daemon.
         os.register_at_fork(after_in_child=own_writes.listeners.clear)
         os.register_at_fork(after_in_child=lambda: logs.set_up("INFO", sys.stderr))
+
+    def print(self, descriptor: int, data: bytes) -> None:
+        """Let the daemon write to its stdout or stderr. Large output takes several messages."""
+        bridge = self.server.bridge
+        with suppress(OSError):  # the daemon has ended
+            for at in range(0, len(data), _READ_SIZE):
+                bridge.tell(bridge.other, "print", descriptor, data[at : at + _READ_SIZE])
 
     def doRead(self) -> None:
         self._messages.feed(_read(self._down))

@@ -20,6 +20,7 @@ from serfd.host.interpreter.watchdog import LOAD_ADVICE, STUCK
 from serfd.host.loading.finding import Found, PluginFile
 from serfd.host.loading.options import PluginOptions
 from serfd.net.timer import Timer
+from serfd.storage import queued_output
 
 LOOK_INTERVAL, MEMORY_INTERVAL = 1.0, 0.25
 """The most seconds between two checks of whether a plugin's process is blocked or too large: the
@@ -219,6 +220,9 @@ class _Services:
 
     def wrote(self, path: str) -> None:
         own_writes.record(path)
+
+    def print(self, descriptor: int, data: bytes) -> None:
+        queued_output.write(descriptor, data)
 
     def record(self, method: str, *args: object, **kwargs: object) -> None:
         getattr(self.agent.metrics, method)(*args, **kwargs)

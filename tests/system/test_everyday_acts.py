@@ -1,0 +1,155 @@
+"""What ordinary plugins and their authors do harms no real daemon, with or without own_process."""
+
+import os
+import signal
+import subprocess
+import sys
+from contextlib import closing
+
+import pytest
+
+from serfd import client
+from serfd.daemon.systemd import START_TIME
+from tests.system.notify_socket import Systemd
+from tests.system.processes import SERFCTL, SERFD, free_port, run, toml, until
+
+pytestmark = [pytest.mark.daemon, pytest.mark.long]
+
+HEADER = "import os, sys, threading, time\nfrom serfd.hooks import hookimpl\n"
+WITH_THREAD = """
+threading.Thread(target=threading.Event().wait, name="worker").start()
+@hookimpl
+def start(): print("started")
+"""
+STARTS_WITH = """
+@hookimpl
+def start(): {}
+@hookimpl
+def user_event(event): print("has got", event.name)
+"""
+PRINTS_AND_CRASHES = """
+@hookimpl
+def user_event():
+    if not os.path.exists("crashed"):
+        print("x" * 300_000)
+        print("last words", file=sys.stderr)
+        os.mkdir("crashed")
+        os._exit(3)
+    os.mkdir("replaced")
+"""
+SLOW_START = """
+@hookimpl
+async def start(agent):
+    time.sleep(0.5)
+    print("waiting")
+    await agent.sleep(200)
+"""
+
+
+@pytest.fixture(params=[False, True], ids=["in the daemon", "own_process"])
+def config(request, tmp_path):
+    return {"drop_in_dir": str(tmp_path / "plugins.d"), "own_process": request.param}
+
+
+@pytest.fixture
+def drop(tmp_path):
+    (folder := tmp_path / "plugins.d").mkdir()
+    return lambda text: (folder / "mine.py").write_text(HEADER + text)
+
+
+def serfctl(agent, command, *words):
+    return run(SERFCTL, command, "-rpc-addr", agent.rpc_addr, *words).stdout
+
+
+def write_config(folder, config):
+    addresses = {key: f"127.0.0.1:{free_port()}" for key in ("bind", "rpc_addr")}
+    (folder / "serfd.toml").write_text(toml(addresses | config))
+    return addresses["rpc_addr"]
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        (SERFD, "--check", "--config-dir"),
+        (sys.executable, "-m", "serfd.daemon", "--check", "--config-dir"),
+        (SERFCTL, "permissions", "-dir"),
+    ],
+)
+def test_a_command_ends_after_its_verdict_despite_a_thread(tmp_path, config, drop, command):
+    drop(WITH_THREAD)
+    write_config(tmp_path, config)
+    done = run(*command, str(tmp_path))
+    assert (done.returncode, done.stderr) == (0, "")
+    assert "configuration" in done.stdout
+
+
+def test_a_start_that_fails_ends_despite_a_thread(tmp_path, config, drop):
+    drop(WITH_THREAD)
+    write_config(tmp_path, config | {"plugins": {"mine": {}, "missing": {}}})
+    done = run(SERFD, "--config-dir", str(tmp_path))
+    assert done.returncode == 78
+    assert "no plugin 'missing'" in done.stderr.splitlines()[-1]
+
+
+def test_a_stop_that_waits_for_a_thread_says_what_to_change(agents, config, drop):
+    drop(WITH_THREAD)
+    agent = agents.start("serfd", "n1", config=config)
+    agent.wait_for_log("started")
+    agent.signal(signal.SIGUSR2)
+    agent.wait_for_log("stop waits for the thread 'worker'")
+    assert "daemon=True" in agent.log()
+
+
+def test_events_wait_through_a_typo_in_the_fix_for_a_failing_start(agents, config, drop):
+    drop(STARTS_WITH.format("1 / 0"))
+    agent = agents.start("serfd", "n1", config=config)
+    agent.wait_for_log("start failed, next attempt")
+    serfctl(agent, "event", "-coalesce=false", "deploy")
+    drop(STARTS_WITH.format("pass("))
+    assert "stays, with its waiting events" in serfctl(agent, "reload")
+    drop(STARTS_WITH.format("pass"))
+    serfctl(agent, "reload")
+    agent.wait_for_log("has got deploy")
+
+
+def test_a_slow_start_is_announced_to_systemd_and_named_by_status(agents, tmp_path, config, drop):
+    drop(SLOW_START)
+    config["retry_join"] = [f"127.0.0.1:{free_port()}"]
+    config["plugins"] = {"mine": {"hook_timeout": "5m"}}
+    with closing(Systemd(f"@serfd-test-{free_port()}")) as systemd:
+        env = {"NOTIFY_SOCKET": systemd.address, "WATCHDOG_USEC": "200000", "WATCHDOG_PID": ""}
+        agent = agents.prepare("serfd", "n1", config=config, env=env)
+        agent.launch(f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}")
+        agent.wait_for_log("waiting")
+        # A single WATCHDOG=1 would start the watchdog.
+        assert systemd.messages() == [[f"EXTEND_TIMEOUT_USEC={int(START_TIME) + 300}000000"]]
+    status = serfctl(agent, "status")
+    assert "still starting: mine" in status
+    assert "bootstrap" not in status
+
+
+def test_a_process_prints_to_an_unread_log_and_its_last_lines_outlive_it(tmp_path, drop):
+    drop(PRINTS_AND_CRASHES)
+    rpc = write_config(tmp_path, {"drop_in_dir": "plugins.d", "own_process": True})
+    pipe, read = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}, bytearray()
+    with subprocess.Popen([SERFD, "--config-dir", "."], cwd=tmp_path, bufsize=0, **pipe) as daemon:
+        try:
+            os.set_blocking(daemon.stdout.fileno(), False)
+            with until("the daemon answers", lambda: client.connect(rpc)) as serf:
+                serf.event("talk", coalesce=False)
+            until("a new process has the event", (tmp_path / "replaced").exists)
+            until(
+                "the last lines arrive",
+                lambda: read.extend(daemon.stdout.readall() or b"") or b"last words" in read,
+            )
+            assert read.count(b"x") >= 300_000
+        finally:
+            daemon.kill()
+
+
+def test_the_log_status_and_doctor_lead_from_a_blocking_hook_to_own_process(agents, tmp_path, drop):
+    drop(STARTS_WITH.format("time.sleep(1)"))
+    agent = agents.start("serfd", "n1", f"--drop-in-dir={tmp_path}/plugins.d")
+    agent.wait_for_log("set own_process = true")
+    for command in ("status", "doctor"):
+        assert "set own_process = true in [plugins.mine]" in serfctl(agent, command)
