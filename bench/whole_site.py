@@ -7,7 +7,8 @@ own test answers with 500, so a request that reaches it counts as failed. In two
 are 100 browsers instead, each with one connection, and a pause of 1 to 25 s after each request.
 
 The first table is for planned work, and the second for power cuts. The exit status is 1 if a row
-misses its target.
+misses its target. In a power cut the link falls silent, and then all processes are killed. Unlike a
+real cut, it loses no unwritten file.
 """
 
 import argparse
