@@ -407,7 +407,8 @@ class Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
     drop_in_dir: Reloadable[str] = ""
     """Directory whose plugins all run, and need a table only for settings. A relative path begins
-    beside this file. Empty: none."""
+    beside this file. Empty: none. Set own_process too, so that a plugin that blocks cannot stall
+    the daemon."""
 
     plugin_dirs: Reloadable[list[str]] = field(default_factory=list)
     """Directories with plugins, one per file, in addition to the bundled ones. A relative path is
