@@ -6,6 +6,8 @@ _UNITS = {
 """Seconds. As in Go, both characters for micro are allowed: the sign µ and the Greek letter μ."""
 _DURATION_MAX = 2**63 / 1e9
 """Seconds. Go counts nanoseconds in 64 bits."""
+_LENGTH_MAX = 10_000
+"""Characters. The time to parse a duration grows with the square of its length."""
 
 
 class Seconds(float):
@@ -35,6 +37,8 @@ def parse_duration(text: str, *, signed: bool = False) -> Seconds:
 
     Raises ValueError, which says what was expected.
     """
+    if len(text) > _LENGTH_MAX:
+        raise ValueError(f"{text[:20]!r} is too long for a duration, with {len(text)} characters")
     # Without regular expressions: serfctl uses this, and importing re would take 4 ms.
     rest = text[1:] if signed and text.startswith(("-", "+")) else text
     if rest == "0":

@@ -39,6 +39,13 @@ class Tables:
         """The names of all sources, for errors."""
         return " + ".join(source for source, _ in self.single)
 
+    def sources_of(self, place: str) -> str:
+        """Return `FILE:LINE` of each source that sets a place such as `checks[0].http`, or ""."""
+        keys = place.partition("[")[0]
+        found = [source for source, table in self.single if _sets(table, keys)]
+        # An index into a merged list says nothing about the list in one file.
+        return " + ".join(with_line(each, keys if len(found) > 1 else place) for each in found)
+
 
 def read(
     paths: Sequence[str | os.PathLike[str]], *, flags: Mapping[str, Any] | None = None
@@ -76,6 +83,19 @@ def with_line(source: str, place: str) -> str:
     except (OSError, ValueError, LookupError, TypeError, AttributeError):
         pass  # the file is JSON or has changed, a key has dots, or the error is not about one key
     return source
+
+
+def locate(paths: Sequence[str], place: str) -> str:
+    """Read the files again, except pipes, and return their `Tables.sources_of` a place."""
+    try:
+        return read([each for each in _files(paths) if os.path.isfile(each)]).sources_of(place)
+    except ConfigError:  # a file has changed meanwhile
+        return ""
+
+
+def _sets(table: object, keys: str) -> bool:
+    key, _, rest = keys.lstrip(".").partition(".")
+    return isinstance(table, dict) and key in table and (not rest or _sets(table[key], rest))
 
 
 def _files(paths: Sequence[str | os.PathLike[str]]) -> list[str]:

@@ -54,9 +54,13 @@ _FORMS = {
 class _InvalidSetting(ValueError):
     """An error about the setting at `place`, such as `gossip.probe_interval`."""
 
-    def __init__(self, message: str, place: str = "") -> None:
+    def __init__(self, message: str, place: str, invalid: msgspec_errors.Invalid) -> None:
         super().__init__(message)
         self.place = place
+        self.fault = invalid.what, re.sub(r"\[\d+\]", "", invalid.place)
+        """Equal for one mistake in its own source and in the merged table, with longer lists."""
+        self.is_about_one_key = bool(invalid.unknown_key) or not isinstance(invalid.found, Mapping)
+        """False if a table lacks a key, or its keys do not go together."""
 
 
 def load(
@@ -72,12 +76,12 @@ def load(
 def check(tables: Tables) -> Config:
     """Check tables that were read. Raises ConfigError, as `load` does."""
     try:
-        return _convert(tables.merged, tables.sources)
-    except ConfigError:
-        # Name the first source that is invalid by itself. If there is none, the combination is.
-        for source, table in tables.single:
-            _convert(table, source)
-        raise
+        return _convert(tables.merged)
+    except _InvalidSetting as error:
+        text = _with_source(error, tables)
+        for secret in set(_secrets_in([table for _, table in tables.single])):
+            text = text.replace(repr(secret), HIDDEN)
+        raise ConfigError(text) from None
 
 
 def convert(table: Mapping[str, Any], kind: type[T]) -> T:
@@ -88,19 +92,28 @@ def convert(table: Mapping[str, Any], kind: type[T]) -> T:
         raise _explain(error, table, kind) from None
 
 
-def _convert(table: dict[str, Any], source: str) -> Config:
+def _convert(table: dict[str, Any]) -> Config:
     profile = PROFILES.get(str(table.get("profile", "lan")))
     gossip = table.get("gossip", {})
     if profile is not None and isinstance(gossip, dict):
         held = {name: getattr(profile, name) for name in profile.__struct_fields__}
         table = {**table, "gossip": {**held, **gossip}}
-    try:
-        return convert(table, Config)
-    except _InvalidSetting as error:
-        text = str(error)
-        for secret in _secrets_in(table):
-            text = text.replace(repr(secret), HIDDEN)
-        raise ConfigError(f"{files.with_line(source, error.place)}: {text}") from None
+    return convert(table, Config)
+
+
+def _with_source(error: _InvalidSetting, tables: Tables) -> str:
+    """Return the message for an error of the merged table, after the source that has caused it.
+
+    A source may have other errors when it is read alone, because later ones complete it.
+    """
+    for source, table in tables.single:
+        try:
+            _convert(table)
+        except _InvalidSetting as own:
+            if own.fault == error.fault:
+                return f"{files.with_line(source, own.place)}: {own}"
+    sources = tables.sources_of(error.place) if error.is_about_one_key else ""
+    return f"{sources or tables.sources}: {error}"
 
 
 def _secrets_in(value: object) -> Iterator[str]:
@@ -126,20 +139,20 @@ def _explain(
         found = msgspec_errors.unknown_keys(table, kind) or [(invalid.unknown_key, place)]
         text = unknown_keys.all_of(found, lambda each: _explain_key(*each, table, kind))
         key, place = found[0]
-        return _InvalidSetting(text, f"{place}.{key}")
+        return _InvalidSetting(text, f"{place}.{key}", invalid)
     is_secret = bool(_SECRETS.match(place))
     text = invalid.sentence(place, is_secret=is_secret)
     if not invalid.is_wrong_value:
         # The checks that a table makes of itself begin their errors with the key.
         key = re.split(r"[ :.]", invalid.what)[0]
         is_named = isinstance(invalid.found, Mapping) and key in invalid.found
-        return _InvalidSetting(text, f"{place}.{key}" if is_named else place)
+        return _InvalidSetting(text, f"{place}.{key}" if is_named else place, invalid)
     above, _, key = place.rpartition(".")
     is_astray = is_misplaced(key) if above == "tags" else above and key in SECRET_SETTINGS
     hint = f". {ABOVE_TABLES}" if is_astray else invalid.list_hint(is_secret=is_secret)
     if kind is Config and not hint:
         hint = _FORMS.get("plugins" if above == "plugins" else place, "")
-    return _InvalidSetting(text + hint, place)
+    return _InvalidSetting(text + hint, place, invalid)
 
 
 def _explain_key(key: str, place: str, table: Mapping[str, Any], kind: type) -> str:

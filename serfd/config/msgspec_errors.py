@@ -1,9 +1,7 @@
 """msgspec's validation errors in parts, and reworded for people who write TOML."""
 
 import re
-from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import islice
 from typing import Any, NamedTuple
 
 import msgspec
@@ -81,9 +79,9 @@ def parse(
 ) -> Invalid:
     """Split the error that `msgspec.convert` raised for these arguments into its parts."""
 
-    def fails_alike(count: int) -> bool:
+    def fails_alike(keys: Sequence[Any]) -> bool:
         try:
-            msgspec.convert(_shortened(table, steps, count), kind, dec_hook=dec_hook)
+            msgspec.convert(_shortened(table, steps, keys), kind, dec_hook=dec_hook)
         except (msgspec.ValidationError, ConfigError, LookupError) as other:
             return str(other) == str(error)
         return False
@@ -96,7 +94,10 @@ def parse(
     for step in _STEP.findall(path):
         if step == "[...]":
             # msgspec omits a key that the user chose, but it stops at the first invalid entry.
-            steps.append(list(found)[bisect_left(range(1, len(found)), 1, key=fails_alike)])
+            keys = list(found)
+            while half := len(keys) // 2:
+                keys = keys[:half] if fails_alike(keys[:half]) else keys[half:]
+            steps.append(keys[0])
         else:
             steps.append(int(step[1:-1]) if step.startswith("[") else step)
         try:
@@ -166,12 +167,12 @@ def _requirement(types: str, constraint: str, got: str, *, found: object) -> str
     return f"must be {allowed or 'null'}{constraint}" + (f", not {shown}" if shown else "")
 
 
-def _shortened(value: Any, steps: Sequence[Any], count: int) -> Any:
-    """Return a copy in which the table that `steps` lead to has only its first `count` entries."""
+def _shortened(value: Any, steps: Sequence[Any], keys: Sequence[Any]) -> Any:
+    """Return a copy in which the table that `steps` lead to has only these keys."""
     if not steps:
-        return dict(islice(value.items(), count))
+        return {key: value[key] for key in keys}
     copy: Any = dict(value) if isinstance(value, Mapping) else list(value)
-    copy[steps[0]] = _shortened(value[steps[0]], steps[1:], count)
+    copy[steps[0]] = _shortened(value[steps[0]], steps[1:], keys)
     return copy
 
 

@@ -25,7 +25,7 @@ _PREPARATION = r"cd[ \t]+(?:-[-LP][ \t]+)*|\d*[<>]+[&\s]*|\|\|\s*(?:exit[ \t]+|(
 """What makes the next word a directory for `cd`, a redirection's target, or part of `|| exit`."""
 _WORD = re.compile(
     rf"(?:{_PREPARATION})?"
-    rf"""(?:'[^']*'|"(?:{_SUBSTITUTION}|\\.|[^"\\])*+"|{_SUBSTITUTION}|\\.|[^\s;&|()<>])+"""
+    rf"""(?:'[^']*'|"(?:{_SUBSTITUTION}|\\.|[^"\\])*+"|{_SUBSTITUTION}|\\.|\w+|[^\s;&|()<>])+"""
 )
 """One word of a shell's command line. Unlike `shlex`, this keeps `$(a command)` together."""
 _SYSTEM_PATH = r"/(?:etc|home|opt|run|srv|tmp|usr|var)/"

@@ -18,6 +18,12 @@ DEPTH_MAX = 32
 """Tables and lists inside each other."""
 TABLES_MAX = 200_000
 """Tables and lists that a file names. The parser needs about 1 kB for each."""
+NUMBER_SIZE_MAX = 1 << 20
+"""Characters of a number. The parser needs more than 100 bytes for each."""
+SEARCHED_MAX = 200_000
+"""An error names its line only if the file has at most about this many keys and values."""
+_SEARCHED_KEY_MAX = 1000
+"""Characters of the longest key whose line an error names."""
 
 _TOO_DEEP = (
     f"not a configuration: its tables and lists are nested too deeply, more than {DEPTH_MAX} levels"
@@ -66,17 +72,24 @@ def read(text: str) -> dict[str, Any]:
 def line_of(text: str, place: str) -> int:
     """Return the number of the line that has the last key of a place such as `checks[0].http`.
 
-    Raises LookupError or ValueError if the text does not set that key.
+    Raises LookupError or ValueError if the text does not set that key, or if the search would take
+    too long.
     """
+    if len(place) > _SEARCHED_KEY_MAX or sum(map(text.count, "=,.]")) > SEARCHED_MAX:
+        raise ValueError("too large for a search")
     *above, key = re.findall(r"[^][.]+", re.sub(r"(\[\d+\])+$", "", place))
-    # The parser keeps no positions. So each mention of the key gets its line's number as a suffix,
-    # and the parser shows which of them lands at the place.
-    mention = re.compile(rf"""(?<![\w-]){re.escape(key)}(?=["']?\s*[].=])""")
-    lines = enumerate(text.split("\n"), 1)
-    table: Any = read("\n".join(mention.sub(rf"\g<0>--{number}", line) for number, line in lines))
+    # The parser keeps no positions. So each mention of the key gets its offset as a suffix, and the
+    # parser shows which of them lands at the place.
+    mention = rf"""(?<![\w-]){re.escape(key)}(?=["']?[ \t]*[].=])"""
+    table: Any = read(re.sub(mention, lambda found: f"{key}--{found.start()}", text))
     for step in above:
         table = table[int(step) if isinstance(table, list) else step]
-    return min(int(each.removeprefix(f"{key}--")) for each in table if each.startswith(f"{key}--"))
+    marked = [each for each in table if each.startswith(f"{key}--")]
+    headers = [each for each in marked if isinstance(table[each], list)]
+    index = re.search(r"\[(\d+)\]$", place)
+    # Each [[header]] of a list of tables has become a list of its own.
+    wanted = headers[int(index[1])] if index and len(headers) > 1 else marked[0]
+    return text.count("\n", 0, int(wanted.removeprefix(f"{key}--"))) + 1
 
 
 def key_text(key: str) -> str:
@@ -104,8 +117,12 @@ def value_text(value: object) -> str:
 def _explain(error: TOMLDecodeError) -> str:
     """Return the line and column of a syntax error, and what to change there."""
     text, at = error.doc, error.pos
+    # For a string that never ends, the parser points at the end of the file.
     if unclosed := re.fullmatch('Expected "(\'+)"', error.msg):
-        at = text.rfind(unclosed[1])  # the parser points at the end of the file
+        at = text.rfind(unclosed[1])
+    elif error.msg == "Unterminated string":
+        last = max(it.start() for it in re.finditer(_STRING_OR_COMMENT, _unescaped(text)))
+        at = last if text.startswith('"""', last) else at
     hint = " (end lines with LF or CRLF)" if text.startswith("\r", at) else syntax_hint(text, at)
     reworded = (
         words for start, words in _FAULTS.items() if not hint and re.match(start, error.msg)
@@ -115,10 +132,16 @@ def _explain(error: TOMLDecodeError) -> str:
     return f"line {line}, column {column}: {fault}"
 
 
+def _unescaped(text: str) -> str:
+    """Blank out escaped backslashes and quotes; every other character keeps its position."""
+    return text.replace("\\\\", "__").replace('\\"', "__")
+
+
 def _check_outline(text: str) -> None:
     """Refuse what the parser would spend seconds on: a dotted key costs the square of its parts."""
-    unescaped = text.replace("\\\\", "_").replace('\\"', "_")
-    outline = re.sub(_STRING_OR_COMMENT, "", unescaped).encode("ascii", "ignore")
+    outline = re.sub(_STRING_OR_COMMENT, "", _unescaped(text)).encode("ascii", "ignore")
+    if re.search(rb"[=,[]\s*+[\d+-][\w.+-]{%d}" % NUMBER_SIZE_MAX, outline):
+        raise ValueError(_TOO_LARGE)
     if sum(map(outline.count, b".[{")) > TABLES_MAX:
         raise ValueError(f"not a configuration: it has more than {TABLES_MAX} tables and lists")
     marks = outline.translate(None, bytes(set(range(256)) - set(b"[]{}.,=\n")))

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from serfd.config import toml
 from serfd.config.durations import SignedSeconds
 from serfd.config.load import load
 from serfd.config.settings import PROFILES, Config, GossipConfig
@@ -543,3 +544,49 @@ def test_values_in_a_file_take_precedence_over_the_profile_of_an_option(tmp_path
 def test_most_durations_may_not_have_a_sign(tmp_path: Path, key: str) -> None:
     path = write(tmp_path / "serfd.toml", f'{key} = "-1s"')
     assert error_of(path).startswith(f"{path}:1: {key}: '-1s' is not a duration like ")
+
+
+# The place of an error.
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "third", "error"),
+    [
+        ("keys_from_file_only = true", "keyring_file = 'k'", "log_levl = 1", "1: unknown key"),
+        ("keys_from_file_only = true", "keyring_file = 'k'", "tags.'' = ''", "1: tags: a tag"),
+        ("node_name = 1", "node_name = 'overridden'", "bind = 1", "1: bind must be"),
+        ("retry_join = ['a']", "", "retry_join = [1]", "1: retry_join[0] must be"),
+        ("tags.a = ''", "", "bind = 1\ntags.b = 1", "2: tags.b must be"),
+    ],
+)
+def test_a_mistake_is_blamed_on_its_own_file(tmp_path, first, second, third, error) -> None:
+    paths = [write(tmp_path / f"{n}.toml", it) for n, it in enumerate((first, second, third))]
+    assert error_of(*paths).startswith(f"{paths[2]}:{error}")
+
+
+@pytest.mark.parametrize("end", ["\n", "\r\n"])
+def test_an_unclosed_triple_quote_is_reported_where_it_opens(tmp_path: Path, end: str) -> None:
+    lines = ['a = """closed\\""""', '# """', 'b = """open"', 'c = "\\"""', "d = 1", ""]
+    error = error_of(write(tmp_path / "f.toml", end.join(lines)))
+    assert error.endswith("line 3, column 5: the string has no closing quote")
+
+
+def test_each_table_of_a_list_has_its_own_line() -> None:
+    text = "[[a.files]]\n[a.files.env]\n[[a.files]]\nx = 1\n[[a.files]]"
+    assert [toml.line_of(text, f"a.files[{index}]") for index in range(3)] == [1, 3, 5]
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        ("\n" * 50_000 + "x = 1", ":50001: unknown key 'x'"),
+        ("k" * 50_000 + " = 1", ": unknown key 'kkk"),
+        ("#" + "x=" * toml.SEARCHED_MAX + "\nx = 1", ": unknown key 'x'"),
+        ("x = 1." + "1" * toml.NUMBER_SIZE_MAX, ": not valid TOML: a number is larger"),
+        (f"hook_timeout = '{'1s' * 6000}'", f":1: hook_timeout: '{'1s' * 10}' is too long"),
+    ],
+    ids=["lines", "key", "mentions", "number", "duration"],
+)
+def test_a_huge_file_gets_an_error_with_a_line_if_that_is_cheap(tmp_path, text, error) -> None:
+    path = write(tmp_path / "f.toml", text)
+    assert error_of(path).startswith(f"{path}{error}")
