@@ -64,6 +64,8 @@ def fruitless_join(client: Connection, addresses: Sequence[str]) -> str:
     if others := [address_text(each) for each in members.values() if each["Status"] == "alive"]:
         if all(each.startswith(("127.", "[::1]")) for each in others):
             return ""
+        if client.stats().get("runtime", {}).get("version", "").startswith("go"):
+            return ""  # Serf lacks the request below, and would log it as an error
         found = (it for it in client.call("problems")["Problems"] if it["kind"] == "loopback")
         return next((f"{it['cause']}; {it['remedy']}" for it in found), "")
     return (

@@ -40,3 +40,11 @@ def test_of_the_agents_problems_only_a_loopback_address_is_pointed_out():
     ips = {"a": "127.0.0.1", "b": "10.0.0.2"}
     assert fruitless_join(agent_a(other, **ips), ["10.0.0.2"]) == ""
     assert fruitless_join(agent_a(other, loopback, **ips), ["10.0.0.2"]) == "unreachable; set bind"
+
+
+def test_serf_is_not_asked_for_problems_after_a_join():
+    serf, asked = agent_a(a="10.0.0.1", b="10.0.0.2"), []
+    serf.stats = lambda: {"agent": {"name": "a"}, "runtime": {"version": "go1.19.8"}}
+    serf.call = asked.append
+    assert fruitless_join(serf, ["10.0.0.2"]) == ""
+    assert asked == []
