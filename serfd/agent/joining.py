@@ -52,8 +52,9 @@ _NO_PROVIDERS = (
     "Consul's provider=... is not supported: let the cloud's command-line tool print the "
     'addresses, with retry_join = ["exec=COMMAND"]'
 )
-_USE_RETRY_JOIN = (
-    "To start anyway and keep trying, use retry_join (--retry-join) instead of start_join (--join)"
+_START_JOIN_ADVICE = (
+    "To start anyway and keep trying, use retry_join (--retry-join) instead of start_join "
+    f"(--join). Both take a member's gossip port ({GOSSIP_PORT} by default), not its RPC port"
 )
 
 _log = logging.getLogger("serfd.agent")
@@ -124,7 +125,7 @@ class ClusterJoin:
             try:
                 await self._join(_START_JOIN, self._config.start_join)
             except JoinFailed as error:
-                raise JoinFailed(f"{str(error).rstrip()}. {_USE_RETRY_JOIN}") from None
+                raise JoinFailed(f"{str(error).rstrip()}. {_START_JOIN_ADVICE}") from None
         if self._mdns is not None:
             self._mdns.poll()
 

@@ -54,6 +54,7 @@ def test_a_start_join_without_an_answer_fails_and_is_not_retried(network):
     assert isinstance(started[0].value, JoinFailed)
     assert "Failed to join 10.0.0.7: dial tcp 10.0.0.7:7946" in str(started[0].value)
     assert "refused. To start anyway and keep trying, use retry_join" in str(started[0].value)
+    assert "gossip port (7946 by default), not its RPC port" in str(started[0].value)
     network.run(2 * LOOK_INTERVAL)
     assert network.connected["10.0.0.7"] == 1
 
