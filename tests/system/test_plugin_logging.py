@@ -53,6 +53,7 @@ def test_basic_config_shows_the_plugins_messages_and_no_librarys(agents, tmp_pat
         "start by the module",
     ]
     assert not (tmp_path / "basic.txt").exists()
+    assert "talk.py:9: basicConfig ignores filename" in agent.log()
 
 
 @pytest.mark.parametrize("level", ["'info'", "20.0"])

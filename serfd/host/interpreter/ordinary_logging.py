@@ -10,7 +10,7 @@ there are hardly any yet, but here they include those of serfd and of the plugin
 
 import logging
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import wraps
 from typing import Any
 
@@ -81,7 +81,18 @@ def _taking_level(configure: Callable[..., None]) -> Callable[..., None]:
     def basic_config(**options: Any) -> None:
         configure(**options)
         # With `force=True`, the call has removed serfd's handlers and has had its usual effect.
-        if _OWN in logging.root.handlers and (level := options.get("level")) is not None:
+        if _OWN not in logging.root.handlers:
+            return
+        # The messages for a plain stream are not lost, since serfd's log has them.
+        handlers = options.get("handlers")
+        kinds = set(map(type, handlers)) if isinstance(handlers, Iterable) else set()
+        if options.get("filename") or kinds - {logging.StreamHandler, logging.NullHandler}:
+            _log.warning(
+                "%s:%d: basicConfig ignores filename and handlers in a plugin; for a file, call "
+                "addHandler(logging.FileHandler(PATH)) on your logger",
+                *_log.findCaller(stacklevel=2)[:2],
+            )
+        if (level := options.get("level")) is not None:
             try:
                 _OWN.wanted = min(_OWN.wanted, logging.NullHandler(level).level)  # it may be a name
             except (TypeError, ValueError):

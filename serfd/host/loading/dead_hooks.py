@@ -4,9 +4,9 @@ import ast
 import inspect
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from types import ModuleType
+from types import FunctionType, ModuleType
 
 from serfd.host.api.specs import HOOKS
 from serfd.host.loading.checking import Definition, hook_like, hook_options, why_unmarked
@@ -21,7 +21,8 @@ def dead_hooks(definition: Definition, module: ModuleType | None, content: bytes
     `module` and `content` are those of the plugin's file. Without `content`, serfd examines only
     the names of the functions and methods of `definition`.
     """
-    warnings = list(_unmarked(definition))
+    hidden = hidden_hooks(definition)
+    warnings = [*hidden.values(), *_unmarked(definition, HOOKS.keys() - hidden.keys())]
     if module is not None and content:
         warnings += _outside(definition, module)
         warnings += _defined_twice(tree := ast.parse(content))
@@ -47,8 +48,30 @@ def how_to_hook(function: str, hook: str) -> str:
     return f"rename {function} to {hook}, and mark it with @hookimpl"
 
 
-def _unmarked(definition: Definition) -> Iterator[str]:
-    for name in sorted(HOOKS):
+def hidden_hooks(definition: Definition) -> dict[str, str]:
+    """Return a warning, by name, for each function whose mark an outer decorator has dropped."""
+    return {
+        name: f"a decorator hides the @hookimpl of {name}, so it is never called; add "
+        "functools.wraps to that decorator"
+        for name, value in vars(definition).items()
+        if type(value) is FunctionType and not _is_marked(value) and _encloses_hook(value, name)
+    }
+
+
+def _encloses_hook(function: FunctionType, name: str, depth: int = 4) -> bool:
+    """Whether a function wraps a marked one of this name, through at most `depth` decorators."""
+    for cell in function.__closure__ or ():
+        with suppress(ValueError):  # the variable has no value
+            if type(inner := cell.cell_contents) is FunctionType and (
+                (_is_marked(inner) and inner.__name__ == name)
+                or (depth > 1 and _encloses_hook(inner, name, depth - 1))
+            ):
+                return True
+    return False
+
+
+def _unmarked(definition: Definition, names: Iterable[str]) -> Iterator[str]:
+    for name in sorted(names):
         function = inspect.getattr_static(definition, name, None)
         if not inspect.isroutine(function) or hook_options(function) is not None:
             continue
@@ -84,8 +107,14 @@ def _defined_twice(scope: ast.Module | ast.ClassDef) -> Iterator[str]:
                     f"{node.name} is defined twice, in lines {line} and {node.lineno}; the first "
                     "one is never called"
                 )
-            if any("hookimpl" in ast.unparse(each) for each in node.decorator_list):
+            marks = {each for each in map(ast.unparse, node.decorator_list) if "hookimpl" in each}
+            if marks:
                 marked_at[node.name] = node.lineno
+            if len(marks) > 1 and any("specname" in each for each in marks):
+                yield (
+                    f"{node.name} in line {node.lineno} has several @hookimpl, but only the top "
+                    "one counts; write a function for each hook"
+                )
 
 
 def _misnamed(tree: ast.Module, content: bytes) -> Iterator[str]:

@@ -83,3 +83,36 @@ def test_another_module_of_a_folder_may_call_the_function(plugins):
     (folder := plugins.own / "a").mkdir()
     plugins.write_module("__init__", f"{START}def on_join(): ...", to=folder)
     assert plugins.load("a")[0].warnings == []
+
+
+TIMED = """
+library = {"__name__": "library"}
+exec("def timed(hook): return lambda *args, **named: hook(*args, **named)", library)
+timed = library["timed"]
+"""
+
+
+@pytest.mark.parametrize(
+    ("source", "name"),
+    [
+        (f"{START}@timed\n@hookimpl\ndef stop(): ...", "stop"),
+        (f"{START}@timed\n@timed\n@hookimpl(specname='stop')\ndef end(): ...", "end"),
+        (f"class Plugin:\n    @timed\n{METHOD}", "stop"),
+    ],
+)
+def test_a_mark_below_a_decorator_without_wraps_is_pointed_out(plugins, source, name):
+    plugins.write_module("a", TIMED + source)
+    [warning] = plugins.load("a")[0].warnings
+    assert warning.startswith(f"a decorator hides the @hookimpl of {name},")
+
+
+def test_a_wrapped_copy_of_a_hook_is_no_mistake(plugins):
+    plugins.write_module("a", f"{TIMED}{START}timed_start = timed(start)")
+    assert plugins.load("a")[0].warnings == []
+
+
+def test_of_two_marks_only_the_top_one_counts(plugins):
+    plugins.write_module("a", f"@hookimpl(specname='stop')\n{START}")
+    [plugin] = plugins.load("a")
+    assert list(plugin.hooks) == ["stop"]
+    assert plugin.warnings[0].startswith("start in line 7 has several @hookimpl")
