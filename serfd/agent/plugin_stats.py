@@ -53,3 +53,5 @@ class PluginStats(Struct, frozen=True):
     """The last error of each hook that keeps failing; empty if none does."""
     hooks: tuple[str, ...] = ()
     """The names of the hooks that the plugin has."""
+    once: bool = False
+    """Whether one member of the cluster handles each event, instead of all."""

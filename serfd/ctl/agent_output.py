@@ -181,6 +181,8 @@ def plugins_text(plugins: Sequence[Mapping[str, Any]]) -> str:
     for plugin in plugins:
         name, state = escape_line(plugin["Name"]), plugin["State"]
         shown = state + (", durable" if plugin["Durable"] else "")
+        if plugin.get("Once"):
+            shown += ", once"
         if plugin.get("Pid"):
             shown += f", pid {plugin['Pid']}"
         rows.append(

@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec import structs
 from twisted.internet.defer import Deferred, DeferredLock, gatherResults, succeed
@@ -45,6 +45,9 @@ from serfd.limits import LimitedLog, Shares
 from serfd.net.ports import Opener, PortOpener
 from serfd.net.reactor import MonotonicReactor
 from serfd.problems import PluginChange
+
+if TYPE_CHECKING:  # imported only by a daemon that has such plugins
+    from serfd.host.delivery.once.gate import Gate
 
 QUERIES_MAX = 64
 """The most queries that plugins work on at the same time; further ones are left unanswered. The
@@ -92,6 +95,8 @@ class PluginHost:
         self._opener = PortOpener(clock) if opener is None else opener
         self.runtime = Runtime(clock, loop, self._opener, self.watchdog)
         self._resyncs = Resyncs(agent)
+        self._gates: dict[str, Gate] = {}
+        """By name, those of the plugins that have the option `once`."""
         self._runners: dict[str, PluginRunner] = {}
         self._replaced: dict[str, PluginRunner] = {}
         """The plugins that a reload has replaced or removed, until they have stopped."""
@@ -379,6 +384,12 @@ class PluginHost:
         plugin.agent.ask_plugin = self._http_requested
         metrics, resync = self._agent.metrics, self._resyncs.of(plugin)
         new = PluginRunner(plugin, mailbox, metrics, self.runtime, self._hook_timeout, resync)
+        if plugin.options.once:
+            from serfd.host.delivery.once.gate import Gate
+
+            if plugin.name not in self._gates:
+                self._gates[plugin.name] = Gate(self._agent, plugin.name, mailbox)
+            new.deliveries.use_gate(self._gates[plugin.name])
         if old is not None and old.state in RUNNING:
             new.hide_absence(self._agent)
         return new
@@ -411,6 +422,8 @@ class PluginHost:
         self._replaced = {old.plugin.name: old for old in leaving}
         await self._close(leaving, self._hook_timeout)
         self._replaced = {}
+        for name in self._gates.keys() - {each.name for each in loaded if each.options.once}:
+            self._gates.pop(name).close()
         in_use = {id(runner.plugin.module) for runner in after.values()}
         for old in leaving:
             if old.plugin.name not in after:
@@ -490,6 +503,8 @@ class PluginHost:
         await self._changing.run(lambda: None)
         await self._close(last, max(0.0, deadline - self._clock.seconds()))
         self._opener.close_unused()
+        for gate in self._gates.values():
+            gate.close()
         await self._resyncs.stop()
 
     async def _close(self, leaving: Sequence[PluginRunner], limit: float) -> None:

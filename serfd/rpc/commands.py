@@ -295,8 +295,9 @@ def plugins(session: Session) -> Body:
         {name: getattr(each, it) for name, it in names.items()} for each in session.agent.plugins()
     ]
     for each in found:
-        if not each["Hooks"]:
-            del each["Hooks"]
+        for optional in "Hooks", "Once":
+            if not each[optional]:
+                del each[optional]
     return {"Plugins": found, **_ignored_files(session)}
 
 

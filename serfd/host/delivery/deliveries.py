@@ -8,11 +8,14 @@ event more than once only in these cases:
 - Its hook was cancelled by a reload, or by the stop of a durable plugin: see `give_up`.
 - The plugin is durable, and the daemon ended before the event had left the journal.
 - With `resync_members`, the plugin may be wrong about a member: see `_make_up`.
+
+With `once`, each event passes a `Gate`, which may find that another member handles it.
 """
 
 import logging
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -34,6 +37,7 @@ from serfd.net.timer import Timer
 
 if TYPE_CHECKING:  # imported only by a daemon that has such plugins
     from serfd.host.child.caller import ChildCaller
+    from serfd.host.delivery.once.gate import Gate
     from serfd.host.delivery.resync.resync import Resync
 
 AHEAD_MAX = 63
@@ -65,6 +69,7 @@ class Deliveries:
         self._plugin = plugin
         self.mailbox = mailbox
         self._resync = resync
+        self._gate: Gate | None = None
         self._caller = caller
         self._policy = policy
         self._tally = tally
@@ -95,16 +100,35 @@ class Deliveries:
     @property
     def is_due(self) -> bool:
         """Whether a delivery is about to begin; a postponed event does not count."""
+        if self._is_at_gate:
+            return True
         is_postponed = self._policy.postponed_until > self._clock.seconds()
         return self._timer.is_set and self._state() in DELIVERING and not is_postponed
 
     @property
     def is_drained(self) -> bool:
         """Whether no event or step waits, and that is not because `give_up` has dropped them."""
-        return not self.mailbox and self._interposed is None and not self.has_given_up
+        is_waiting = self.mailbox or self._interposed is not None or self._is_at_gate
+        return not is_waiting and not self.has_given_up
+
+    @property
+    def _is_at_gate(self) -> bool:
+        return self._gate is not None and isinstance(self._handling, Delivery)
+
+    def use_gate(self, gate: "Gate") -> None:
+        """Let all events pass this gate, because the plugin has the option `once`."""
+        self._gate = gate
+        gate.attach(self.mailbox, self._put)
 
     def put(self, event: MemberEvent | ServiceEvent | UserEvent) -> None:
         """Let an event wait in the mailbox; it is delivered in a later iteration of the reactor."""
+        if self._gate is not None and type(event) is MemberEvent:
+            event = self._gate.news_in(event)
+            if not event.members:
+                return
+        self._put(event)
+
+    def _put(self, event: MemberEvent | ServiceEvent | UserEvent) -> None:
         is_followed = type(event) is MemberEvent and self._resync.happened(event)
         if not is_followed and hook_of(event) not in self._plugin.hooks:
             if self._resync.is_due:  # a member may have been forgotten without an end
@@ -188,9 +212,12 @@ class Deliveries:
         self._take_back()
         if isinstance(self._handling, Delivery):
             self._handling.put_back()
-        name, waiting = self._plugin.name, len(self.mailbox)
+        name, waiting, gate = self._plugin.name, len(self.mailbox), self._gate
         if waiting and self._plugin.durable:
             log.info("plugin %s: stopping, %d waiting events are kept", name, waiting)
+        elif waiting and gate and gate.has_peers and all(map(gate.covers, self.mailbox)):
+            self.mailbox.empty()
+            log.info("plugin %s: stopping, %d events are left to other members", name, waiting)
         elif waiting:
             self.mailbox.empty()
             self._tally.lost(waiting)
@@ -236,6 +263,8 @@ class Deliveries:
         mailbox, caller, limit = self.mailbox, self._caller, self._hook_timeout
         self._handling = delivery = mailbox.take()
         event = delivery.pending
+        if (gate := self._gate) is not None and gate.covers(event):
+            return Deferred.fromCoroutine(gate.attempt(event, partial(self._let_in, gate)))
         if type(event) is MemberEvent:
             self._resync.hook_begins(event, is_made_up=False)
         call = call_for(event)
@@ -247,10 +276,15 @@ class Deliveries:
         # The last event stays, so that changes can still be merged into it.
         count, self._advances = min(2 * self._advances + 1, AHEAD_MAX, len(mailbox) - 1), 0
         for upcoming in list(islice(mailbox, max(0, count))):
-            if type(upcoming) is MemberEvent and self._resync.follows(upcoming):
+            if gate or (type(upcoming) is MemberEvent and self._resync.follows(upcoming)):
                 break
             self.ahead.append(mailbox.take())
         return caller.begin(call, limit, [each.pending for each in self.ahead], self._advance)
+
+    def _let_in(self, gate: "Gate", event: Pending) -> Deferred[HookResult]:
+        if self._state() not in DELIVERING:  # it has stopped or crashed while the gate was asking
+            return succeed(gate.LATER)
+        return self.call(call_for(event), self._hook_timeout)
 
     def _advance(self) -> HookCall:
         """Note that the plugin's process has handled an event; return the next hook call."""
@@ -324,7 +358,8 @@ class Deliveries:
         elif is_repeated:
             delivery.put_back()
             # Bundled plugins also postpone events while all is well, and report their own failures.
-            if result.retry_in is not None and not self._plugin.is_bundled:
+            is_hooks_wish = self._gate is None or result is not self._gate.LATER
+            if result.retry_in is not None and is_hooks_wish and not self._plugin.is_bundled:
                 self.hold_up.postponed(hook)
         else:
             has_crashed = result.outcome is Outcome.CRASHED
@@ -347,7 +382,8 @@ class Deliveries:
         """Count an event that has failed for the last time; `is_followed` if `_resync` repeats it.
 
         It is also set aside after crashes, or if the plugin's options show that events must not be
-        lost. That includes one that `_resync` repeats, as it may cease to be true before a success.
+        lost. That includes one that `_resync` repeats, as it may cease to be true before a success,
+        and one that `once` passes on, as this daemon may end before it learns the outcome.
         """
         call, retries = call_for(pending), self._plugin.options.event_retries
         level = logging.WARNING
@@ -361,10 +397,13 @@ class Deliveries:
             return
         else:
             why = f"{call} is not repeated, with event_retries = {retries}"
-        if not is_followed:
+        is_lost = not is_followed
+        if self._gate is not None and self._gate.pass_on(pending, partial(self._tally.lost, 1)):
+            why, is_lost = f"{why}, and other members will try", False
+        if is_lost:
             self._tally.lost(1)
         if has_crashed or retries or self._plugin.durable:
-            fate = "noted" if is_followed else "set aside"
+            fate = "set aside" if is_lost else "noted"
             message = f"plugin {self._plugin.name}: {why}; the event is {fate}"
             stored = Deferred.fromCoroutine(set_aside(pending, self._plugin.agent))
             _ = stored.addCallback(lambda place: log.log(level, "%s%s", message, place))

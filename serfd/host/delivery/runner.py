@@ -145,6 +145,7 @@ class PluginRunner:
             held_up_by=self.deliveries.hold_up.hook,
             hook_error=self._hook_error(),
             hooks=tuple(self.plugin.hooks),
+            once=self.plugin.options.once,
         )
 
     def _hook_error(self) -> str:

@@ -73,6 +73,8 @@ class PluginOptions(NamedTuple):
     """How often an event is delivered again after its hook has failed."""
     resync_members: Annotated[bool, _flag] = False
     """Whether serfd makes up for the changes of members that the plugin has missed."""
+    once: Annotated[bool, _flag] = False
+    """Whether one member of the cluster calls the hook for an event, instead of all."""
 
 
 RESERVED = ("plugin", "durable", "hook_timeout")
@@ -104,4 +106,9 @@ def read_options(
     options = defaults._replace(**given)
     if "memory_limit" in given and not options.own_process:
         raise ConfigError(f"key 'memory_limit' in [plugins.{name}] needs own_process = true")
-    return options
+    if options.once and given.get("resync_members"):
+        raise ConfigError(
+            f"key 'once' in [plugins.{name}] excludes resync_members = true; "
+            "to keep a list from one member, use keep_in_step with a quorum"
+        )
+    return options._replace(resync_members=False) if options.once else options

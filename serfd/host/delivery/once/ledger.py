@@ -1,0 +1,250 @@
+"""`Ledger`: decides which items still need a call, and which member makes it. It has no I/O.
+
+A member calls its hook only after all living members have said that they have no receipt and are
+not busy. If n1 and n2 ask at the same time, n2 steps back: either n1 says that it is busy, or n1's
+question reaches n2 before n2's call. If that question comes later, n2 says that it is busy.
+
+The calls about one subject have ascending numbers, and a member accepts only a receipt with a
+higher number than its last one. So no call counts for two events, and after a late call about a
+member, the newer ones are made again. Times are in seconds on the reactor's clock.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Sequence, Set
+from itertools import chain
+
+from msgspec import Struct, structs
+
+from serfd.bounded import BoundedMap
+from serfd.events import MemberEvent, MemberEventKind, UserEvent
+from serfd.host.delivery.once.messages import (
+    CALLER_MAX,
+    NO_CALL,
+    NUMBER_MAX,
+    Answer,
+    ItemAnswer,
+    ItemQuestion,
+    Purpose,
+    Question,
+)
+from serfd.host.delivery.once.sightings import Item, Sightings
+from serfd.wire.gomsgpack import as_bytes
+
+SUBJECTS_MAX = 8192
+"""A node has the receipts of this many subjects, and forgets the oldest first."""
+RECEIPTS_MAX = 32
+"""A node has this many receipts of one subject."""
+SILENCES_MAX = 15
+"""A silent member may be blocked by its hook. It is passed over after this many questions."""
+GOSSIP_LAG = 2.0
+"""Seconds by which one member may see a change later than another. Beyond that, a state that
+lasted only briefly can get a second call."""
+
+
+class Poll(Struct):
+    """One round of questions to the living members, and what their answers have shown."""
+
+    purpose: Purpose
+    items: list[Item]
+    failures: int = 0
+    """How often this node's hook has failed for these items, or has postponed them."""
+    last_call: int = NO_CALL
+    """The highest number of a call about any of their subjects."""
+    must_wait: bool = False
+    is_calling: bool = False
+    is_over: bool = False
+
+    @property
+    def open_items(self) -> list[Item]:
+        """The items that still need a call."""
+        return [it for it in self.items if it.call is None]
+
+
+class Ledger:
+    """One node's knowledge of the calls of one plugin. A receipt is an `Item` that has a call."""
+
+    def __init__(self, own_name: str) -> None:
+        self._own_name = own_name
+        self.sightings = Sightings(own_name)
+        self._receipts: BoundedMap[bytes, list[Item]] = BoundedMap(SUBJECTS_MAX)
+        """By subject, in the order of their calls."""
+        self._leads: BoundedMap[bytes, str] = BoundedMap(SUBJECTS_MAX)
+        """By digest, the member to ask first, because it is probably making the call."""
+        self._silences: Counter[str] = Counter()
+        self.peers: set[str] = set()
+        """The living members that have turned out to have the plugin with `once`."""
+        self._claim = Poll(Purpose.CLAIM, [], is_over=True)
+        """The last poll in which this node wanted to call its hook."""
+
+    # Asking.
+
+    def begin(self, purpose: Purpose, event: MemberEvent | UserEvent, now: float) -> Poll:
+        """Return a new poll about an event."""
+        items = self.sightings.items_of(event, now)
+        # A user event is unique, even if it comes from both a durable mailbox and the network.
+        if isinstance(event, UserEvent):
+            items = self._receipts.get(items[0].subject, items)[:1]
+        new = Poll(purpose, items)
+        if purpose is Purpose.CLAIM:
+            if any(it.digest == items[0].digest for it in self._claim.open_items):
+                new.failures = self._claim.failures + int(self._claim.is_calling)
+            self._claim = new
+        return new
+
+    def whom_to_ask(self, poll: Poll, living: Set[str]) -> list[str]:
+        """Return the other living members, the most promising one first."""
+        self._silences = Counter({name: n for name, n in self._silences.items() if name in living})
+        self.peers &= living
+        lead = next((self._leads.get(it.digest) for it in poll.open_items), None)
+        return sorted(living, key=lambda name: (name != lead, name))
+
+    def entries(self, items: Iterable[Item], now: float) -> list[ItemQuestion]:
+        """Return the items as a question has them."""
+        return [
+            ItemQuestion(it.subject, it.digest, self._last(it.subject), max(0.0, now - it.seen_at))
+            for it in items
+        ]
+
+    def was_silent(self, poll: Poll, member: str) -> None:
+        """Note that a member has sent no readable answer in time."""
+        self._silences[member] += 1
+        poll.must_wait |= self._silences[member] < SILENCES_MAX
+
+    def answered(
+        self, poll: Poll, member: str, items: Sequence[Item], answer: Answer | None, now: float
+    ) -> None:
+        """Take a member's answer about `items`; None if it has no such plugin with `once`."""
+        if answer is not None and len(answer.items) != len(items):
+            self.was_silent(poll, member)
+            return
+        del self._silences[member]
+        if answer is None:
+            self.peers.discard(member)
+            return
+        self.peers.add(member)
+        for item, entry in zip(items, answer.items, strict=True):
+            poll.last_call = max(poll.last_call, entry.last_call)
+            if item.call is not None:
+                continue
+            if entry.receipt:
+                self._settle(item, entry.receipt, entry.caller)
+            elif self._was_never_away(item, alive_since=now - entry.alive_for):
+                item.call = NO_CALL
+            elif entry.is_busy:
+                poll.must_wait, self._leads[item.digest] = True, member
+
+    def called(self, poll: Poll, items: Sequence[Item], date: float) -> None:
+        """Note that this node's hook has handled `items`, at `date` in seconds since 1970.
+
+        The date orders the calls of the two sides of a partition; nothing else relies on it.
+        """
+        for item in items:
+            number = max(poll.last_call, self._last(item.subject), int(date * 1000)) + 1
+            self._settle(item, min(number, NUMBER_MAX), as_bytes(self._own_name))
+
+    def correction(self, late: Item, now: float) -> MemberEvent | None:
+        """Return a member's present state as a new event, if the call for `late` has belied it.
+
+        Returns None if the event with that state is still open, and so follows in any case.
+        """
+        true = self.sightings.latest.get(late.subject)
+        if true is None or true.call is None or true.digest == late.digest:
+            return None
+        assert true.kind is not None
+        assert true.member is not None
+        member = structs.replace(true.member)
+        self.sightings.add(true.kind, member, now)
+        return MemberEvent.merged(true.kind, [member], {member.name: late.member or member})
+
+    # Answering.
+
+    def answer(self, asker: str, question: Question, waiting: Iterable[Item], now: float) -> Answer:
+        """Answer a claim or a check. `waiting` has the items in the mailbox."""
+        to_try = {it.digest for it in waiting} if question.purpose is Purpose.CHECK else ()
+        entries = []
+        for it in question.items:
+            receipt = self._receipt_for(it, now)
+            is_busy = it.digest in to_try or self._is_busy(it)
+            if receipt is None and question.purpose is Purpose.CLAIM:
+                is_busy = is_busy and not self._steps_back(asker, question.failures)
+                if not is_busy:
+                    self._leads[it.digest] = asker
+            entry = ItemAnswer(
+                receipt=_number(receipt) if receipt else NO_CALL,
+                caller=receipt.caller if receipt else b"",
+                last_call=self._last(it.subject),
+                is_busy=is_busy,
+                alive_for=self.sightings.alive_for(it.subject, now),
+            )
+            entries.append(entry)
+        return Answer(entries)
+
+    def told(
+        self, caller: str, done: ItemQuestion, waiting: Iterable[Item], now: float
+    ) -> MemberEvent | None:
+        """Note a call that a member has just made; return the `correction` if it was late."""
+        if done.last_call <= self._last(done.subject):
+            return None
+        number, name, seen_by = done.last_call, as_bytes(caller), now - done.age + GOSSIP_LAG
+        is_user_event = done.subject == done.digest
+        items = chain(self._claim.items, () if is_user_event else waiting)
+        own = next((it for it in items if it.subject == done.subject and it.call is None), None)
+        true = self.sightings.latest.get(done.subject)
+        if is_user_event:  # it may not have arrived here yet
+            self._settle(own or Item(done.subject, done.digest), number, name)
+        elif own is not None and own.digest == done.digest and own.seen_at <= seen_by:
+            self._settle(own, number, name)
+        elif true is not None and true.seen_at > seen_by:
+            late = Item(done.subject, done.digest, ended_at=true.seen_at)
+            if (event := self.correction(late, now)) is not None:
+                self._settle(late, number, name)
+            return event
+        return None
+
+    def _is_busy(self, asked: ItemQuestion) -> bool:
+        """Whether this node claims the item, or is in a call about its subject."""
+        claim = self._claim
+        return not claim.is_over and any(
+            it.digest == asked.digest or (claim.is_calling and it.subject == asked.subject)
+            for it in claim.open_items
+        )
+
+    def _steps_back(self, asker: str, failures: int) -> bool:
+        """Give up this node's claim if the asker's goes first; return whether it is given up.
+
+        The member that has failed less often goes first, so a broken hook keeps out no other.
+        """
+        claim = self._claim
+        if claim.is_calling or (failures, asker) > (claim.failures, self._own_name):
+            return False
+        claim.must_wait = True
+        return True
+
+    def _receipt_for(self, asked: ItemQuestion, now: float) -> Item | None:
+        for it in self._receipts.get(asked.subject, ()):
+            # A member that has missed n3's first failure must not take its receipt for the second.
+            was_still_true = it.ended_at + GOSSIP_LAG > now - asked.age
+            if it.digest == asked.digest and _number(it) > asked.last_call and was_still_true:
+                return it
+        return None
+
+    def _was_never_away(self, item: Item, *, alive_since: float) -> bool:
+        """Whether this node missed a member only by being cut off, and nobody has reported that."""
+        failure, true = item.returns_from or item, self.sightings.latest.get(item.subject)
+        is_back = true is not None and true.kind is MemberEventKind.JOIN
+        is_unreported = failure.is_doubtful and not failure.call
+        return is_back and is_unreported and alive_since < failure.seen_at
+
+    def _last(self, subject: bytes) -> int:
+        receipts = self._receipts.get(subject)
+        return _number(receipts[-1]) if receipts else NO_CALL
+
+    def _settle(self, item: Item, number: int, caller: bytes) -> None:
+        item.call, item.caller = number, caller[:CALLER_MAX]
+        receipts = sorted([*self._receipts.get(item.subject, ()), item], key=_number)
+        self._receipts.renew(item.subject, receipts[-RECEIPTS_MAX:])
+        self._leads.pop(item.digest, None)
+
+
+def _number(receipt: Item) -> int:
+    return receipt.call or NO_CALL

@@ -1,0 +1,79 @@
+"""What members send each other for `once`. All releases must agree on it (spec/once)."""
+
+from enum import IntEnum
+from hashlib import sha256
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from serfd.wire.gomsgpack import as_bytes
+
+ITEMS_MAX = 10
+"""A question is about at most this many items, so that its answer fits into a packet."""
+CALLER_MAX = 64
+"""An answer has at most this many bytes of the name of the member that has made a call."""
+NUMBER_MAX = 2**62
+NO_CALL = 0
+"""Stands in for the number of a call if there was none."""
+
+_HASH_SIZE = 12
+_Hash = Annotated[bytes, Meta(min_length=_HASH_SIZE, max_length=_HASH_SIZE)]
+_Number = Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
+_Seconds = Annotated[float, Meta(ge=0)]
+
+
+class Purpose(IntEnum):
+    """Why a member sends a question."""
+
+    CLAIM = 0
+    """It calls its hook, unless an answer has a receipt or says busy."""
+    CHECK = 1
+    """It leaves the items to others, and wants to know what becomes of them."""
+    DONE = 2
+    """Its hook has just handled the items."""
+
+
+class ItemQuestion(Struct, array_like=True):
+    """One item, as the asking member has seen it."""
+
+    subject: _Hash
+    digest: _Hash
+    last_call: _Number
+    """The number of the last call about the subject for which the asker has a receipt."""
+    age: _Seconds
+    """Seconds since the asker saw the change of a member; 0 for a user event."""
+
+
+class Question(Struct):
+    """Asks one member about the items of one event."""
+
+    purpose: Purpose
+    items: Annotated[list[ItemQuestion], Meta(max_length=ITEMS_MAX)]
+    failures: _Number = 0
+    """How often the asker's hook has failed for this event, or has postponed it."""
+
+
+class ItemAnswer(Struct, array_like=True):
+    """What the answering member knows of one item."""
+
+    receipt: _Number
+    """The number of the call that has handled the item, or `NO_CALL`."""
+    caller: Annotated[bytes, Meta(max_length=CALLER_MAX)]
+    """The name of the member that has made that call, for the log."""
+    last_call: _Number
+    is_busy: bool
+    """Whether the asker must wait for the answering member."""
+    alive_for: _Seconds
+    """Seconds for which the answering member has seen the subject alive without a break."""
+
+
+class Answer(Struct):
+    """Has an entry for each item of the question, in the same order; none after `DONE`."""
+
+    items: list[ItemAnswer]
+
+
+def hashed(*parts: str | bytes) -> bytes:
+    """Return the hash that stands for these values in a message."""
+    encoded = (each if isinstance(each, bytes) else as_bytes(each) for each in parts)
+    return sha256(b"".join(len(each).to_bytes(4) + each for each in encoded)).digest()[:_HASH_SIZE]

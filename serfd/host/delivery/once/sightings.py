@@ -1,0 +1,129 @@
+"""`Sightings`: the changes of members that this node has seen, and from when to when each was true.
+
+Changes have no ids, and n3's second failure looks like its first. Within this node, the identity of
+the event's `Member` tells them apart, so the mailbox must not copy members. Times are in seconds on
+the reactor's clock.
+"""
+
+from math import inf
+
+from msgspec import Struct
+
+from serfd.bounded import BoundedMap
+from serfd.events import Member, MemberEvent, MemberEventKind, UserEvent
+from serfd.host.delivery.once.messages import NO_CALL, hashed
+
+SIGHTINGS_MAX = 16384
+"""A node remembers this many changes of members, and the last change of as many subjects."""
+
+_JOIN, _FAILED, _UPDATE = MemberEventKind.JOIN, MemberEventKind.FAILED, MemberEventKind.UPDATE
+
+
+class Item(Struct, eq=False):
+    """A user event, or one member's part of an event."""
+
+    subject: bytes
+    """The hash for one member's presence, for its address and tags, or for one user event."""
+    digest: bytes
+    """The hash for the subject and what has happened to it."""
+    kind: MemberEventKind | None = None
+    member: Member | None = None
+    seen_at: float = inf
+    """When this node saw the change; infinite for a user event, which has no age."""
+    ended_at: float = inf
+    """When this node saw the subject's next change."""
+    is_doubtful: bool = False
+    """Whether it is a failure that this node saw while it may have been cut off."""
+    returns_from: "Item | None" = None
+    """The doubtful failure that this join has ended."""
+    call: int | None = None
+    """The number of the call that has handled it; `NO_CALL` if it needs none; None while open."""
+    caller: bytes = b""
+    """The name of the member that has made that call."""
+
+
+class Sightings:
+    """Makes the `Item` for each change, and finds it again."""
+
+    def __init__(self, own_name: str) -> None:
+        self._own_name = own_name
+        self._by_identity: BoundedMap[int, Item] = BoundedMap(SIGHTINGS_MAX)
+        """By the `id` of its member, which the item keeps from being used again."""
+        self.latest: BoundedMap[bytes, Item] = BoundedMap(SIGHTINGS_MAX)
+        """By subject, the item that is true now."""
+
+    def saw(self, event: MemberEvent, now: float, *, may_be_cut_off: bool) -> list[Item]:
+        """Note an event; return those of its items that need a call."""
+        # An update with the same address and tags only says that a member's services have arrived.
+        unchanged = {_item(_UPDATE, each, now).digest for each in event.before}
+        news = []
+        for member in event.members:
+            if event.kind is _JOIN and (member.since is None or member.name == self._own_name):
+                self.found(member, now)
+            elif event.kind is not _UPDATE and member.name == self._own_name:
+                continue  # the others report this node's leave
+            elif _item(event.kind, member, now).digest not in unchanged:
+                news.append(item := self.add(event.kind, member, now))
+                item.is_doubtful = may_be_cut_off and event.kind is _FAILED
+                if event.kind is _JOIN:
+                    self._note_state(_item(_UPDATE, member, now))
+        return news
+
+    def found(self, member: Member, now: float) -> None:
+        """Note a living member that was there before this node's plugin, which is no news."""
+        self._note_state(_item(_JOIN, member, now))
+        self._note_state(_item(_UPDATE, member, now))
+
+    def add(self, kind: MemberEventKind, member: Member, seen_at: float) -> Item:
+        """Note a change that needs a call, and return its item."""
+        self._by_identity[id(member)] = item = _item(kind, member, seen_at)
+        self._make_latest(item)
+        return item
+
+    def items_of(self, event: MemberEvent | UserEvent, now: float) -> list[Item]:
+        """Return the items of an event from the mailbox."""
+        if isinstance(event, UserEvent):
+            digest = hashed("user", str(event.ltime), event.name, event.payload)
+            return [Item(digest, digest)]
+        return [self._item_for(event.kind, member, now) for member in event.members]
+
+    def alive_for(self, subject: bytes, now: float) -> float:
+        """Return the seconds for which this node has seen a member alive without a break.
+
+        A node vouches for itself only as far back as for some other member: if it was cut off, the
+        others were right to miss it.
+        """
+        item = self.latest.get(subject)
+        if item is None or item.member is None or item.kind is not _JOIN:
+            return 0.0
+        if item.member.name != self._own_name:
+            return now - item.seen_at
+        others = (it for it in self.latest.values() if it.kind is _JOIN and it is not item)
+        return now - min((it.seen_at for it in others), default=now)
+
+    def _item_for(self, kind: MemberEventKind, member: Member, now: float) -> Item:
+        if (item := self._by_identity.get(id(member))) is None:  # forgotten while it waited
+            self._by_identity[id(member)] = item = _item(kind, member, now)
+            item.ended_at = now
+        return item
+
+    def _note_state(self, item: Item) -> None:
+        if (last := self.latest.get(item.subject)) is None or last.digest != item.digest:
+            item.call = NO_CALL
+            self._make_latest(item)
+
+    def _make_latest(self, item: Item) -> None:
+        if (last := self.latest.get(item.subject)) is not None:
+            last.ended_at = item.seen_at
+            if last.is_doubtful and item.kind is _JOIN:
+                item.returns_from = last
+        self.latest.renew(item.subject, item)
+
+
+def _item(kind: MemberEventKind, member: Member, seen_at: float) -> Item:
+    aspect, state = "presence", []
+    if kind is _UPDATE:
+        tags = sorted(hashed(key, value) for key, value in member.tags.items())
+        aspect, state = "tags", [member.address.encode(), *tags]
+    digest = hashed(kind.value, member.name, *state)
+    return Item(hashed(aspect, member.name), digest, kind, member, seen_at)
