@@ -25,7 +25,7 @@ def wheel(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_all_files_are_found_in_a_source_checkout() -> None:
-    assert (Path(package_files.bundled_plugins()) / "script.py").is_file()
+    assert (Path(package_files.bundled_plugins()) / "script" / "__init__.py").is_file()
     assert package_files.example_config() == (ROOT / "conf" / "serfd.toml").read_text()
     assert "ExecStart=/opt/bin/serfd " in package_files.unit("/opt/bin/serfd")
 

@@ -1,0 +1,327 @@
+"""Run Serf's event scripts: the programs that `event_handlers` lists for events and queries.
+
+    [plugins.script]
+    handlers_dir = "/etc/serfd/handlers.d"
+
+also runs the programs in its directories `member-failed`, `user:deploy`, `all` and so on.
+"""
+
+import logging
+import math
+import os
+from collections.abc import Sequence, Set
+from dataclasses import replace
+from itertools import pairwise
+from typing import Annotated
+
+from twisted.internet.defer import Deferred, TimeoutError
+
+from serfd.hooks import (
+    BUILT_IN_QUERIES,
+    Agent,
+    Member,
+    Meta,
+    Needs,
+    Query,
+    RunLimits,
+    RunQueues,
+    Seconds,
+    ServiceChange,
+    ServiceEvent,
+    Struct,
+    UserEvent,
+    hookimpl,
+)
+from serfd.hooks._bundled import note_handlers, resync_of
+
+from .directories import ScriptDirectories
+from .handlers import SERVICE_CHANGED, SERVICE_UPDATED, command, parse_handler
+from .invoker import OUTPUT_MAX, Invoker
+from .order import MemberOrder
+from .run import Run, member_lines
+
+__all__ = ["OUTPUT_MAX", "Plugin", "command", "member_lines", "parse_handler"]
+
+LAST_START = Seconds(1.0)
+"""Seconds that waiting scripts get to start when serfd stops."""
+
+log = logging.getLogger("serfd.plugins.script")
+
+
+class Plugin:
+    """Runs scripts; those of one event one after the other, in the order of the configuration.
+
+    The scripts of one handler run in the order of their events, those of different events side by
+    side, unless they are about the same member. A run that waits for that reason is passed. The
+    scripts for queries have their own queues, because the node that asks does not wait long.
+    """
+
+    class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+        """The table [plugins.script]; `event_handlers` of the main table run first."""
+
+        handlers: tuple[str, ...] = ()
+        """Strings "FILTER=SCRIPT", as in `event_handlers`."""
+
+        concurrency: Annotated[int, Meta(ge=1, le=64)] = 4
+        """At most this many scripts run at a time for events, and for queries per handler."""
+
+        timeout: Seconds = Seconds(0.0)
+        """A script that runs longer is killed with all its child processes; 0: no limit."""
+
+        queue: Annotated[int, Meta(ge=1, le=100_000)] = 1024
+        """At most this many runs of one handler wait to start; then the oldest is dropped."""
+
+        handlers_dir: str = ""
+        """A directory with directories named after events, whose scripts are all run."""
+
+        def __post_init__(self) -> None:
+            """Check the values that types cannot describe."""
+            for spec in self.handlers:
+                parse_handler(spec)
+            if self.timeout < 0:
+                raise ValueError("timeout must not be negative")
+            if self.handlers_dir and not os.path.isabs(self.handlers_dir):
+                raise ValueError(
+                    f"handlers_dir is {self.handlers_dir!r}, expected an absolute path"
+                )
+
+        @property
+        def for_events(self) -> RunLimits:
+            """The limits on scripts for events."""
+            return RunLimits(1, running=self.concurrency, waiting_per_queue=self.queue)
+
+        @property
+        def for_queries(self) -> RunLimits:
+            """The limits on scripts for queries."""
+            return RunLimits(self.concurrency, running=math.inf, waiting_per_queue=self.queue)
+
+    def __init__(self, agent: Agent, settings: Settings) -> None:
+        self._agent = agent
+        self._invoker = Invoker(agent)
+        self._events = RunQueues(self._invoker.for_event, settings.for_events, log)
+        self._queries = RunQueues(self._invoker.for_query, settings.for_queries, log)
+        self._order = MemberOrder()
+        self._update_scripts: Set[str] = set()
+        """With `resync_members`, the scripts that get `member-update`."""
+        self._updates: dict[object, ServiceChange] = {}
+        """The last update of each service instance, held back while events wait in the mailbox."""
+        self._take(settings)
+        agent.follow_services(self._services_updated, updates=True)
+
+    def _take(self, settings: Settings) -> None:
+        self._handlers = [parse_handler(spec) for spec in settings.handlers]
+        self._directories = (
+            ScriptDirectories(settings.handlers_dir) if settings.handlers_dir else None
+        )
+        self._invoker.configure(self._handlers, settings.handlers_dir, settings.timeout)
+        self._events.limits, self._queries.limits = settings.for_events, settings.for_queries
+
+    @staticmethod
+    @hookimpl
+    def needed_permissions(needs: Needs, settings: Settings) -> None:
+        """Declare that the plugin runs each handler's command; it does not read the scripts."""
+        for spec in settings.handlers:
+            needs.run(parse_handler(spec).script, "runs a handler")
+        if os.path.normpath(settings.handlers_dir).split("/")[1:2] in (["home"], ["root"]):
+            needs.run([settings.handlers_dir], "runs the scripts in `handlers_dir`")  # hidden
+
+    @hookimpl
+    def start(self) -> None:
+        """Tell the log the handlers, and `resync_members` which changes of members have scripts."""
+        note_handlers(self._agent, [each.script for each in self._handlers])
+        if (resync := resync_of(self._agent)) is None:
+            return
+        scripts = {
+            it: self._scripts(f"member-{it}") for it in ("join", "leave", "failed", "update")
+        }
+        self._update_scripts = updates = scripts["update"]
+        resync.follow(
+            [f"member_{kind}" for kind in scripts if scripts[kind]],
+            has_plain_pair=bool(scripts["join"] - updates and scripts["leave"] - updates),
+        )
+
+    @hookimpl
+    def member_join(self, members: Sequence[Member]) -> None:
+        """Run the scripts for `member-join`."""
+        self._put_members("member-join", members)
+
+    @hookimpl
+    def member_leave(self, members: Sequence[Member]) -> None:
+        """Run the scripts for `member-leave`."""
+        self._put_members("member-leave", members)
+
+    @hookimpl
+    def member_failed(self, members: Sequence[Member]) -> None:
+        """Run the scripts for `member-failed`."""
+        self._put_members("member-failed", members)
+
+    @hookimpl
+    def member_update(self, members: Sequence[Member]) -> None:
+        """Run the scripts for `member-update`."""
+        self._put_members("member-update", members)
+
+    @hookimpl
+    def member_reap(self, members: Sequence[Member]) -> None:
+        """Run the scripts for `member-reap`."""
+        self._put_members("member-reap", members)
+
+    @hookimpl
+    def service_changed(self, changes: Sequence[ServiceChange]) -> None:
+        """Run the scripts for `service-changed`."""
+        self._put_updates(before=changes[-1].time)
+        self._put_services(SERVICE_CHANGED, changes)
+
+    @hookimpl
+    def user_event(self, event: UserEvent) -> None:
+        """Run the scripts for `user`."""
+        self._put(self._events, "user", event.name, event)
+
+    # Scripts run for every query, even if another plugin answers it. They answer through the agent,
+    # so that no plugin waits for them.
+    @hookimpl(tryfirst=True)
+    def query(self, query: Query) -> Deferred[None] | None:
+        """Run the scripts for `query`; they respond themselves, so no other plugin waits for them.
+
+        For a query that serfd answers itself if no plugin does, the result fires when the scripts
+        have ended. Otherwise serfd's answer would always come before theirs.
+        """
+        ended: Deferred[None] | None = Deferred() if query.name in BUILT_IN_QUERIES else None
+        has_scripts = self._put(self._queries, "query", query.name, query, ended)
+        return ended if has_scripts else None
+
+    @hookimpl
+    def events_lost(self, count: int) -> None:
+        """Log the loss: no script runs for these events."""
+        log.warning("%d user events were dropped, no scripts run for them", count)
+        self._review_updates()
+
+    @hookimpl
+    def reload(self, settings: Settings) -> None:
+        """Use the new settings from the next event on. Running and waiting scripts continue."""
+        self._take(settings)
+        self.start()
+        if (resync := resync_of(self._agent)) is not None:
+            resync.repeat_joins()  # for new scripts; the others have succeeded, and do not run
+
+    @hookimpl
+    async def stop(self) -> None:
+        """Leave scripts running, because one of them may be restarting serfd.
+
+        Waiting scripts get a moment to start. If a reload has disabled the plugin, they all run
+        later, in their order.
+        """
+        self._put_updates()
+        for queues in (self._events, self._queries):
+            if queues.waiting:
+                limit = min(LAST_START, self._agent.hook_timeout / 4)
+                try:
+                    await queues.all_started().addTimeout(limit, self._agent.reactor)
+                except TimeoutError:
+                    log.warning(
+                        "%d scripts are still waiting: they will not run if serfd ends",
+                        queues.waiting,
+                    )
+        if running := self._events.running + self._queries.running:
+            log.info("%d scripts are left running", running)
+
+    def _services_updated(self, event: ServiceEvent) -> None:
+        self._updates |= {change.instance.key: change for change in event.changes}
+        self._review_updates()
+
+    def _review_updates(self) -> None:
+        """Check soon whether the mailbox is empty, if updates wait. Each event must call this."""
+        if self._updates:
+            self._agent.later(0, self._put_updates_in_turn)
+
+    def _put_updates_in_turn(self) -> None:
+        """Queue the scripts for `service-updated`, unless events still wait in the mailbox.
+
+        Such an event may be older, and would then tell a script the old port after the new one.
+        """
+        if not self._updates:
+            return
+        if not any(it.waiting for it in self._agent.plugins() if it.name == self._agent.plugin):
+            self._put_updates()
+
+    def _put_updates(self, before: float = math.inf) -> None:
+        """Queue the scripts for `service-updated`, for the updates that are older than `before`."""
+        keys = [key for key, change in self._updates.items() if change.time < before]
+        if changes := tuple(map(self._updates.pop, keys)):
+            self._put_services(SERVICE_UPDATED, changes)
+
+    def _put(
+        self,
+        queues: RunQueues[Run],
+        event: str,
+        name: str,
+        what: UserEvent | Query,
+        ended: Deferred[None] | None = None,
+    ) -> bool:
+        """Queue the scripts for an event, if it has any; `ended` fires after the last one."""
+        runs = self._runs(event, name, what)
+        if runs:
+            runs[-1].ended = ended
+        for before, run in pairwise(runs):
+            run.before = before
+        queues.put(runs)
+        return bool(runs)
+
+    def _put_services(self, event: str, changes: Sequence[ServiceChange]) -> None:
+        """Queue the scripts for changes of services."""
+        if not (runs := self._runs(event, "", ())):
+            return
+        queues, needed = {each.queue for each in runs}, []
+        for group in self._order.split(((it.instance.member.name, it) for it in changes), runs):
+            what, before = ServiceEvent(tuple(group)), None
+            for whole in runs:
+                before = run = replace(whole, what=what, before=before, after=[], when_over=[])
+                needed.append(run)
+                self._order.add(run, [it.instance.member.name for it in group], queues)
+        self._events.put(needed)
+
+    def _put_members(self, event: str, members: Sequence[Member]) -> None:
+        """Queue the scripts for a change of members; for a repeated one, those that have failed."""
+        if not (runs := self._runs(event, "", members)):
+            return
+        queues, resync = {each.queue for each in runs}, resync_of(self._agent)
+        done = {each.script: set[str]() for each in runs}
+        scripts = None if resync is None else resync.scripts
+        if scripts is not None:
+            for script, skipped in done.items():
+                skipped.update(scripts.done_by(script, gets_updates=script in self._update_scripts))
+        needed = []
+        for group in self._order.split(((it.name, it) for it in members), runs):
+            before = None
+            for whole in runs:
+                left = [each for each in group if each.name not in done[whole.script]]
+                if names := [each.name for each in left]:
+                    before = run = replace(whole, what=left, before=before, after=[], when_over=[])
+                    needed.append(run)
+                    self._order.add(run, names, queues)
+                    if scripts is not None and (report := scripts.begin(run.script, names)):
+                        run.when_over.append(report)
+        self._events.put(needed)
+
+    def _scripts(self, event: str) -> Set[str]:
+        """Return the scripts that run for a change of members."""
+        return {run.script for run in self._runs(event, "", ())}
+
+    def _runs(
+        self, event: str, name: str, what: Sequence[Member] | ServiceEvent | UserEvent | Query
+    ) -> list[Run]:
+        """Return a run of each script for an event, in the order of the configuration."""
+        self._review_updates()
+        found: list[tuple[str, Sequence[str], str]] = []
+        for number, handler in enumerate(self._handlers):
+            # The script is part of the name: after a reload the number may be another handler's.
+            queue = f"{number} {handler.script}"
+            found += [(queue, command(handler.script, event), handler.script)] * handler.times(
+                event, name
+            )
+        if self._directories is not None:
+            for folder, script in self._directories.scripts(event, name):
+                found.append((folder, (script,), script))
+        return [
+            Run(queue=queue, label=f"Script '{it}'", argv=argv, script=it, event=event, what=what)
+            for queue, argv, it in found
+        ]

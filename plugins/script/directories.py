@@ -1,0 +1,72 @@
+"""`ScriptDirectories`: finds an event's scripts in `handlers_dir`."""
+
+import logging
+import os
+import re
+import stat
+from collections.abc import Iterator
+
+from serfd.hooks import is_litter
+
+from .handlers import ONLY_BY_NAME
+
+_BACKUP = re.compile(r"\..*|.*~|#.*#|.*\.(bak|orig|rej|swp|dpkg-\w+|ucf-\w+|rpm\w+)")
+_OPEN = "others may write to it"
+
+
+log = logging.getLogger("serfd.plugins.script")
+
+
+class ScriptDirectories:
+    """The scripts in directories named after events; the directories are read at each event."""
+
+    def __init__(self, root: str) -> None:
+        self._root = root
+        self._logged: dict[str, str] = {}
+        """By path, why a script or directory does not run; kept so that the log says it once."""
+
+    def scripts(self, event: str, name: str) -> Iterator[tuple[str, str]]:
+        """Yield directory and path of each script, sorted by name within a directory."""
+        # Compare names only: a name from the network must not become part of a path.
+        there = self._list(self._root)
+        for folder in (event,) if event in ONLY_BY_NAME else ("all", event, f"{event}:{name}"):
+            if folder in there:
+                for script in self._list(os.path.join(self._root, folder)):
+                    path = os.path.join(self._root, folder, script)
+                    if self._is_usable(path, problem(path)):
+                        yield folder, path
+
+    def _list(self, folder: str) -> list[str]:
+        """Return the sorted names in a directory; none if it cannot be used."""
+        names: list[str] = []
+        try:
+            why = _OPEN if os.stat(folder).st_mode & stat.S_IWOTH else ""
+            if not why:
+                names = sorted(name for name in os.listdir(folder) if not is_litter(name))
+        except OSError as error:
+            why = str(error.strerror)
+        return names if self._is_usable(folder, why) else []
+
+    def _is_usable(self, path: str, why: str) -> bool:
+        """Return whether `why`, the reason to skip a path, is empty; log the reason if new."""
+        if not why:
+            self._logged.pop(path, None)
+        elif self._logged.get(path) != why:
+            self._logged[path] = why
+            log.warning("%s is left out: %s", path, why)
+        return not why
+
+
+def problem(path: str) -> str:
+    """Return why the file must not run; empty if it may."""
+    if _BACKUP.fullmatch(os.path.basename(path)):
+        return "it is hidden, or a backup"
+    try:
+        mode = os.stat(path).st_mode
+    except OSError as error:
+        return str(error.strerror)
+    if not stat.S_ISREG(mode):
+        return "it is not a regular file"
+    if mode & stat.S_IWOTH:
+        return _OPEN
+    return "" if os.access(path, os.X_OK) else "it is not executable"

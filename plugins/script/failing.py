@@ -1,0 +1,36 @@
+"""`FailingScripts`: warns in `serfctl status` of the scripts that fail."""
+
+from serfd.hooks import Agent, NodeProblem, ProblemSet
+from serfd.hooks._bundled import FAILURES_MAX, follow_reloads, problem_id, redacted
+
+from .run import Run
+
+
+class FailingScripts:
+    """Lists a problem for each script that keeps failing, until it succeeds or serfd reloads."""
+
+    def __init__(self, agent: Agent) -> None:
+        self._in_a_row: dict[str, int] = {}
+        self._problems = ProblemSet(agent.report_problem)
+        # With `resync_members`, the plugin's own problem may report the same failures.
+        self._due_to = problem_id("plugin", agent.plugin)
+        follow_reloads(agent, self._forget_all)
+
+    def failed(self, run: Run, shown: str, why: str) -> None:
+        """Count a failure of the run's script, which a problem calls `shown`."""
+        self._in_a_row[run.script] = count = self._in_a_row.get(run.script, 0) + 1
+        if count >= FAILURES_MAX:
+            cause = f"script '{shown}' keeps failing, last for {run.event}: {redacted(why)}"
+            remedy = "see its output in the log; after a fix, run serfctl reload"
+            self._problems.set(
+                run.script, NodeProblem("script", cause, remedy, subject=shown, due_to=self._due_to)
+            )
+
+    def forget(self, script: str) -> None:
+        """Forget the failures of a script, and end its problem."""
+        self._in_a_row.pop(script, None)
+        self._problems.set(script, None)
+
+    def _forget_all(self) -> None:
+        for script in list(self._in_a_row):
+            self.forget(script)

@@ -1,0 +1,125 @@
+"""`Invoker`: runs one script, and reports its outcome in the log, the metrics and the status."""
+
+import logging
+import os
+from collections.abc import Sequence
+
+from serfd.hooks import Agent, AnswerTooLong, CommandError, Query, Seconds, last_lines
+from serfd.hooks._bundled import program_of, public_command, redacted
+
+from .failing import FailingScripts
+from .handlers import Handler
+from .run import Run, environment
+
+OUTPUT_MAX = 8192
+"""Bytes of a script's output to keep, counted from its end."""
+SLOW = Seconds(1.0)
+"""The log names a script that runs longer than this, once per run."""
+
+_CANNOT_START = (126, 127)
+"""The statuses with which a shell says that a program is not executable, or was not found."""
+
+
+log = logging.getLogger("serfd.plugins.script")
+
+
+class Invoker:
+    """Runs the scripts whose turn has come."""
+
+    def __init__(self, agent: Agent) -> None:
+        self._agent = agent
+        self._failing = FailingScripts(agent)
+
+    def configure(self, handlers: Sequence[Handler], handlers_dir: str, timeout: float) -> None:
+        """Use these settings from the next run on; `timeout` is in seconds, and 0 is no limit."""
+        self._handlers, self._handlers_dir, self._timeout = handlers, handlers_dir, timeout
+
+    async def for_event(self, run: Run) -> None:
+        """Run a script for an event."""
+        await self._invoke(run)
+
+    async def for_query(self, run: Run) -> None:
+        """Run a script and answer the query with its output, unless it was answered or is over."""
+        assert isinstance(run.what, Query)
+        output = await self._invoke(run)
+        if output:
+            try:
+                await self._agent.respond(run.what, output)
+            except CommandError as error:
+                name = f"query: {run.what.name}"
+                log.warning("Failed to respond to query %r: %s", name, error)
+                if isinstance(error, AnswerTooLong):
+                    self._agent.failed(f"script '{self._public_name(run)}': {error}")
+        if run.ended is not None and not run.ended.called:  # it is cancelled at the deadline
+            run.ended.callback(None)
+
+    async def _invoke(self, run: Run) -> bytes:
+        """Run a script and return its output, which is empty if the script failed."""
+        script, timeout = run.script, self._timeout
+        slow = self._agent.reactor.callLater(
+            SLOW, log.warning, "Script '%s' slow, execution exceeding 1s", script
+        )
+        try:
+            result = await self._agent.run(
+                run.argv,
+                stdin=run.input,
+                env=environment(run.event, self._agent.name, self._agent.tags) | run.variables,
+                timeout=timeout or None,
+                output_max=OUTPUT_MAX,
+            )
+        except (OSError, ValueError) as error:
+            self._failed(run, str(error))
+            return b""
+        finally:
+            if slow.active():
+                slow.cancel()
+        self._agent.metrics.sample(f"invoke.{self._public_name(run)}", result.seconds)
+        log.debug("Event '%s' script output: %s", run.event, _text(result.stdout))
+        run.has_succeeded = ended_well = result.status == 0 and not result.timed_out
+        lost_answer = result.stdout if run.event == "query" and not ended_well else b""
+        for line in last_lines(lost_answer + result.stderr):
+            log.log(logging.INFO if ended_well else logging.WARNING, "'%s': %s", script, line)
+        if ended_well:
+            self._failing.forget(script)
+        elif result.timed_out:
+            self._failed(run, f"ended after {round(timeout, 1):g}s")
+        else:
+            # A filter such as grep exits with 1 in silence when an event is not for it.
+            is_fault = result.status < 0 or result.status in _CANNOT_START or result.stderr
+            self._failed(run, result.status_text, counts=bool(is_fault))
+        return result.stdout if ended_well else b""
+
+    def _failed(self, run: Run, why: str, *, counts: bool = True) -> None:
+        """Report a failed run; `counts` says whether it brings a warning in `status` nearer."""
+        log.error("Error invoking script '%s': %s", run.script, why)
+        shown = redacted(self._name_of(run))
+        self._agent.failed(f"script '{shown}': {why}")
+        # The waiting runs of a handler that a reload has removed leave no warning behind.
+        if counts and self._is_configured(run.script):
+            self._failing.failed(run, shown, why)
+
+    def _public_name(self, run: Run) -> str:
+        """Return a script's name for metrics: its command line, unless that may hold a secret."""
+        is_public = run.argv[0] == run.script or public_command(run.script) == run.script
+        return run.script if is_public else redacted(self._name_of(run))
+
+    def _name_of(self, run: Run) -> str:
+        """Return a script's name for problems, which reach chats: its program, without arguments.
+
+        Further handlers of the same program get a number, so that each has its own problem. One
+        that is just the program comes first.
+        """
+        program = run.script if run.argv[0] == run.script else program_of(run.script)
+        scripts = dict.fromkeys([*(each.script for each in self._handlers), run.script])
+        alike = [each for each in scripts if program in (each, program_of(each))]
+        number = sorted(alike, key=lambda each: each != program).index(run.script) + 1
+        return program if number == 1 else f"{program} #{number}"
+
+    def _is_configured(self, script: str) -> bool:
+        folder = self._handlers_dir
+        is_in_folder = bool(folder) and script.startswith(os.path.join(folder, ""))
+        return is_in_folder or any(script == each.script for each in self._handlers)
+
+
+def _text(output: bytes) -> str:
+    return output.decode("utf-8", "backslashreplace")

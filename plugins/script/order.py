@@ -1,0 +1,66 @@
+"""`MemberOrder`: says which runs must wait for earlier runs about the same member."""
+
+from collections.abc import Iterable, Iterator, Sequence, Set
+from typing import TypeVar
+
+from .handlers import ONLY_BY_NAME
+from .run import Run
+
+T = TypeVar("T")
+
+
+class MemberOrder:
+    """Keeps each member's changes in order across handlers, so that no join overtakes a leave.
+
+    A handler that gets both of two changes, as one for `*` does, sees them in order by itself. So
+    it neither waits for another handler nor holds one up. The changes of a member's services keep
+    their place among its changes only within each handler.
+    """
+
+    def __init__(self) -> None:
+        self._latest: dict[str, dict[tuple[str, str], tuple[Run, Set[str]]]] = {}
+        """By member, queue and event: the latest run that is not over, and its event's queues."""
+
+    def split(self, named: Iterable[tuple[str, T]], runs: Sequence[Run]) -> list[list[T]]:
+        """Group an event's parts by the runs that they wait for, so that none delays another.
+
+        `named` has each part with the name of its member, and `runs` are all of the event's runs.
+        """
+        queues = {each.queue for each in runs}
+        groups: dict[frozenset[Run], list[T]] = {}
+        for name, part in named:
+            awaited = (other for run in runs for other in self._awaited(name, run, queues))
+            groups.setdefault(frozenset(awaited), []).append(part)
+        return list(groups.values())
+
+    def add(self, run: Run, names: Sequence[str], queues: Set[str]) -> None:
+        """Let a run about these members wait for earlier ones, as its `before` does.
+
+        `queues` are those of all the event's runs.
+        """
+        key = run.queue, run.event
+        earlier = dict.fromkeys(run.before.after if isinstance(run.before, Run) else ())
+        for name in dict.fromkeys(names):
+            earlier |= dict.fromkeys(self._awaited(name, run, queues))
+            self._latest.setdefault(name, {})[key] = run, queues
+        run.after += earlier
+
+        def remove(**_: object) -> None:
+            for name in names:
+                if (latest := self._latest.get(name, {})).get(key, (None,))[0] is run:
+                    del latest[key]
+                    if not latest:
+                        del self._latest[name]
+
+        run.when_over.append(remove)
+
+    def _awaited(self, name: str, run: Run, queues: Set[str]) -> Iterator[Run]:
+        """Yield the runs about a member that a new run could overtake, and must not."""
+        for other, its_queues in self._latest.get(name, {}).values():
+            if other.queue == run.queue:
+                if other._may_be_passed:
+                    yield other
+            elif run.event in ONLY_BY_NAME or other.event in ONLY_BY_NAME:
+                continue
+            elif other.queue not in queues and run.queue not in its_queues:
+                yield other

@@ -1,0 +1,114 @@
+"""`Run`: one script for one event, with the input and the environment that Serf would give it."""
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from twisted.internet.defer import Deferred
+
+from serfd.hooks import Member, Query, QueuedRun, ServiceChange, ServiceEvent, UserEvent
+
+from .handlers import SERVICE_UPDATED
+
+_ESCAPES = str.maketrans({"\t": "\\t", "\n": "\\n"})
+
+
+@dataclass(eq=False, slots=True, kw_only=True)
+class Run(QueuedRun):
+    """A script to run for an event. Its queue is the handler, or a directory in `handlers_dir`."""
+
+    argv: Sequence[str]
+    script: str
+    """The script, as the log shows it."""
+    event: str
+    """The kind of event in Serf's words: `member-join`, `user`, `query`."""
+    what: Sequence[Member] | ServiceEvent | UserEvent | Query
+    ended: Deferred[None] | None = None
+    """For the last script of a query: fires when the script has ended and sent its answer."""
+    after: list["Run"] = field(default_factory=list)
+    """The runs for earlier changes of the same members that must end before this one starts.
+
+    Until then, the later runs of its queue pass it.
+    """
+    has_succeeded: bool = False
+    when_over: list[Callable[..., None]] = field(default_factory=list)
+    """Called with `has_succeeded` when the run has ended or was dropped."""
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether all runs that this one waits for are over."""
+        return not self._may_be_passed and (self.before is None or self.before.is_over)
+
+    @property
+    def _may_be_passed(self) -> bool:
+        while self.after and self.after[-1].is_over:
+            self.after.pop()
+        return bool(self.after)
+
+    def _end(self) -> None:
+        self.is_over, self.after = True, []
+        while self.when_over:
+            self.when_over.pop()(has_succeeded=self.has_succeeded)
+
+    @property
+    def input(self) -> bytes:
+        """The script's standard input, as section 6 of docs/spec/agent.md defines it."""
+        if isinstance(self.what, ServiceEvent):
+            lines = (_change_line(change, self.event) for change in self.what.changes)
+            return "".join(lines).encode("utf-8", "surrogateescape")
+        if not isinstance(self.what, UserEvent | Query):
+            return member_lines(self.what)
+        payload = self.what.payload
+        return payload + b"\n" if payload and not payload.endswith(b"\n") else payload
+
+    @property
+    def variables(self) -> dict[str, str]:
+        """The environment variables that name a user event or query, and its Lamport time."""
+        match self.what:
+            case UserEvent(ltime=ltime, name=name):
+                return {"SERF_USER_EVENT": name, "SERF_USER_LTIME": str(ltime)}
+            case Query(ltime=ltime, name=name):
+                return {"SERF_QUERY_NAME": name, "SERF_QUERY_LTIME": str(ltime)}
+            case _:
+                return {}
+
+
+def environment(event: str, name: str, tags: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that Serf adds to a script's environment. spec/agent 6."""
+    return {
+        "SERF_EVENT": event,
+        "SERF_SELF_NAME": name,
+        "SERF_SELF_ROLE": tags.get("role", ""),
+        **{f"SERF_TAG_{variable_name(tag)}": value for tag, value in tags.items()},
+    }
+
+
+def variable_name(tag: str) -> str:
+    """Convert `my-tag.x` to `MY_TAG_X`."""
+    # One character at a time, as Go does: an upper case of two letters does not count.
+    upper = "".join(c.upper() if len(c.upper()) == 1 else c for c in tag)
+    return re.sub(r"[^A-Z0-9_]", "_", upper)
+
+
+def member_lines(members: Sequence[Member]) -> bytes:
+    """Return a script's input: a line per member with its name, address, role and tags."""
+    return "".join(map(_member_line, members)).encode("utf-8", "surrogateescape")
+
+
+def _member_line(member: Member) -> str:
+    tags = ",".join(f"{key}={value}" for key, value in member.tags.items())
+    name, role, tags = (
+        text.translate(_ESCAPES) for text in (member.name, member.tags.get("role", ""), tags)
+    )
+    return f"{name}\t{member.ip}\t{role}\t{tags}\n"
+
+
+def _change_line(change: ServiceChange, event: str) -> str:
+    """Return the line of a script's input that describes one change of a service instance.
+
+    No field is empty, because a shell's `read` takes two tabs for one.
+    """
+    fields = ["none" if each is None else str(each) for each in change.as_json().values()]
+    if event == SERVICE_UPDATED:
+        fields.append(",".join(change.instance.service.tags) or "none")
+    return "\t".join(each.translate(_ESCAPES) for each in fields) + "\n"
