@@ -234,7 +234,11 @@ COMMANDS = {
             "members.join",
             "Joins the agent to a cluster",
             arguments="ADDRESS...",
-            about="One address that answers is enough; the port defaults to the agent's own.",
+            about=(
+                "Run it on the new host, with a member's address. Run on a member, it makes the "
+                "new host handle the cluster's recent user events, as in Serf. One address that "
+                "answers is enough; the port defaults to the agent's own."
+            ),
             example="serfctl join 10.0.0.7 10.0.0.8:7946",
             options=(
                 Option("replay", help="also deliver the cluster's recent user events", flag=True),
