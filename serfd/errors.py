@@ -97,6 +97,23 @@ class ConfigError(SerfdError):
         return text if len(text) <= _MESSAGE_MAX else f"{text[:half]}…{text[1 - half :]}"
 
 
+class InvalidTable(ConfigError):
+    """A plugin's table is invalid.
+
+    The arguments are the message and the `key`. Unlike attributes, arguments arrive from a plugin's
+    own process.
+    """
+
+    @property
+    def key(self) -> str:
+        """The place within the table, such as `files[0].path`; empty for the whole table."""
+        return str(self.args[1]) if len(self.args) > 1 else ""
+
+    def __str__(self) -> str:
+        """Return only the message."""
+        return str(ConfigError(self.args[0]))
+
+
 class DropInsRefused(SerfdError):
     """The verdict of `--check` if all is well but some files of `drop_in_dir`."""
 

@@ -7,7 +7,7 @@ running programs and threads.
 
 import logging
 import time
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -75,9 +75,18 @@ class Daemon:
     """Call `load`, then start the node's driver, then call `start` and `keep_joining`."""
 
     def __init__(
-        self, config: Config, agent: Agent, joining: Joining, surroundings: Surroundings = REAL
+        self,
+        config: Config,
+        agent: Agent,
+        joining: Joining,
+        surroundings: Surroundings = REAL,
+        *,
+        files: Sequence[str] = (),
     ) -> None:
-        """Apply the settings that the agent lacks. No plugin is loaded yet."""
+        """Apply the settings that the agent lacks. No plugin is loaded yet.
+
+        `files` are the files and directories that `config` was read from.
+        """
         self.config = config
         """The configuration of the start, or of the last reload."""
         self.agent = agent
@@ -85,6 +94,7 @@ class Daemon:
         self.keep_fed: tuple[Callable[[], None], float] | None = None
         """The arguments of `Watchdog.keep_fed`, if a service manager has a watchdog."""
         self._first_config = config
+        self._files = files
         self.refused_drop_ins = RefusedDropIns(agent.report_problem)
         self._keyring_tag = ProblemSlot(agent.report_problem)
         self._keys_in_meta = ProblemSet(agent.report_problem)
@@ -226,6 +236,7 @@ class Daemon:
         return load(
             config, self.agent, held=self.host.kept(), failed=self.host.failed(),
             spawn=self._surroundings.spawn, watchdog=self.host.watchdog, refused=refusals.append,
+            files=self._files,
         )  # fmt: skip
 
     async def _load_again(self, config: Config, refusals: list[Refusal]) -> "list[LoadedPlugin]":
@@ -241,7 +252,13 @@ class Daemon:
 
         held, failed, watchdog = self.host.kept(), self.host.failed(), self.host.watchdog
         return await load_again(
-            config, self.agent, held=held, failed=failed, watchdog=watchdog, refused=refusals.append
+            config,
+            self.agent,
+            held=held,
+            failed=failed,
+            watchdog=watchdog,
+            refused=refusals.append,
+            files=self._files,
         )
 
     async def _run_plugins(self) -> None:

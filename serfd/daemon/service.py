@@ -194,7 +194,7 @@ class Service:
         agent.registry.prepare(config.services)
         refusals: list[Refusal] = []
         with no_bytecode(), scratch_state(config) as scratch:
-            plugins = load_plugins(scratch, agent, refused=refusals.append)
+            plugins = load_plugins(scratch, agent, refused=refusals.append, files=self._files)
             for warning in broken_groups(scratch, plugins):
                 _log.warning("%s", warning)
         for refusal in refusals:
@@ -247,7 +247,7 @@ class Service:
         self._pending_restart = PendingRestart(config, agent.report_problem)
         self._refused_reload = RefusedReload(agent)
         self._joining = joining = ClusterJoin(agent, config, reactor, rng=Random())
-        self._daemon = daemon = Daemon(config, agent, joining)
+        self._daemon = daemon = Daemon(config, agent, joining, files=self._files)
         node.driver.take_blocked_time = daemon.take_blocked_time
         if (interval := systemd.watchdog_interval()) is not None:
             # The node may have fed it a whole interval before a plugin begins to block.

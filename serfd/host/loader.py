@@ -13,8 +13,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from serfd.agent.agent import Agent
+from serfd.config.files import locate
 from serfd.config.settings import ABOVE_TABLES, Config
-from serfd.errors import ConfigError, SerfdError, UnavailableError
+from serfd.errors import ConfigError, InvalidTable, SerfdError, UnavailableError
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.host.interpreter.plugin_modules import forget_module
 from serfd.host.interpreter.watchdog import Watchdog, load_time
@@ -48,6 +49,7 @@ def load(
     spawn: Spawn | None = None,
     watchdog: Watchdog | None = None,
     refused: Callable[[Refusal], None] | None = None,
+    files: Sequence[str] = (),
 ) -> list[LoadedPlugin]:
     """Return the plugins that the configuration enables, in order, then those of `drop_in_dir`.
 
@@ -67,13 +69,13 @@ def load(
         refused: gets each file of `drop_in_dir` that cannot be loaded. Such a file is then left
             out, or its plugin of `held` or `failed` is returned. By default it is an error like
             any other.
+        files: the files and directories of the configuration, so that an error names its line.
 
     Raises:
         ConfigError: it names the plugin or file, what was found and what was expected.
     """
-    return without_waiting(
-        _Loader(config, agent, bundled, spawn, watchdog, refused, blocking=True).load(held, failed)
-    )
+    loader = _Loader(config, agent, bundled, spawn, watchdog, refused, files=files, blocking=True)
+    return without_waiting(loader.load(held, failed))
 
 
 async def load_again(
@@ -84,10 +86,11 @@ async def load_again(
     failed: Sequence[LoadedPlugin] = (),
     watchdog: Watchdog | None = None,
     refused: Callable[[Refusal], None] | None = None,
+    files: Sequence[str] = (),
 ) -> list[LoadedPlugin]:
     """Load the plugins for a reload, as `load` does, but without blocking on files or processes."""
     importlib.invalidate_caches()  # a library may have been installed since the start
-    loader = _Loader(config, agent, None, None, watchdog, refused, blocking=False)
+    loader = _Loader(config, agent, None, None, watchdog, refused, files=files, blocking=False)
     return await loader.load(held, failed)
 
 
@@ -196,9 +199,11 @@ class _Loader:
         watchdog: Watchdog | None,
         refused: Callable[[Refusal], None] | None,
         *,
+        files: Sequence[str],
         blocking: bool,
     ) -> None:
         self._config = config
+        self._files = files
         self._agent = agent
         self._enabled = _Enabled(config, bundled or Path(bundled_plugins()))
         self._refused = refused
@@ -258,6 +263,10 @@ class _Loader:
         try:
             return await step
         except Exception as error:
+            if isinstance(error, InvalidTable) and self._files:
+                place = f"plugins.{name}.{error.key}".rstrip(".")
+                if lines := await self._read(partial(locate, self._files, place)):
+                    error.args = (f"{error} ({lines})", *error.args[1:])
             if self._refused is None or is_signal(error) or not self._enabled.is_drop_in(name):
                 raise
             self._undo[name].close()
@@ -267,7 +276,7 @@ class _Loader:
             if kept is not None:
                 fate = "keeps running" if name in self._held else "stays, with its waiting events"
                 why = f"{why} (its previous version {fate})"
-            unknown = error.args[1:] if isinstance(error, UnknownKeys) else ()
+            unknown = error.args[2:] if isinstance(error, UnknownKeys) else ()
             why = " ".join(why.split())
             self._refused(Refusal(name, why, is_running=kept is not None, unknown_keys=unknown))
             return kept
@@ -275,8 +284,9 @@ class _Loader:
     async def _check(self, name: str, table: Mapping[str, Any]) -> LoadedPlugin | Prepared | Child:
         table, options = split_table(name, table)
         if options.durable and self._state_root is None:
-            raise ConfigError(
-                f"key 'durable' in [plugins.{name}] needs a place for its file; set state_dir"
+            raise InvalidTable(
+                f"key 'durable' in [plugins.{name}] needs a place for its file; set state_dir",
+                "durable",
             )
         found = await self._read(partial(self._enabled.find, name, options.plugin))
         if not found.is_bundled:
@@ -284,9 +294,10 @@ class _Loader:
                 own_process=self._config.own_process, resync_members=self._config.resync_members
             )
         elif table.get("resync_members") is True and options.plugin != SCRIPT_PLUGIN:
-            raise ConfigError(
+            raise InvalidTable(
                 f"key 'resync_members' in [plugins.{name}]: of the bundled plugins, only "
-                f"{SCRIPT_PLUGIN} takes it; the others keep track of the members themselves"
+                f"{SCRIPT_PLUGIN} takes it; the others keep track of the members themselves",
+                "resync_members",
             )
         try:
             return await self._check_found(_Wanted(found, table, options))

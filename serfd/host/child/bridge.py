@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
-from serfd.errors import ConfigError, UnavailableError
+from serfd.errors import ConfigError, InvalidTable, UnavailableError
 from serfd.host.child.values import Codec
 from serfd.problems import Retraction
 
@@ -227,8 +227,8 @@ class Bridge:
 
 def _without_cause(error: Exception) -> Exception:
     """Return an error whose type says whether it may pass, because its cause is not sent."""
-    if type(error) is ConfigError and error.may_pass:
-        return UnavailableError(*error.args)
+    if type(error) is ConfigError or isinstance(error, InvalidTable):
+        return UnavailableError(str(error)) if error.may_pass else error
     return error
 
 

@@ -15,7 +15,7 @@ from serfd.config import msgspec_errors, unknown_keys
 from serfd.config.durations import Seconds, parse_duration
 from serfd.config.redaction import SECRET_NAME, redacted, without_secrets
 from serfd.config.settings import ABOVE_TABLES, Config
-from serfd.errors import ConfigError
+from serfd.errors import ConfigError, InvalidTable
 from serfd.host.api.specs import HOOKS, PROJECT
 from serfd.host.loading.mistakes import IMPORT_HOOKIMPL, own_line
 from serfd.host.loading.options import RESERVED, PluginOptions, duration
@@ -47,16 +47,11 @@ _FOR_SETTINGS = ("settings", "config", "conf", "cfg", "options")
 """What people call the argument that has a plugin's settings."""
 
 
-class UnknownKeys(ConfigError):
+class UnknownKeys(InvalidTable):
     """A plugin's table has keys that the plugin does not take.
 
-    The arguments are the message and then those of the keys that have a value. Unlike attributes,
-    arguments arrive from a plugin's own process.
+    The message and the first key are followed, as further arguments, by the keys that have a value.
     """
-
-    def __str__(self) -> str:
-        """Return only the message."""
-        return str(ConfigError(self.args[0]))
 
 
 # Hooks
@@ -213,6 +208,7 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
             raise UnknownKeys(
                 f"plugin {name!r}: {key!r} is set in {section}, but the plugin has no Settings "
                 f"class{advice or _settings_hint(definition, key, table[key])}",
+                key,
                 *filter(table.get, table),
             )
         return None
@@ -227,7 +223,8 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
                 f"plugin {name!r}: a setting cannot be named {key!r}, serfd uses that key itself"
             )
     if unknown := [key for key in table if key not in known]:
-        hints = {key: _key_hint(key, (*known, *options)) for key in unknown}
+        named = unknown[: unknown_keys.NAMED_MAX]
+        hints = {key: _key_hint(key, (*known, *options)) for key in named}
         for key in hints.keys() & vars(kind).keys():
             hints[key] = f"; give it a type in {where}, as in `{key}: str`"
         error = unknown_keys.all_of(
@@ -235,7 +232,7 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
         )
         if known and not any(hints.values()):
             error += f"; its keys are {', '.join(known)}"
-        raise UnknownKeys(f"plugin {name!r}: {error}", *filter(table.get, unknown))
+        raise UnknownKeys(f"plugin {name!r}: {error}", unknown[0], *filter(table.get, unknown))
     try:
         _check_defaults(kind)
         return msgspec.convert(table, kind, dec_hook=_seconds)
@@ -243,17 +240,19 @@ def typed_settings(name: str, definition: Definition, table: Mapping[str, Any]) 
         invalid = msgspec_errors.parse(error, table, kind, _seconds)
         why = f"plugin {name!r}: {without_secrets(_explain(invalid, section))}"
         if invalid.unknown_key:  # in a table below the plugin's own
-            raise UnknownKeys(why, invalid.unknown_key) from None
-        raise ConfigError(why) from None
+            raise UnknownKeys(
+                why, f"{invalid.place}.{invalid.unknown_key}", invalid.unknown_key
+            ) from None
+        raise InvalidTable(why, invalid.place) from None
     except ConfigError as error:
-        raise ConfigError(f"plugin {name!r}: {redacted(str(error))}") from None
+        raise InvalidTable(f"plugin {name!r}: {redacted(str(error))}") from None
     except (TypeError, ValueError, NameError, NotImplementedError) as error:
         raise ConfigError(f"plugin {name!r}: {where} is invalid: {redacted(str(error))}") from None
     except (Exception, SystemExit) as error:  # the plugin's own check, which may read a file
         why = redacted(error_text(error))
         place = own_line(error, kind.__module__, None)
         why = f"{place}: {why}" if place else why
-        raise ConfigError(f"plugin {name!r}: checking {section} failed: {why}") from error
+        raise InvalidTable(f"plugin {name!r}: checking {section} failed: {why}") from error
 
 
 def _check_defaults(kind: type[Struct]) -> None:

@@ -15,14 +15,14 @@ from pluggy import HookimplMarker
 
 from serfd.config.load import OWN_TABLES
 from serfd.config.redaction import redacted
-from serfd.errors import ConfigError, UnavailableError
+from serfd.errors import ConfigError, InvalidTable, UnavailableError
 from serfd.host.api.specs import HOOKS, PROJECT
 from serfd.host.interpreter import own_writes
 from serfd.host.interpreter.plugin_modules import Source, offer_to_workers
 from serfd.host.loading.checking import Definition, hook_like, hook_options, why_unmarked
-from serfd.host.loading.dead_hooks import classes_with_hooks, how_to_hook
+from serfd.host.loading.dead_hooks import classes_with_hooks, hidden_hooks, how_to_hook
 from serfd.host.loading.drop_ins import INIT, PLUGIN_NAME, is_safe_name
-from serfd.host.loading.installed_packages import may_have_entry_points
+from serfd.host.loading.installed_packages import is_found_after_restart, may_have_entry_points
 from serfd.host.loading.mistakes import IMPORT_HOOKIMPL, advice_for, own_line
 from serfd.host.loading.other_writers import other_writers
 from serfd.host.loading.plugin_folders import (
@@ -49,6 +49,9 @@ _SERVED_BY = {
 }  # fmt: skip
 """For well-known programs, the bundled plugin that works with each or replaces it. It is suggested
 when the configuration names a plugin after the program."""
+
+_FILE_NAME_MAX = 255
+"""Bytes of a file's name in Linux."""
 
 _FILE = "__serfd_file__"
 """The attribute in which the module of a plugin's folder has its `PluginFile`."""
@@ -252,10 +255,12 @@ class Places:
         """
         for text in {name: None, file: None}:
             if not PLUGIN_NAME.fullmatch(text):
-                raise ConfigError(
+                raise InvalidTable(
                     f"[plugins.{name}]: {text!r} is not a plugin's name, expected letters, digits, "
                     "'_' and '-'"
                 )
+        if len(f"{file}.py") > _FILE_NAME_MAX:
+            raise InvalidTable(f"[plugins.{name}]: the plugin's name is too long for a file")
         for folder in self._folders:
             if (path := _in_folder(folder, file)) is not None:
                 return _read(name, path, "plugin_dirs")
@@ -268,7 +273,7 @@ class Places:
         if (path := _in_folder(self._bundled, file)) is not None:
             return structs.replace(_read(name, path, "comes with serfd"), is_bundled=True)
         where = [*map(str, self._dropped + self._folders), "installed packages", str(self._bundled)]
-        raise ConfigError(
+        raise InvalidTable(
             f"no plugin {file!r} for [plugins.{name}]; looked in {', '.join(where)}"
             f"{self._hint(file)}"
         )
@@ -329,8 +334,10 @@ def run_plugin_code(call: Callable[[], T], what: str, found: Found) -> T:
         if isinstance(error, SyntaxError) and place == f"{error.filename}:{error.lineno}":
             message = error.msg  # without the place, which Python appends
         text = f"{what}: {place or found.source}: {type(error).__name__}: {redacted(message)}"
+        if isinstance(error, ModuleNotFoundError) and is_found_after_restart(error.name or ""):
+            text += "; restart serfd, which finds a package from `pip install -e` only at its start"
         # Without a line of its own, the plugin lacks no library: its own code was not found.
-        if place and (advice := advice_for(error, found.path)):
+        elif place and (advice := advice_for(error, found.path)):
             text += f"; {advice}"
         # Most errors can disappear by themselves, for example when a database is up again. Wrong
         # syntax and missing packages cannot.
@@ -409,6 +416,8 @@ def _definition(module: ModuleType, source: str) -> Definition:
 
 def _missing(module: ModuleType) -> str:
     """Return the fix for a plugin file without hooks, such as a mark or a name that it lacks."""
+    for warning in hidden_hooks(module).values():
+        return warning
     own = {
         name: value
         for name, value in vars(module).items()

@@ -4,8 +4,11 @@ Importing that module and letting it parse every package takes a tenth of the da
 """
 
 import os
+import site
 import sys
+from contextlib import suppress
 from importlib.machinery import PathFinder
+from pathlib import Path
 
 
 def may_have_entry_points(group: str) -> bool:
@@ -14,6 +17,26 @@ def may_have_entry_points(group: str) -> bool:
     if any(hasattr(each, "find_distributions") for each in finders):
         return True
     return any(_may_have(place or ".", group.encode()) for place in sys.path)
+
+
+def is_found_after_restart(module: str) -> bool:
+    """Whether a missing module may be in a package that `pip install -e` has added since the start.
+
+    Such a package has a `.pth` file, which Python reads only when it starts. The file names a
+    directory, or imports a finder that setuptools has written.
+    """
+    for folder in map(Path, {*site.getsitepackages(), site.getusersitepackages()} & {*sys.path}):
+        with suppress(OSError, ValueError):
+            for finder in folder.glob("__editable__*_finder.py"):
+                if finder.stem not in sys.modules and repr(module) in finder.read_text():
+                    return True
+            lines = (
+                line for file in folder.glob("*.pth") for line in file.read_text().splitlines()
+            )
+            unread = [line for line in lines if os.path.isabs(line) and line not in sys.path]
+            if PathFinder.find_spec(module, unread):
+                return True
+    return False
 
 
 def _may_have(place: str, group: bytes) -> bool:

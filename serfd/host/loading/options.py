@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping
 from typing import Annotated, Any, NamedTuple, get_type_hints
 
 from serfd.config.durations import Seconds, parse_duration
-from serfd.errors import ConfigError
+from serfd.errors import InvalidTable
 
 _BYTES = {"MB": 10**6, "GB": 10**9, "MiB": 1 << 20, "GiB": 1 << 30}
 
@@ -102,10 +102,12 @@ def read_options(
             try:
                 given[key] = field.__metadata__[0](table[key])
             except ValueError as error:
-                raise ConfigError(f"key {key!r} in [plugins.{name}]: {error}") from None
+                raise InvalidTable(f"key {key!r} in [plugins.{name}]: {error}", key) from None
     options = defaults._replace(**given)
     if "memory_limit" in given and not options.own_process:
-        raise ConfigError(f"key 'memory_limit' in [plugins.{name}] needs own_process = true")
+        raise InvalidTable(
+            f"key 'memory_limit' in [plugins.{name}] needs own_process = true", "memory_limit"
+        )
     if options.once and given.get("resync_members"):
         raise ConfigError(
             f"key 'once' in [plugins.{name}] excludes resync_members = true; "

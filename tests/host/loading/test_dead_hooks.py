@@ -116,3 +116,8 @@ def test_of_two_marks_only_the_top_one_counts(plugins):
     [plugin] = plugins.load("a")
     assert list(plugin.hooks) == ["stop"]
     assert plugin.warnings[0].startswith("start in line 7 has several @hookimpl")
+
+
+def test_a_file_whose_only_mark_is_hidden_is_not_told_to_mark_its_hooks(plugins):
+    plugins.write_module("a", f"{TIMED}@timed\n{START}")
+    assert "no hooks found; a decorator hides the @hookimpl of start" in plugins.error("a")

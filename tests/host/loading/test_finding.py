@@ -171,3 +171,27 @@ def test_an_error_in_a_module_of_a_folder_is_reported_with_its_place(plugins: Pl
     before = set(sys.modules)
     assert f"{folder}/words.py:1: ZeroDivisionError" in plugins.error("greeter")
     assert set(sys.modules) == before
+
+
+def test_a_name_that_no_file_can_have_is_refused(plugins):
+    assert "too long for a file" in plugins.error("a" * 253)
+
+
+@pytest.mark.parametrize(
+    ("file", "content"),
+    [
+        ("_roster.pth", "{}\n"),
+        ("__editable___roster_1_finder.py", "MAPPING = {{'roster': '{}/roster'}}\n"),
+    ],
+)
+def test_a_new_editable_package_needs_a_restart(plugins, tmp_path, monkeypatch, file, content):
+    (packages := tmp_path / "site-packages").mkdir()
+    (checkout := tmp_path / "checkout").mkdir()
+    (checkout / "roster.py").touch()
+    (packages / file).write_text(content.format(checkout))
+    monkeypatch.syspath_prepend(packages)
+    monkeypatch.setattr("site.getsitepackages", lambda: [str(packages)])
+    plugins.write_module("a", "import roster")
+    assert "No module named 'roster'; restart serfd" in plugins.error("a")
+    plugins.write_module("a", "import rota")
+    assert "No module named 'rota'; to install it" in plugins.error("a")
