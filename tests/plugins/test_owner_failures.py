@@ -215,6 +215,20 @@ def test_the_warning_ends_when_a_resource_without_candidates_is_removed(hosts):
     assert hosts.warnings() == []
 
 
+@pytest.mark.parametrize("there", [runs, retries])
+def test_the_warning_ends_if_the_resource_works_where_new_tags_have_moved_it(hosts, there):
+    hosts.units |= {"db@n1": retries, "db@n2": there}
+    for node in PAIR:
+        hosts.cluster.update_tags(node, site=node)
+    hosts.load(db={"tags": {"site": "n1"}})
+    hosts.cluster.run(45)
+    assert hosts.warnings()
+    moved = {"unit": "db.service", "tags": {"site": "n2"}, "settle": "0s"}
+    hosts.cluster.reload("owner", on=PAIR, things={"db": moved})
+    hosts.cluster.run(25)
+    assert (hosts.starts[-1][2], bool(hosts.warnings())) == ("n2", there is retries)
+
+
 def test_the_report_of_an_older_holder_says_that_the_resource_works():
     assert unpack(pack(["owner", "db", b"key", "held", "n2"]), Report).is_working
 

@@ -197,7 +197,7 @@ class Resources:
             last = self._reports.pop(session, None)
             if last is not None and (last.voters or self._failures.has_failed(last)):
                 # A plugin's process may have crashed while the resource was failing.
-                self._failures.changed(replace(last, state=RELEASED, fault=None))
+                self._failures.changed(self._current(replace(last, state=RELEASED, fault=None)))
                 self._removals.lease_ended(last)
             self._given_up.discard(session)
             self._changes.wake()
@@ -208,12 +208,23 @@ class Resources:
         """Replace the report of a lease that follows the orders."""
         self._reports[session] = report
         self._downtime.changed(report)
-        self._failures.changed(report)
+        self._failures.changed(self._current(report))
         self._changes.wake()
         if self._is_drained and report.state != RELEASED:
             self._given_up.add(session)
         for move in self._moves if report.is_moved else ():
             self._moves[move] |= move[0] == session
+
+    def _current(self, report: Report) -> Report:
+        """Return the report of the resource's newest lease, unless `report` is that of a holder.
+
+        A reload moves a resource from n1 to n2 by its `tags`. On n1, the old lease goes on
+        reporting beside its successor for a while, and still names n1 as the only voter.
+        """
+        if report.state in (HELD, TAKING):
+            return report
+        resource, newest_first = (report.plugin, report.name), reversed(self._reports.values())
+        return next((it for it in newest_first if (it.plugin, it.name) == resource), report)
 
     def _reply(self, ask: Ask) -> list[Report]:
         now = self._agent.reactor.seconds()
