@@ -70,9 +70,7 @@ DERIVED = {
     "one long pause": ("on-failure", "ok", "pause0 pause0 pause0 run1 run1 run1", "ccccc."),
     "restarts hang": ("on-failure", "ok", "start1 start1 start1 start1 start2 start2", "ccccCC"),
     "one pause outlasts 30 s": ("always", "ok", "pause0 pause0 pause0 pause0", "cccC"),
-    "pauses show crashes": ("always", "ok", "pause1 run3 run5 run7 pause8 run10", "ccccCC"),
-    "a rest refutes that": ("always", "ok", "pause1 rest3 run5 run7 run9", "ccc.."),
-    "a worker recovers": ("always", "ok", "pause1 pause9 run11 run12 run13 run14", "cccccc"),
+    "a rest follows a crash": ("always", "ok", "pause1 rest3 run5 run7 run9", "ccc.."),
     "a slow worker recovers": ("always", "ok", "pause0 rest1 start2 start2 start3", "ccc.."),
     "a worker forces restarts": ("on-failure 3", "ok", "run1 run2 run3 run4 run5", "....."),
     "an operator stops a retry": ("on-failure", "bad pause0", "stopped1 stopped1", "rr"),
@@ -128,15 +126,6 @@ def test_each_look_leads_to_one_state(name):
         watch.look(10 * number, properties(look, restart))
         found += LETTERS[watch.state] + ("+" if watch.needs_start else "")
     assert found == expected
-
-
-@pytest.mark.parametrize("seen", ["run", "start"])
-def test_the_warning_about_a_worker_ends_although_no_look_meets_a_pause_after_success(seen):
-    watch, letters = UnitWatch(), ""
-    for number in range(30):
-        watch.look(10 * number, properties(f"{'pause' if number < 4 else seen}{number}", "always"))
-        letters += LETTERS[watch.state]
-    assert letters == "ccc" + "C" * 20 + "." * 7
 
 
 PAUSES = {

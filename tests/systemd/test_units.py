@@ -1,6 +1,7 @@
 """Broken and healthy units under `owner`, with a real systemd and a real Alertmanager."""
 
 import json
+import re
 
 import pytest
 
@@ -76,3 +77,37 @@ def test_each_unit_that_works_nowhere_is_one_alert_and_the_others_are_none(
         for machine in one, two:
             machine.run("systemctl stop serfd; rm -f /run/address /run/repaired")
             machine.run(f"cd /etc/systemd/system; rm -f {' '.join(units)}")
+
+
+def test_systemds_signals_tell_crashes_from_planned_ends(one: Machine) -> None:
+    kinds = {
+        "exits": ("Restart=always", "sleep 4; exit 1"),
+        "killed": ("Restart=always", "sleep 4; kill -9 $$$$"),
+        "recycled": ("Restart=on-failure\nRuntimeMaxSec=4", "exec sleep infinity"),
+        "planned": (
+            "Restart=always\nRestartSec=99\nSuccessExitStatus=3\nExecStop=false",
+            "sleep 4; exit 3",
+        ),
+    }
+    units = {
+        f"{name}.service": f"[Service]\n{keys}\nExecStart=sh -c '{script}'\n"
+        for name, (keys, script) in kinds.items()
+    }
+    try:
+        add_units(one, units)
+        one.run("ln -s killed.service /etc/systemd/system/alias.service")
+        # polkit is asked about the unit's own name, so a resource must have that name too.
+        one.configure("bootstrap = true\n" + "".join(map(table, [*kinds, "alias"])))
+        one.run("systemctl start serfd")
+        one.until("systemctl is-active exits")
+        one.run("systemctl daemon-reload; systemctl daemon-reexec")
+
+        def crashing() -> set[str]:
+            return set(re.findall(r"(\w+)\.service keeps crashing", one.log()))
+
+        broken = {"exits", "killed", "alias"}
+        until("the crashes are warnings", lambda: crashing() >= broken, limit=120)
+        assert crashing() == broken
+    finally:
+        one.run("systemctl stop serfd")
+        one.run(f"cd /etc/systemd/system; rm -f alias.service {' '.join(units)}")

@@ -9,6 +9,9 @@
     fitness         judges the node by `requires` and `give_up_after`
     supervision     runs `check` on the holder, and repeats the start if that keeps failing
     unit_watch      turns what systemd shows about a held unit into a state
+    unit_signals    opens `unit_bus` when a plugin holds a unit
+    unit_bus        receives systemd's signals on the system bus
+    unit_runs       tells from those signals whether a run has crashed
     restarts        carries out `wait_for_restart`
     splits          says when `gained` must be repeated
 """
