@@ -340,7 +340,7 @@ async def reload(session: Session) -> Body:
     failing = {each.name: each.last_error for each in agent.plugins() if each.state == "failing"}
     return {
         "NeedsRestart": outcome.needs_restart,
-        "Failing": outcome.refused | failing,
+        "Failing": failing | outcome.refused,  # the fault of a new version takes precedence
         "Plugins": msgspec.to_builtins(outcome.plugins),
         **_ignored_files(session),
     }
