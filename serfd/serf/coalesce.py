@@ -56,8 +56,9 @@ class UserCoalescer:
         return True
 
     def flush(self) -> list[Event]:
-        """Return the events that were held back, and forget them."""
-        flushed: list[Event] = [event for events in self._newest.values() for event in events]
+        """Return the events that were held back in Lamport order, and forget them."""
+        by_time = sorted(self._newest.values(), key=lambda events: events[0].ltime)
+        flushed: list[Event] = [event for events in by_time for event in events]
         self._newest.clear()
         self.held_from = None
         self.window.close()

@@ -44,11 +44,11 @@ def test_the_window_ends_when_it_is_quiet_or_at_the_end_of_the_period(
     assert window.due is None
 
 
-def test_of_each_name_the_newest_event_is_emitted() -> None:
+def test_of_each_name_the_newest_event_is_emitted_in_lamport_order() -> None:
     coalescer = UserCoalescer(3.0, 1.0)
     for one in (event("a", 1), event("b", 2), event("a", 4), event("a", 3)):
         assert coalescer.take(one, 0.0)
-    assert coalescer.flush() == [event("a", 4), event("b", 2)]
+    assert coalescer.flush() == [event("b", 2), event("a", 4)]
     assert coalescer.flush() == []
 
 
