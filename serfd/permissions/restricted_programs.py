@@ -1,9 +1,9 @@
-"""Common programs of checks that need something which serfd's unit takes away, with the remedy."""
+"""Common programs that need something which serfd's unit takes away, with the remedy."""
 
 import re
 
 ASK_SYSTEMD = "write `systemctl is-active UNIT` instead"
-_PACKAGED = re.compile(r"^((/usr)?/s?bin|/usr/lib(64)?/nagios/plugins)/")
+_PACKAGED = re.compile(r"^((/usr)?/s?bin|/usr/lib(64)?(/nagios/plugins)?)/")
 """The directories of packaged programs. Elsewhere, a `ping` may be the operator's own script."""
 
 
@@ -32,6 +32,10 @@ _ADVICE = {
     ("arping",): _capability("CAP_NET_RAW", "RestrictAddressFamilies=AF_PACKET"),
     ("nft", "iptables", "ip6tables"): _capability("CAP_NET_ADMIN"),
     ("journalctl",): f"needs a group: {_add('SupplementaryGroups=systemd-journal')}",
+    ("mail", "mailx", "bsd-mailx", "s-nail", "mutt", "sendmail", "exim", "exim4", "postdrop"): (
+        "cannot queue mail for Exim or Postfix under the unit: send it by SMTP instead, "
+        "as with `curl smtp://127.0.0.1` (docs/operate/permissions.md has a script)"
+    ),
 }
 
 

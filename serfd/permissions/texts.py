@@ -87,7 +87,8 @@ def warnings(plan: Plan) -> str:
 def unknown_programs(plan: Plan, user: str) -> str:
     """Return the programs whose needs are not known, and which the operator must try."""
     lines = [f"{name}: {', and '.join(reasons)}" for name, reasons in plan.unknown.items()]
-    return _section(f"Their needs are unknown; see that these work for the user {user}", lines)
+    title = f"Their needs are unknown; see that these work for the user {user}, under serfd's unit"
+    return _section(title, lines)
 
 
 def _section(title: str, lines: Iterable[str]) -> str:
