@@ -18,8 +18,8 @@ MORE = """
 # For the manual's examples. Only the machines get these packages, so no server starts on this host.
 apt-get update -qq
 export DEBIAN_FRONTEND=noninteractive
-apt-get install -y -qq --no-install-recommends postgresql iputils-ping
-systemctl disable postgresql
+apt-get install -y -qq --no-install-recommends postgresql iputils-ping exim4-daemon-light curl
+systemctl disable postgresql exim4
 
 # What the guide to plugins takes from PyPI, which the machines cannot reach.
 /opt/serfd/bin/pip download --quiet --dest /srv/wheels hatchling pytest
