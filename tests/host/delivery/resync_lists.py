@@ -9,6 +9,8 @@ from serfd.hooks import hookimpl
 
 SLOW = 3.0
 """Seconds that a slow database takes before or after its work; less than the `hook_timeout`."""
+TYPOS = "typo", "late typo"
+"""Roles for which the hooks always raise: at once, or when the old row has been deleted."""
 
 
 def role_of(member):
@@ -63,6 +65,7 @@ class Database:
         self.rows = {}
         """Each row, with the time at which it was added."""
         self.calls = []
+        self.unknown_roles = TYPOS
 
     def load(self, **options):
         self._cluster.load(self.plugin("Mirror", self._change), **options)
@@ -95,6 +98,12 @@ class Database:
     async def _change(self, agent, old, new):
         self.calls.append((old, new))
         fault = self.fault
+        if old and role_of(old) in self.unknown_roles:
+            raise KeyError(role_of(old))
+        if new and role_of(new) in self.unknown_roles:
+            if old and role_of(new) == "late typo":
+                self.rows.pop(self.style.row(old), None)
+            raise KeyError(role_of(new))
         old, new = (each and self.style.row(each) for each in (old, new))
         if old == new:  # as a plugin does whose own tag is unchanged
             return

@@ -3,8 +3,9 @@
     .venv/bin/python -m tests.host.delivery.resync_stories FIRST_SEED LAST_SEED
 
 The plugin runs on n1. n2 always runs, while n3 and n4 come, go and move. Meanwhile the plugin's
-database breaks, n1's disk fills, and n1 is reloaded, stopped, killed or cut off. Then all is
-repaired. A story that ends wrong is shrunk, and printed as its steps.
+database breaks, n1's disk fills, and n1 is reloaded, stopped, killed or cut off. In some
+stories, members get roles for which the hooks always raise. Then all is repaired but the hooks.
+A story that ends wrong is shrunk, and printed as its steps.
 """
 
 import errno
@@ -24,7 +25,14 @@ from serfd.agent.outages.members_file import WRITE_DELAY
 from serfd.host.delivery.resync.resync import SET_ASIDE_PAUSE
 from serfd.storage import state_file
 from serfd.testing import SerfCluster
-from tests.host.delivery.resync_lists import SCRIPT_STYLES, STYLES, Database, ScriptFiles
+from tests.host.delivery.resync_lists import (
+    SCRIPT_STYLES,
+    STYLES,
+    TYPOS,
+    Database,
+    ScriptFiles,
+    role_of,
+)
 
 OF_MEMBERS = {
     "set_role": 10,
@@ -98,6 +106,10 @@ def draw(seed):
     options = frozenset(each for each in ("durable", "own_process") if random.random() < 0.35)
     by_tags = ["pools of addresses", "names in roles"]  # the easiest to get wrong
     style = random.choice([*STYLES, *SCRIPT_STYLES, *by_tags * 3])
+    if style in STYLES and STYLES[style].has_updates and random.random() < 0.5:
+        # The last typo comes late, because the joins after a restart of n1 would hide a fault.
+        for index in *random.sample(range(len(steps)), 2), -1:
+            steps.insert(index, random.choice(steps)._replace(action="mistype_role"))
     return Story(seed, style, options, tuple(steps))
 
 
@@ -121,6 +133,9 @@ class Stage:
 
     def set_role(self, name, choice):
         return self._set_tag(name, "role", "abcd"[choice % 4])
+
+    def mistype_role(self, name, choice):
+        return self._set_tag(name, "role", TYPOS[choice % 2])
 
     def set_load(self, name, choice):
         return self._set_tag(name, "load", str(choice))
@@ -246,6 +261,9 @@ class Stage:
             self.start_host()
         if not self._is_loaded:
             self.load_plugin()
+        for name in self.cluster.names:
+            if role_of(self.cluster.member(name, seen_by=name)) in TYPOS:
+                self.set_role(name, 0)
 
     @property
     def _is_up(self):
@@ -328,7 +346,7 @@ def _play_on(stage, story):
             cluster.run(step.pause)
     stage.repair_all()
     cluster.run(RECOVERY)
-    if cluster.stats("mirror").hook_error:  # serfd says that an update is still set aside
+    if cluster.stats("mirror").hook_error:  # serfd says that a call is still refused or set aside
         cluster.run(SET_ASIDE_PAUSE)
     live = {stage.list.style.row(cluster.member(name, seen_by=name)) for name in cluster.names}
     stale, missing = stage.list.rows.keys() - live, live - stage.list.rows.keys()

@@ -190,7 +190,8 @@ def test_failed_updates_are_repeated_from_each_state_that_the_plugin_may_hold(
     pool.refused = set()
     cluster.run(60)
     steps = [(was.tags.get("step"), it.tags["step"]) for was, it in pool.updates]
-    assert (steps, cluster.stats().lost) == ([(None, "1"), ("1", "3"), ("2", "3")], 0)
+    assert (steps[0], sorted(steps[1:])) == ((None, "1"), [("1", "3"), ("2", "3")])
+    assert cluster.stats().lost == 0
 
 
 def test_a_failed_move_is_made_up_for_after_a_later_update(cluster, pool):
@@ -238,8 +239,8 @@ def test_a_member_that_fails_after_a_failed_update_loses_both_addresses(cluster,
         old, new = move(cluster, "n3")
         cluster.fail("n3")
     cluster.run(60)
-    ends = [each for each in pool.calls_about("n3") if each[0] != "update"]
-    assert ends == [("failed", new), ("leave", old)]
+    others = [each for each in pool.calls_about("n3") if each[0] != "update"]
+    assert others == [("join", new), ("failed", new), ("leave", old)]
 
 
 @pytest.mark.parametrize("hooks", [PAIR, ALL])

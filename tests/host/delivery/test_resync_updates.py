@@ -210,7 +210,7 @@ def test_each_change_that_has_failed_between_successes_is_made_up_for(cluster, r
     roles.faults = {}
     cluster.run(300)
     set_roles(cluster, "g")
-    assert roles.handled == ["b>c", "d>e", "a>f", "c>f", "e>f", "f>g"]
+    assert roles.handled == ["b>c", "d>e", "c>e", "e>f", "a>f", "f>g"]
 
 
 @pytest.mark.parametrize(("last", "made_up"), [("d", ["a>d", "c>d"]), ("a", ["c>a"])])

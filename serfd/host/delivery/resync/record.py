@@ -1,6 +1,7 @@
 """`Record`: every state of the members that one plugin may hold, in a file if there may be one."""
 
 from collections.abc import Collection, Iterable
+from math import inf
 from pathlib import Path
 from typing import TypeAlias
 
@@ -67,6 +68,8 @@ class State(Struct, eq=False, gc=False):
     """How often the plugin's process has crashed during an update from this state."""
     addition: int = 0
     """`Record.additions` when the state was last added."""
+    failed_at: float = -inf
+    """When a call last failed to take this state away, in the reactor's seconds."""
 
     def fits(self, member: Member) -> bool:
         """Return whether a member at this state's place is in this state."""

@@ -12,6 +12,10 @@ from serfd.events import Member
 from serfd.host.api.retries import RETRY
 from serfd.host.hook_calls import FAILURES_MAX
 
+_TURNS_AFTER = 8
+"""The failures in a row after which members take turns. Otherwise, one whose calls have failed for
+a day would wait another day behind one whose calls have just begun to fail."""
+
 
 class _Failures(NamedTuple):
     in_a_row: int = 0
@@ -19,6 +23,7 @@ class _Failures(NamedTuple):
     """The most members that the next call for this member may be about."""
     is_error: bool = False
     """Whether the last call has failed with more than a `RetryLater`."""
+    failed_at: float = -inf
 
 
 _NONE = _Failures()
@@ -44,14 +49,26 @@ class Repeats:
     @property
     def keeps_failing(self) -> bool:
         """Whether the hook has failed `FAILURES_MAX` times in a row for any member."""
-        return any(it.is_error and it.in_a_row >= FAILURES_MAX for it in self._failures.values())
+        return any(map(self.keeps_failing_for, self._failures))
+
+    def keeps_failing_for(self, key: Hashable) -> bool:
+        """Return whether the hook has failed `FAILURES_MAX` times in a row for this member."""
+        failures = self._failures.get(key, _NONE)
+        return failures.is_error and failures.in_a_row >= FAILURES_MAX
+
+    def rank(self, key: Hashable) -> tuple[int, float]:
+        """Return what sorts members for a call: the fewest failures, then the longest wait."""
+        failures = self._failures.get(key, _NONE)
+        return min(failures.in_a_row, _TURNS_AFTER), failures.failed_at
 
     def failed(self, keys: Sequence[Hashable], now: float, retry_in: float | None = None) -> None:
         """Note a call that has failed, or has asked with `RetryLater` for a pause of `retry_in`."""
         half = min((len(keys) + 1) // 2, TOGETHER_MAX)
         for key in keys:
             in_a_row = self._failures.get(key, _NONE).in_a_row + 1
-            self._failures[key] = _Failures(in_a_row, half, is_error=retry_in is None)
+            self._failures[key] = _Failures(
+                in_a_row, half, is_error=retry_in is None, failed_at=now
+            )
         in_a_row = min(self._failures[key].in_a_row for key in keys)
         due_at = now + (retry_in if retry_in and 0 < retry_in < inf else RETRY.pause(in_a_row))
         self.due_at = min(due_at, self.due_at) if self.due_at > now else due_at
@@ -61,10 +78,10 @@ class Repeats:
         self._failures.pop(key, None)
 
     def next_call(self, members: Mapping[Hashable, Member], now: float) -> Sequence[Member]:
-        """Return those of `members` that a call may be about now; fewest failures come first."""
+        """Return those of `members` that a call may be about now, in the order of `rank`."""
         if new := [each for key, each in members.items() if key not in self._failures]:
             return new[:TOGETHER_MAX]
         if not members or now < self.due_at:
             return ()
-        ordered = sorted(members, key=lambda key: self._failures[key].in_a_row)
+        ordered = sorted(members, key=self.rank)
         return [members[key] for key in ordered[: self._failures[ordered[0]].together_max]]

@@ -1,9 +1,9 @@
 """`Resync`: follows what one plugin has handled, and makes up the events that it still needs."""
 
 import logging
-from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import chain
+from itertools import chain, islice
 from math import inf
 from pathlib import Path
 from typing import TypeAlias
@@ -21,6 +21,7 @@ from serfd.host.delivery.resync.repeats import Repeats
 from serfd.host.delivery.resync.scripts import Scripts
 from serfd.host.hook_calls import hook_of
 from serfd.net.timer import Timer
+from serfd.text import cut, shown
 
 JOIN, LEAVE, FAILED = MemberEventKind.JOIN, MemberEventKind.LEAVE, MemberEventKind.FAILED
 UPDATE = MemberEventKind.UPDATE
@@ -37,6 +38,8 @@ ADDRESSES_MAX = 16
 """The most addresses of one member that are recorded; then the oldest gets no end."""
 SET_ASIDE_PAUSE = 300.0
 """Seconds between two attempts at the updates that keep crashing a plugin's process."""
+_STATES_SHOWN, _TAGS_SHOWN = 3, 600
+"""How many states `Resync.advice` names, and how many characters it shows of each one's tags."""
 
 _Needs: TypeAlias = dict[MemberEventKind, Member]
 """The events that a plugin needs about one member, each with the member as it is delivered."""
@@ -105,6 +108,15 @@ class Resync:
         failing = [kind for kind, repeats in self._repeats.items() if repeats.keeps_failing]
         failing += [UPDATE] if self._set_aside else []
         return [hook_of(MemberEvent(kind, ())) for kind in dict.fromkeys(failing)]
+
+    @property
+    def advice(self) -> str:
+        """Names the former states for which the hooks keep failing; empty if there are none."""
+        states = " and ".join(
+            f"{shown(each.name)} with its former tags {cut(repr(dict(each.tags)), _TAGS_SHOWN)}"
+            for each in islice(self._refused_states(), _STATES_SHOWN)
+        )
+        return states and f"the hook must accept {states}, also twice"
 
     def follow(self, hooks: Collection[str], *, has_plain_pair: bool = False) -> None:
         """Take the names of the plugin's hooks, on which it depends what the plugin gets.
@@ -193,7 +205,7 @@ class Resync:
                 if not (chosen := self._repeats[kind].next_call(members, now)):
                     look_at = min(look_at, self._repeats[kind].due_at)
                 elif kind in ENDS or self._is_recorded(chosen, members.values()):
-                    before = (self._outdated(it)[0].applied_to(it) for it in chosen)
+                    before = (_next_of(self._outdated(it)).applied_to(it) for it in chosen)
                     return MemberEvent(kind, tuple(chosen), tuple(before if kind is UPDATE else ()))
         self._may_have_event = False
         self._timer.set_at(min(look_at, self._next_turn_at) if self._set_aside else look_at)
@@ -359,7 +371,9 @@ class Resync:
         needs = self._ends_at_old_addresses(member)
         if member.name not in self._joined:
             needs[JOIN] = member
-        elif UPDATE in self._hooks and self._outdated(member):
+            if not self._repeats[JOIN].keeps_failing_for(place_of(member)):
+                return needs
+        if UPDATE in self._hooks and self._outdated(member):
             needs[UPDATE] = member
         return needs
 
@@ -396,10 +410,12 @@ class Resync:
         elif not unended and self._owed.get(place) not in ENDS:  # its end has been handled
             return self._ends_at(list(places), member)
         elif self._owed.get(place) in ENDS:  # its end has failed, or has left further states
-            member = self._record.as_at(place, member)
+            member = self._next_to_end(place, member)
         if JOIN not in self._hooks:  # a pager: its old places are forgotten after this end
             return {KINDS[member.status]: member}
-        return self._ends_at_old_addresses(member) | {KINDS[member.status]: member}
+        needs, kind = self._ends_at_old_addresses(member), KINDS[member.status]
+        ends = member, needs.get(kind, member)  # a call has only one address of a member
+        return needs | {kind: min(ends, key=lambda each: self._rank_of_end(place_of(each)))}
 
     def _ends_at_old_addresses(self, member: Member) -> _Needs:
         """Return the ends for the recorded places of a member other than its present one."""
@@ -433,7 +449,7 @@ class Resync:
     def _ends_at(self, places: Sequence[Place], member: Member) -> _Needs:
         """Return the next ends for places that a member has left; forget those that need none."""
         needs: _Needs = {}
-        for place in places:
+        for place in sorted(places, key=self._rank_of_end):
             if place in self._owed and place in self._under_way:
                 continue
             kind = FAILED if self._owed.get(place) is FAILED else LEAVE
@@ -442,15 +458,39 @@ class Resync:
             elif kind not in needs:
                 self._owed.setdefault(place, UPDATE)
                 status = Status.LEFT if kind is LEAVE else Status.FAILED
-                needs[kind] = replace(self._record.as_at(place, member), status=status)
+                needs[kind] = replace(self._next_to_end(place, member), status=status)
         return needs
+
+    def _rank_of_end(self, place: Place) -> tuple[int, float]:
+        return max(self._repeats[kind].rank(place) for kind in ENDS)
+
+    def _next_to_end(self, place: Place, member: Member) -> Member:
+        """Return `member` in the state that the next end at a recorded place takes away."""
+        if JOIN not in self._hooks or self.scripts.are_used:  # their only end has the last tags
+            return self._record.as_at(place, member)
+        return _next_of(reversed(self._record.states(place))).applied_to(member)
+
+    def _refused_states(self) -> Iterator[Member]:
+        """Yield members in the former states that the hooks keep failing to take away."""
+        if UPDATE not in self._hooks or self.scripts.are_used:
+            return
+        for name in self._in_question:
+            live = self._live(name)
+            if live and self._repeats[JOIN].keeps_failing_for(place_of(live)):
+                continue  # the plugin refuses the present state too
+            present = live and self._record.find(live)
+            for place in self._record.places(name):
+                has_failing_end = any(self._repeats[it].keeps_failing_for(place) for it in ENDS)
+                if has_failing_end or self._repeats[UPDATE].keeps_failing_for(name):
+                    failed = (it for it in self._record.states(place) if it.failed_at > -inf)
+                    yield from (it.member for it in failed if it is not present)
 
     # After a call.
 
     def _ended(self, call: Call) -> None:
         kind = call.event.kind
         members = call.event.members
-        if self._made_up.get(kind) is call:
+        if is_made_up := self._made_up.get(kind) is call:
             del self._made_up[kind]
         elif kind in ENDS:  # after a real end, no earlier update of a script counts as done
             for member in members:
@@ -467,6 +507,8 @@ class Resync:
             self._in_question[member.name] = None
             if member.name in call.failed:
                 failed.append(member)
+                if kind is not JOIN and (state := self._record.find(old)):
+                    state.failed_at = self._agent.reactor.seconds()
             else:
                 self._repeats[kind].end(key)
                 if kind is JOIN:
@@ -479,6 +521,8 @@ class Resync:
                     del self._in_question[member.name]
         if failed:
             self._failed(call, failed)
+            if kind is UPDATE and not is_made_up and call.retry_in is None:
+                self._join_after_update(failed)
         if kind is not JOIN:
             self._restore_successors(call.event)
         self._may_have_event = True
@@ -542,6 +586,15 @@ class Resync:
             )
             for member in members:
                 self._forget(place_of(member))
+
+    def _join_after_update(self, members: Sequence[Member]) -> None:
+        """Let a join carry the present state of members whose real update has failed.
+
+        n2 loses its role and gets it back. A hook that reads the role in `before` refuses the
+        second update for ever, so only a join can put n2 back on the plugin's list.
+        """
+        if JOIN in self._hooks and not self.scripts.are_used:
+            self._joined.difference_update(each.name for each in members)
 
     def _ended_late(self, event: MemberEvent) -> None:
         """Undo the work that a failed hook has left in a thread, where it is no longer true."""
@@ -608,6 +661,11 @@ class Resync:
         for kind, repeats in self._repeats.items():
             if kind is not but:
                 repeats.end(place)
+
+
+def _next_of(states: Iterable[State]) -> State:
+    """Return the first state for which no call has failed, or else the one that failed first."""
+    return min(states, key=lambda each: each.failed_at)
 
 
 def _key(kind: MemberEventKind, member: Member) -> Hashable:

@@ -21,6 +21,7 @@ class NoResync:
 
     is_due = False
     failing_hooks = ()
+    advice = ""
 
     def attach(self, wake: Callable[[], None], *, has_own_process: bool) -> None:
         """Ignore the start of the plugin."""

@@ -31,6 +31,8 @@ class Scripts:
         self._script_ended = script_ended
         self._succeeded: dict[Hashable, tuple[object, tuple[str, ...]]] = {}
         """By key, the latest `Call.change_of` and the scripts that have succeeded for that."""
+        self.are_used = False
+        """Whether the plugin has run a script. Scripts never see a member's former tags."""
 
     # For the plugin's hooks.
 
@@ -66,6 +68,7 @@ class Scripts:
             call.end(() if has_succeeded else names)
             self._script_ended()
 
+        self.are_used = True
         call.extend()
         return ended
 
