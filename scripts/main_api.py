@@ -11,7 +11,7 @@ NAMES = {
     "InStep": "holder refresh close",
     "Agent": """name me members member services update_tags user_event query in_thread run later
         every sleep logger report_problem wall_clock state_dir""",
-    "Member": "name ip address tags status since",
+    "Member": "name ip address tags status since as_json",
     "Status": "ALIVE LEAVING LEFT FAILED text",
     "Instance": "member service key host address health is_healthy weight",
     "Health": "PASSING WARNING CRITICAL",

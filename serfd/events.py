@@ -179,6 +179,17 @@ class Member(Struct, frozen=True):
         ip = self.ip
         return f"[{ip}]:{self.port}" if ":" in ip else f"{ip}:{self.port}"
 
+    def as_json(self) -> dict[str, Any]:
+        """Return `name`, `ip`, `port`, `address`, `tags` and `status` as plain values in a dict."""
+        return {
+            "name": self.name,
+            "ip": self.ip,
+            "port": self.port,
+            "address": self.address,
+            "tags": dict(self.tags),
+            "status": self.status.text,
+        }
+
 
 class Instance(Struct, frozen=True):
     """An instance of a service, together with the member that runs it."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from serfd.events import Member, MemberEvent, MemberEventKind, Status, ip_text
+from serfd.events import Member, MemberEvent, MemberEventKind, Status, Tags, ip_text
 from tests.one_node import VSN
 
 
@@ -46,3 +46,17 @@ def test_a_member_is_printed_with_its_address_and_status_as_text() -> None:
         "since=5.0)"
     )
     assert f"{member.status}" == "4"
+
+
+def test_a_member_as_json_has_only_plain_values() -> None:
+    member = Member("a", b"\0" * 15 + b"\1", 7946, Tags({"role": "db"}), Status.FAILED, VSN)
+    fields = member.as_json()
+    assert fields == {
+        "name": "a",
+        "ip": "::1",
+        "port": 7946,
+        "address": "[::1]:7946",
+        "tags": {"role": "db"},
+        "status": "failed",
+    }
+    assert set(map(type, fields.values())) == {str, int, dict}  # YAML refuses subclasses

@@ -10,7 +10,7 @@ from weakref import WeakKeyDictionary
 from twisted.internet import defer
 
 from serfd.agent.drain.values import MEMBER_LIST
-from serfd.agent.view.may_act import is_usual_distrust
+from serfd.agent.view.may_act import is_usual_distrust, may_be_cut_off
 from serfd.agent.view.selection import NOT_WELL, Selection
 from serfd.config.redaction import redacted
 from serfd.events import Instance, Member, Status
@@ -43,6 +43,7 @@ class _Options(TypedDict, total=False):
 
     tags: Mapping[str, str]
     allow_empty: bool
+    while_isolated: bool
     interval: float
     timeout: float
     quorum: int | str | None
@@ -69,6 +70,7 @@ def keep_in_step(
     tags: Mapping[str, str] = {},
     all_members: bool = False,
     allow_empty: bool = False,
+    while_isolated: bool = False,
     interval: float = 60.0,
     timeout: float = 60.0,
     quorum: int | str | None = None,
@@ -80,7 +82,7 @@ def keep_in_step(
 
     Call this in the plugin's `__init__`; the plugin needs no hook. serfd calls `function` with the
     whole current list: at the start, half a second after changes, and every `interval`. It never
-    makes two calls at once, and none while this node distrusts its view of the cluster.
+    makes two calls at once, and by default none while this node distrusts its view of the cluster.
 
     If a call raises an exception, it is repeated after 1 s, then after pauses that double up to
     30 s, or after the seconds of a `RetryLater`. `serfctl status` lists the failure until a call
@@ -105,6 +107,9 @@ def keep_in_step(
             those that have left, but not those that have failed.
         allow_empty: call the function with an empty list too. Otherwise the outside keeps the last
             list, which `serfctl status` reports.
+        while_isolated: also call the function while this node has lost all other members, as the
+            survivor of a pair has. A node that is cut off then sees all others as failed, so use
+            this only for something local. A node that is still joining makes no call.
         interval: seconds after which the function is called though nothing has changed, so that it
             repairs what others have changed outside.
         timeout: seconds after which a call counts as failed, and is cancelled.
@@ -132,6 +137,7 @@ def keep_in_step(
         ("name", name, (str,), "a string"),
         ("all_members", all_members, (bool,), "True or False"),
         ("allow_empty", allow_empty, (bool,), "True or False"),
+        ("while_isolated", while_isolated, (bool,), "True or False"),
         ("interval", interval, (int, float), "a number of seconds"),
         ("timeout", timeout, (int, float), "a number of seconds"),
         ("give_up_after", give_up_after, (int, float), "a number of seconds"),
@@ -164,7 +170,7 @@ def keep_in_step(
     return InStep(
         agent, function, service=service, tags=tags, allow_empty=allow_empty, interval=interval,
         timeout=timeout, quorum=quorum, holder_tags=holder_tags, name=name,
-        all_members=all_members, give_up_after=give_up_after,
+        all_members=all_members, give_up_after=give_up_after, while_isolated=while_isolated,
     )  # fmt: skip
 
 
@@ -200,7 +206,7 @@ class InStep:
         self, agent: PluginAgent, function: Callable[[list[Any]], object], *, service: str,
         tags: Mapping[str, str], allow_empty: bool, interval: float, timeout: float,
         quorum: int | str | None, holder_tags: Mapping[str, str], name: str,
-        all_members: bool = False, give_up_after: float = 0.0,
+        all_members: bool = False, give_up_after: float = 0.0, while_isolated: bool = False,
     ) -> None:  # fmt: skip
         """Use `keep_in_step`, which checks and describes these arguments."""
         selection = Selection(statuses=[Status.ALIVE], tags=tags, exclude=NOT_WELL)
@@ -208,6 +214,7 @@ class InStep:
             selection = Selection(tags=tags)
         self._agent, self._name, self._service = agent, name, service
         self._allow_empty, self._interval, self._timeout = allow_empty, interval, timeout
+        self._while_isolated = while_isolated
         self._label = f"{getattr(function, '__name__', 'its function')}()"
         self._calls = SerialCalls(agent, name, function)
         self._problems = ProblemSet(agent.report_problem)
@@ -232,7 +239,12 @@ class InStep:
                 name=name, quorum=quorum, tags=holder_tags, timeout=timeout,
                 give_up_after=give_up_after,
             )  # fmt: skip
-        self._watch = watch_served(agent, selection, runs.follow, service=service, trusted=True)
+        self._watch = watch_served(
+            agent, selection, runs.follow, service=service, trusted=not while_isolated
+        )
+        self._watches = [self._watch]
+        if while_isolated:  # Only a trusted watch reports that the node has finished joining.
+            self._watches.append(agent.watch(lambda _: False, runs.follow, trusted=True))
         self._selection = selection
         self._remembered = Remembered(agent, runs.follow) if all_members else None
         if not all_members:
@@ -264,7 +276,8 @@ class InStep:
         self._suspend()
         self._end()
         self._runs.close()
-        self._watch.close()
+        for watch in self._watches:
+            watch.close()
         if self._remembered is not None:
             self._remembered.close()
         if self._lease is not None:
@@ -342,7 +355,7 @@ class InStep:
         trust = self._agent.trust
         if self._remembered is not None:
             members = self._remembered.added_to(members, self._selection)
-        refusal = trust.reason
+        refusal = self._distrust()
         if not (refusal or members or self._allow_empty):
             refusal = "no instance is healthy" if self._service else "no member is selected"
         self._report_refusal("" if is_usual_distrust(trust) else refusal)
@@ -362,16 +375,26 @@ class InStep:
             self._listed = names
         return ended
 
+    def _distrust(self) -> str:
+        """Return why the function must not get this node's view of the cluster; empty if it may."""
+        trust = self._agent.trust
+        return "" if self._while_isolated and may_be_cut_off(trust) else trust.reason
+
     def _failed(self, error: BaseException) -> float:
         """Report a failed call, and return the seconds until the next one."""
         self._failures += 1
         pause = pause_after(error, self._failures)
         self._runs.hold_off(pause)
+        remedy = self._remedy
         if isinstance(error, RetryLater):
             why = f"{self._label} has asked to be called again later"
         else:
             text = " ".join(redacted(error_message(error)).split())
             why = f"{self._label} failed: {type(error).__name__}: {text}".removesuffix(": ")
+            if (caller := self._agent._subscriptions.caller) is not None:
+                advice, place = caller.explain(error)
+                if advice:
+                    why, remedy = f"{why}; {advice}", f"fix {place or self._label}, then reload"
             self._agent.failed(why)
             self._agent.metrics.count("failures")
             plugin = self._agent.plugin
@@ -383,15 +406,15 @@ class InStep:
                 )  # fmt: skip
             log.debug("plugin %s: %s; next attempt in %g s", plugin, why, pause, exc_info=error)
         self._runs.progress.run_failed(why)
-        self._report("failure", why, self._remedy)
+        self._report("failure", why, remedy)
         return pause
 
     def _report_refusal(self, refusal: str) -> None:
         if not refusal:
             self._problems.set("refusal", None)
             return
-        remedy = "bring the other members back"
-        if self._agent.trust:
+        remedy = "bring the other members back; for a local list, pass while_isolated=True"
+        if not self._distrust():
             remedy = "bring one back, or check `service` and `tags`; allow_empty would apply it"
         if "refusal" not in self._problems.current:
             self._agent.logger.warning("%s: %s, leaving it unchanged", self._name, refusal)

@@ -155,6 +155,74 @@ def test_an_isolated_node_makes_no_call_and_reports_that(web, outside):
     assert (outside.names, problems(web)) == (["n1", "n2", "n3"], [])
 
 
+@BOTH_PROCESSES
+def test_while_isolated_follows_the_other_member_of_a_pair(serf_cluster, outside, own_process):
+    cluster = serf_cluster(2)
+    cluster.load(outside.plugin(while_isolated=True), own_process=own_process)
+    cluster.fail("n2")
+    assert (outside.names, problems(cluster)) == (["n1"], [])
+    cluster.restart("n2")
+    assert (outside.names, problems(cluster)) == (["n1", "n2"], [])
+
+
+@BOTH_PROCESSES
+def test_while_isolated_waits_for_the_join_and_no_longer(serf_cluster, outside, own_process):
+    cluster = serf_cluster(1, retry_join=["10.0.0.2"], retry_interval="1s")
+    cluster.update_tags("n1", role="db")  # so the join does not change the list
+    plugin = outside.plugin(while_isolated=True, tags={"role": "db"}, interval=3600)
+    cluster.load(plugin, own_process=own_process)
+    assert outside.calls == []
+    cluster.join("n2")
+    cluster.run(5)
+    assert [names for _, _, names in outside.calls] == [["n1"]]
+
+
+@pytest.mark.parametrize(
+    ("while_isolated", "argument"), [(False, "while_isolated=True"), (True, "allow_empty")]
+)
+def test_the_survivor_of_a_pair_names_the_argument_that_it_lacks(
+    serf_cluster, outside, while_isolated, argument
+):
+    cluster = serf_cluster(2)
+    cluster.set_service("n2", "web")
+    agent = cluster.load(outside.plugin(service="web", while_isolated=while_isolated)).agent
+    cluster.fail("n2")
+    [problem] = (each for each in agent.problems() if each.kind == "in-step")
+    assert argument in problem.remedy
+    assert outside.names == ["n2"]
+
+
+@BOTH_PROCESSES
+@pytest.mark.parametrize(
+    ("statement", "advice"),
+    [
+        ("members[0]['name']", "write member.name or member.tags[KEY]"),
+        ("json.dumps(members)", "pass member.as_json() for each member"),
+        ("self.db.cursor()", "open the connection in the function that uses it"),
+    ],
+)
+def test_a_common_mistake_gets_its_fix_and_its_line(
+    serf_cluster, tmp_path, statement, advice, own_process
+):
+    (path := tmp_path / "mine.py").write_text(
+        "import json, sqlite3, serfd.hooks\n"
+        "class Plugin:\n"
+        f"  def update(self, members): {statement}\n"
+        "  def __init__(self, agent):\n"
+        "    self.agent, self.db = agent, sqlite3.connect(':memory:')\n"
+        "    agent.at_stop(self.db.close)\n"
+        "    serfd.hooks.keep_in_step(agent, self.update)\n"
+    )
+    cluster = serf_cluster(1)
+    with cluster.errors_allowed():
+        cluster.load(path, own_process=own_process)
+        assert cluster.stats().last_error.endswith(advice)
+        [problem] = (each for each in cluster.problems() if each.kind == "in-step")
+        cluster.unload("mine")
+    assert problem.cause.endswith(advice)
+    assert problem.remedy == f"fix {path}:3, then reload"
+
+
 @pytest.mark.parametrize("allow_empty", [False, True])
 def test_an_empty_list_is_passed_only_if_that_is_allowed(web, outside, allow_empty):
     web.load(outside.plugin(service="web", allow_empty=allow_empty))
@@ -796,6 +864,7 @@ def generator(listed):
         ({"interval": "60s"}, "expected a number of seconds"),
         ({"interval": 0}, "interval is 0 s"),
         ({"timeout": float("nan")}, "timeout is nan s"),
+        ({"while_isolated": "no"}, "expected True or False"),
         ({"allow_empty": "no"}, "expected True or False"),
         ({"quorum": True}, "quorum is True"),
         ({"quorum": "majority"}, "like 'majority of 5'"),

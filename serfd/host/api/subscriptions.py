@@ -32,6 +32,9 @@ class Caller(Protocol):
     def failed(self, why: str) -> None:
         """Count an error that no hook has raised, and show it as the last one."""
 
+    def explain(self, error: BaseException) -> tuple[str, str]:
+        """Return the fix for an error and the plugin's own `FILE:LINE`; each empty if unknown."""
+
     def judge_function(self, number: int, *, is_failing: bool) -> None:
         """Show the plugin as failing while the repeated function with this number is."""
 

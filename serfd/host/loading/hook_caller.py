@@ -147,6 +147,10 @@ class HookCaller:
         """Count an error that no hook has raised, and keep it as the last one."""
         self._tally.failed(why)
 
+    def explain(self, error: BaseException) -> tuple[str, str]:
+        """Return the fix for an error and the plugin's own `FILE:LINE`; each empty if unknown."""
+        return advice_for(error, self._path), own_line(error, self._module, self._path)
+
     def judge_function(self, number: int, *, is_failing: bool) -> None:
         """Note that a repeated function keeps failing, or no longer does."""
         self._tally.judge_function(number, is_failing=is_failing)
@@ -284,14 +288,14 @@ class HookCaller:
         return HookResult(Outcome.FAILED)
 
     def _count(self, call: HookCall, error: BaseException) -> None:
-        advice = advice_for(error, self._path)
+        advice, place = self.explain(error)
         if advice and advice not in getattr(error, "__notes__", ()):
             error.add_note(advice)  # so that the log's traceback has it too
         notes = "".join(f"; {note}" for note in getattr(error, "__notes__", ()))
         self._tally.failed(
             f"{call}: {error_text(error)}{notes}",
             timed_out=isinstance(error, Interrupted),
-            place=own_line(error, self._module, self._path),
+            place=place,
         )
 
     def _measured(self, call: HookCall, function: Callable[..., object], *args: object) -> object:

@@ -55,7 +55,7 @@ _WRONG_USES = {
     r"'Member' object (is not subscriptable|has no attribute 'get')": (
         "write member.name or member.tags[KEY]"
     ),
-    r"type Member is not JSON serializable": "pass its fields, such as member.name and member.ip",
+    r"type Member is not JSON serializable": "pass member.as_json() for each member",
     r"'method' object is not (iterable|subscriptable)": "call the method, with ()",
     r"no running event loop": "asyncio runs in hooks that are defined with async def",
 }
@@ -99,6 +99,8 @@ def _advice(error: BaseException, path: Path | None) -> str:
         return _for_import(error, path)
     if isinstance(error, NameError):
         return _for_name(error.name or "")
+    if text.startswith("SQLite objects created in a thread"):
+        return "open the connection in the function that uses it"
     if isinstance(error, TypeError | AttributeError | RuntimeError):
         for pattern, advice in _WRONG_USES.items():
             if re.search(pattern, text):
