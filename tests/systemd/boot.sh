@@ -69,21 +69,25 @@ rm -rf installed/var/log/journal
 mkdir -p installed/etc/systemd/system installed/var/log/journal
 # systemd-nspawn mounts a new boot ID over the kernel's at each boot. But ProtectProc gives serfd a
 # /proc of its own, in which it would see this machine's ID, and take a reboot for a restart.
-units=installed/usr/lib/systemd/system
-mkdir -p $units/serfd.service.d
-cat >$units/boot-id.service <<END
+# That is so with Debian 12's systemd. Debian 13's keeps the mount, and cannot put another over it.
+version=$(chroot installed systemctl --version | awk 'NR == 1 { print $2 }')
+if ((version <= 252)); then
+    units=installed/usr/lib/systemd/system
+    mkdir -p $units/serfd.service.d
+    cat >$units/boot-id.service <<END
 [Service]
 Type=oneshot
 RemainAfterExit=yes
 ExecStart=cp /proc/sys/kernel/random/boot_id /run/boot_id
 END
-cat >$units/serfd.service.d/boot-id.conf <<END
+    cat >$units/serfd.service.d/boot-id.conf <<END
 [Unit]
 Wants=boot-id.service
 After=boot-id.service
 [Service]
 BindReadOnlyPaths=/run/boot_id:/proc/sys/kernel/random/boot_id
 END
+fi
 # pip may need these variables to find packages.
 settings=$(env | sed -n 's/^\(PIP_[A-Z_]*\|[a-z]*_proxy\)=.*/--setenv=\1/p')
 container installed --bind-ro="$source" --bind-ro=/etc/hosts --chdir="$source" $settings \
