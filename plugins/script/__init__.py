@@ -9,10 +9,10 @@ also runs the programs in its directories `member-failed`, `user:deploy`, `all` 
 import logging
 import math
 import os
-from collections.abc import Sequence, Set
+from collections.abc import Awaitable, Sequence, Set
 from dataclasses import replace
 from itertools import pairwise
-from typing import Annotated
+from typing import Annotated, TypeAlias
 
 from twisted.internet.defer import Deferred, TimeoutError
 
@@ -24,7 +24,6 @@ from serfd.hooks import (
     Needs,
     Query,
     RunLimits,
-    RunQueues,
     Seconds,
     ServiceChange,
     ServiceEvent,
@@ -32,18 +31,24 @@ from serfd.hooks import (
     UserEvent,
     hookimpl,
 )
-from serfd.hooks._bundled import note_handlers, resync_of
+from serfd.hooks._bundled import note_handlers, options_of, resync_of
 
 from .directories import ScriptDirectories
 from .handlers import SERVICE_CHANGED, SERVICE_UPDATED, command, parse_handler
 from .invoker import OUTPUT_MAX, Invoker
 from .order import MemberOrder
+from .queues import ScriptQueues
 from .run import Run, member_lines
+from .waiting import Waiter
 
 __all__ = ["OUTPUT_MAX", "Plugin", "command", "member_lines", "parse_handler"]
 
 LAST_START = Seconds(1.0)
 """Seconds that waiting scripts get to start when serfd stops."""
+
+_NEED_WAIT = ("durable", "event_retries", "hook_timeout")
+"""The host's options that reach scripts only if the hook waits for them."""
+_Wait: TypeAlias = Awaitable[None] | None
 
 log = logging.getLogger("serfd.plugins.script")
 
@@ -74,6 +79,9 @@ class Plugin:
         handlers_dir: str = ""
         """A directory with directories named after events, whose scripts are all run."""
 
+        wait: bool = False
+        """Handle one event at a time, and count it as failed if one of its scripts fails."""
+
         def __post_init__(self) -> None:
             """Check the values that types cannot describe."""
             for spec in self.handlers:
@@ -97,9 +105,11 @@ class Plugin:
 
     def __init__(self, agent: Agent, settings: Settings) -> None:
         self._agent = agent
-        self._invoker = Invoker(agent)
-        self._events = RunQueues(self._invoker.for_event, settings.for_events, log)
-        self._queries = RunQueues(self._invoker.for_query, settings.for_queries, log)
+        self._invoker = invoker = Invoker(agent)
+        self._events = ScriptQueues(agent, invoker, invoker.for_event, settings.for_events)
+        self._queries = ScriptQueues(agent, invoker, invoker.for_query, settings.for_queries)
+        self._waiter: Waiter | None = None
+        self._waiting_hooks = 0
         self._order = MemberOrder()
         self._update_scripts: Set[str] = set()
         """With `resync_members`, the scripts that get `member-update`."""
@@ -113,8 +123,18 @@ class Plugin:
         self._directories = (
             ScriptDirectories(settings.handlers_dir) if settings.handlers_dir else None
         )
-        self._invoker.configure(self._handlers, settings.handlers_dir, settings.timeout)
+        options = options_of(self._agent)
+        waits, self._timeout = settings.wait or options.once, settings.timeout
+        self._invoker.configure(self._handlers, settings.handlers_dir, self._timeout, waits=waits)
         self._events.limits, self._queries.limits = settings.for_events, settings.for_queries
+        if waits:
+            self._waiter = self._waiter or Waiter(self._agent, self._events, self._invoker)
+            self._events.limits = settings.for_events._replace(running=1)
+            return
+        self._waiter = None
+        if unused := ", ".join(name for name in _NEED_WAIT if getattr(options, name)):
+            advice = "plugin %s: scripts are not covered by %s; set wait = true in the same table"
+            log.warning(advice, self._agent.plugin, unused)
 
     @staticmethod
     @hookimpl
@@ -129,6 +149,9 @@ class Plugin:
     def start(self) -> None:
         """Tell the log the handlers, and `resync_members` which changes of members have scripts."""
         note_handlers(self._agent, [each.script for each in self._handlers])
+        if self._waiter is not None and self._timeout > self._agent.hook_timeout:
+            advice = "plugin %s: scripts end after %g s, before their timeout; raise hook_timeout"
+            log.warning(advice, self._agent.plugin, self._agent.hook_timeout)
         if (resync := resync_of(self._agent)) is None:
             return
         scripts = {
@@ -141,40 +164,40 @@ class Plugin:
         )
 
     @hookimpl
-    def member_join(self, members: Sequence[Member]) -> None:
+    def member_join(self, members: Sequence[Member]) -> _Wait:
         """Run the scripts for `member-join`."""
-        self._put_members("member-join", members)
+        return self._put_members("member-join", members)
 
     @hookimpl
-    def member_leave(self, members: Sequence[Member]) -> None:
+    def member_leave(self, members: Sequence[Member]) -> _Wait:
         """Run the scripts for `member-leave`."""
-        self._put_members("member-leave", members)
+        return self._put_members("member-leave", members)
 
     @hookimpl
-    def member_failed(self, members: Sequence[Member]) -> None:
+    def member_failed(self, members: Sequence[Member]) -> _Wait:
         """Run the scripts for `member-failed`."""
-        self._put_members("member-failed", members)
+        return self._put_members("member-failed", members)
 
     @hookimpl
-    def member_update(self, members: Sequence[Member]) -> None:
+    def member_update(self, members: Sequence[Member]) -> _Wait:
         """Run the scripts for `member-update`."""
-        self._put_members("member-update", members)
+        return self._put_members("member-update", members)
 
     @hookimpl
-    def member_reap(self, members: Sequence[Member]) -> None:
+    def member_reap(self, members: Sequence[Member]) -> _Wait:
         """Run the scripts for `member-reap`."""
-        self._put_members("member-reap", members)
+        return self._put_members("member-reap", members)
 
     @hookimpl
-    def service_changed(self, changes: Sequence[ServiceChange]) -> None:
+    def service_changed(self, changes: Sequence[ServiceChange]) -> _Wait:
         """Run the scripts for `service-changed`."""
         self._put_updates(before=changes[-1].time)
-        self._put_services(SERVICE_CHANGED, changes)
+        return self._handle(self._service_runs(SERVICE_CHANGED, changes))
 
     @hookimpl
-    def user_event(self, event: UserEvent) -> None:
+    def user_event(self, event: UserEvent) -> _Wait:
         """Run the scripts for `user`."""
-        self._put(self._events, "user", event.name, event)
+        return self._handle(self._chain("user", event))
 
     # Scripts run for every query, even if another plugin answers it. They answer through the agent,
     # so that no plugin waits for them.
@@ -186,8 +209,9 @@ class Plugin:
         have ended. Otherwise serfd's answer would always come before theirs.
         """
         ended: Deferred[None] | None = Deferred() if query.name in BUILT_IN_QUERIES else None
-        has_scripts = self._put(self._queries, "query", query.name, query, ended)
-        return ended if has_scripts else None
+        runs = self._chain("query", query, ended)
+        self._queries.put(runs)
+        return ended if runs else None
 
     @hookimpl
     def events_lost(self, count: int) -> None:
@@ -238,38 +262,48 @@ class Plugin:
 
         Such an event may be older, and would then tell a script the old port after the new one.
         """
-        if not self._updates:
+        if not self._updates or self._waiting_hooks:
             return
-        if not any(it.waiting for it in self._agent.plugins() if it.name == self._agent.plugin):
+        waiting = sum(it.waiting for it in self._agent.plugins() if it.name == self._agent.plugin)
+        if waiting <= self._events.waiting + self._queries.waiting:  # it includes the queued runs
             self._put_updates()
 
     def _put_updates(self, before: float = math.inf) -> None:
         """Queue the scripts for `service-updated`, for the updates that are older than `before`."""
         keys = [key for key, change in self._updates.items() if change.time < before]
         if changes := tuple(map(self._updates.pop, keys)):
-            self._put_services(SERVICE_UPDATED, changes)
+            self._events.put(self._service_runs(SERVICE_UPDATED, changes))
 
-    def _put(
-        self,
-        queues: RunQueues[Run],
-        event: str,
-        name: str,
-        what: UserEvent | Query,
-        ended: Deferred[None] | None = None,
-    ) -> bool:
-        """Queue the scripts for an event, if it has any; `ended` fires after the last one."""
-        runs = self._runs(event, name, what)
+    def _handle(self, runs: Sequence[Run]) -> _Wait:
+        """Queue the runs for the event of a hook, or with `wait` return what the hook waits for."""
+        if runs and self._waiter is not None:
+            return self._wait_for(runs, self._waiter)
+        self._events.put(runs)
+        return None
+
+    async def _wait_for(self, runs: Sequence[Run], waiter: Waiter) -> None:
+        self._waiting_hooks += 1
+        try:
+            await waiter.handle(runs)
+        finally:
+            self._waiting_hooks -= 1
+            self._review_updates()
+
+    def _chain(
+        self, event: str, what: UserEvent | Query, ended: Deferred[None] | None = None
+    ) -> list[Run]:
+        """Return the runs for a user event or a query; `ended` fires after the last one."""
+        runs = self._runs(event, what.name, what)
         if runs:
             runs[-1].ended = ended
         for before, run in pairwise(runs):
             run.before = before
-        queues.put(runs)
-        return bool(runs)
+        return runs
 
-    def _put_services(self, event: str, changes: Sequence[ServiceChange]) -> None:
-        """Queue the scripts for changes of services."""
+    def _service_runs(self, event: str, changes: Sequence[ServiceChange]) -> list[Run]:
+        """Return the runs for changes of services."""
         if not (runs := self._runs(event, "", ())):
-            return
+            return []
         queues, needed = {each.queue for each in runs}, []
         for group in self._order.split(((it.instance.member.name, it) for it in changes), runs):
             what, before = ServiceEvent(tuple(group)), None
@@ -277,12 +311,12 @@ class Plugin:
                 before = run = replace(whole, what=what, before=before, after=[], when_over=[])
                 needed.append(run)
                 self._order.add(run, [it.instance.member.name for it in group], queues)
-        self._events.put(needed)
+        return needed
 
-    def _put_members(self, event: str, members: Sequence[Member]) -> None:
+    def _put_members(self, event: str, members: Sequence[Member]) -> _Wait:
         """Queue the scripts for a change of members; for a repeated one, those that have failed."""
         if not (runs := self._runs(event, "", members)):
-            return
+            return None
         queues, resync = {each.queue for each in runs}, resync_of(self._agent)
         done = {each.script: set[str]() for each in runs}
         scripts = None if resync is None else resync.scripts
@@ -300,7 +334,7 @@ class Plugin:
                     self._order.add(run, names, queues)
                     if scripts is not None and (report := scripts.begin(run.script, names)):
                         run.when_over.append(report)
-        self._events.put(needed)
+        return self._handle(needed)
 
     def _scripts(self, event: str) -> Set[str]:
         """Return the scripts that run for a change of members."""

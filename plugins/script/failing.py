@@ -19,8 +19,10 @@ class FailingScripts:
     def failed(self, run: Run, shown: str, why: str) -> None:
         """Count a failure of the run's script, which a problem calls `shown`."""
         self._in_a_row[run.script] = count = self._in_a_row.get(run.script, 0) + 1
-        if count >= FAILURES_MAX:
-            cause = f"script '{shown}' keeps failing, last for {run.event}: {redacted(why)}"
+        # The host's note of a lost event ends with the next event, even if that has no script.
+        if count >= FAILURES_MAX or run.is_awaited:
+            fails = "keeps failing, last" if count >= FAILURES_MAX else "failed"
+            cause = f"script '{shown}' {fails} for {run.event}: {redacted(why)}"
             remedy = "see its output in the log; after a fix, run serfctl reload"
             self._problems.set(
                 run.script, NodeProblem("script", cause, remedy, subject=shown, due_to=self._due_to)

@@ -1,6 +1,7 @@
 """Reads a handler, `FILTER=SCRIPT`: the events that it gets, and the command that runs it."""
 
 import re
+import shlex
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -17,6 +18,8 @@ _FILTERS = (
 _SHELL = ("/bin/sh", "-c")
 # What the script of a query writes to stderr is part of the answer, in the order of writing.
 _SHELL_OF_QUERIES = ("/bin/sh", "-c", 'exec /bin/sh -c "$0" 2>&1')
+# The trap keeps this shell, which the pid file names, alive while the script ignores SIGTERM.
+_WITH_RECEIPT = 'trap "exit 143" TERM; /bin/sh -c "$0" || exit; echo succeeded >>"$1"; exit 0'
 # A path and words that a shell passes on unchanged: the program is started without the shell.
 _PROGRAM = re.compile(r"[\w.+-]*/[\w./+-]*( +[\w./+:,=@%-]+)*", re.ASCII)
 
@@ -57,3 +60,9 @@ def command(script: str, event: str) -> Sequence[str]:
     if event == "query":
         return (*_SHELL_OF_QUERIES, script)
     return script.split() if _PROGRAM.fullmatch(script) else (*_SHELL, script)
+
+
+def with_receipt(argv: Sequence[str], file: str) -> Sequence[str]:
+    """Return a command that runs `argv`, and appends a line to `file` if that succeeds."""
+    line = argv[-1] if tuple(argv[:-1]) == _SHELL else shlex.join(argv)
+    return (*_SHELL, _WITH_RECEIPT, line, file)

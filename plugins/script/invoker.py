@@ -1,6 +1,7 @@
 """`Invoker`: runs one script, and reports its outcome in the log, the metrics and the status."""
 
 import logging
+import math
 import os
 from collections.abc import Sequence
 
@@ -8,7 +9,7 @@ from serfd.hooks import Agent, AnswerTooLong, CommandError, Query, Seconds, last
 from serfd.hooks._bundled import program_of, public_command, redacted
 
 from .failing import FailingScripts
-from .handlers import Handler
+from .handlers import Handler, with_receipt
 from .run import Run, environment
 
 OUTPUT_MAX = 8192
@@ -30,9 +31,18 @@ class Invoker:
         self._agent = agent
         self._failing = FailingScripts(agent)
 
-    def configure(self, handlers: Sequence[Handler], handlers_dir: str, timeout: float) -> None:
+    def configure(
+        self, handlers: Sequence[Handler], handlers_dir: str, timeout: float, *, waits: bool
+    ) -> None:
         """Use these settings from the next run on; `timeout` is in seconds, and 0 is no limit."""
         self._handlers, self._handlers_dir, self._timeout = handlers, handlers_dir, timeout
+        self._waits = waits
+
+    def time_limit(self, run: Run) -> float:
+        """Return the seconds after which a script that starts now is killed; 0: never."""
+        if self._waits and run.event != "query":
+            return min(self._timeout or math.inf, self._agent.hook_timeout)
+        return self._timeout
 
     async def for_event(self, run: Run) -> None:
         """Run a script for an event."""
@@ -50,25 +60,24 @@ class Invoker:
                 log.warning("Failed to respond to query %r: %s", name, error)
                 if isinstance(error, AnswerTooLong):
                     self._agent.failed(f"script '{self._public_name(run)}': {error}")
-        if run.ended is not None and not run.ended.called:  # it is cancelled at the deadline
-            run.ended.callback(None)
 
     async def _invoke(self, run: Run) -> bytes:
         """Run a script and return its output, which is empty if the script failed."""
-        script, timeout = run.script, self._timeout
+        script, timeout = run.script, self.time_limit(run)
         slow = self._agent.reactor.callLater(
             SLOW, log.warning, "Script '%s' slow, execution exceeding 1s", script
         )
         try:
             result = await self._agent.run(
-                run.argv,
+                with_receipt(run.argv, str(run.receipts)) if run.receipts else run.argv,
                 stdin=run.input,
                 env=environment(run.event, self._agent.name, self._agent.tags) | run.variables,
                 timeout=timeout or None,
                 output_max=OUTPUT_MAX,
+                pid_file=run.pid_file,
             )
         except (OSError, ValueError) as error:
-            self._failed(run, str(error))
+            self.failed(run, str(error))
             return b""
         finally:
             if slow.active():
@@ -82,28 +91,30 @@ class Invoker:
         if ended_well:
             self._failing.forget(script)
         elif result.timed_out:
-            self._failed(run, f"ended after {round(timeout, 1):g}s")
+            self.failed(run, f"ended after {round(timeout, 1):g}s")
         else:
             # A filter such as grep exits with 1 in silence when an event is not for it.
             is_fault = result.status < 0 or result.status in _CANNOT_START or result.stderr
-            self._failed(run, result.status_text, counts=bool(is_fault))
+            self.failed(run, result.status_text, counts=bool(is_fault))
         return result.stdout if ended_well else b""
 
-    def _failed(self, run: Run, why: str, *, counts: bool = True) -> None:
+    def failed(self, run: Run, why: str, *, counts: bool = True) -> None:
         """Report a failed run; `counts` says whether it brings a warning in `status` nearer."""
         log.error("Error invoking script '%s': %s", run.script, why)
-        shown = redacted(self._name_of(run))
-        self._agent.failed(f"script '{shown}': {why}")
+        shown = self.shown_name(run)
+        run.error = f"script '{shown}': {why}"
+        if not run.is_awaited:  # otherwise the host counts the failure of the hook
+            self._agent.failed(run.error)
         # The waiting runs of a handler that a reload has removed leave no warning behind.
-        if counts and self._is_configured(run.script):
+        if (counts or run.is_awaited) and self._is_configured(run.script):
             self._failing.failed(run, shown, why)
 
     def _public_name(self, run: Run) -> str:
         """Return a script's name for metrics: its command line, unless that may hold a secret."""
         is_public = run.argv[0] == run.script or public_command(run.script) == run.script
-        return run.script if is_public else redacted(self._name_of(run))
+        return run.script if is_public else self.shown_name(run)
 
-    def _name_of(self, run: Run) -> str:
+    def shown_name(self, run: Run) -> str:
         """Return a script's name for problems, which reach chats: its program, without arguments.
 
         Further handlers of the same program get a number, so that each has its own problem. One
@@ -113,7 +124,7 @@ class Invoker:
         scripts = dict.fromkeys([*(each.script for each in self._handlers), run.script])
         alike = [each for each in scripts if program in (each, program_of(each))]
         number = sorted(alike, key=lambda each: each != program).index(run.script) + 1
-        return program if number == 1 else f"{program} #{number}"
+        return redacted(program if number == 1 else f"{program} #{number}")
 
     def _is_configured(self, script: str) -> bool:
         folder = self._handlers_dir

@@ -3,6 +3,8 @@
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import compress
+from pathlib import Path
 
 from twisted.internet.defer import Deferred
 
@@ -24,7 +26,14 @@ class Run(QueuedRun):
     """The kind of event in Serf's words: `member-join`, `user`, `query`."""
     what: Sequence[Member] | ServiceEvent | UserEvent | Query
     ended: Deferred[None] | None = None
-    """For the last script of a query: fires when the script has ended and sent its answer."""
+    """Fires when the script has ended and sent any answer; set only if a hook waits for that."""
+    is_awaited: bool = False
+    """Whether the hook of the event fails if the script does."""
+    pid_file: str = ""
+    receipts: Path | None = None
+    """The file in which the script's success is noted, even if serfd has ended by then."""
+    error: str = ""
+    """The script's name and why it has failed, without secrets."""
     after: list["Run"] = field(default_factory=list)
     """The runs for earlier changes of the same members that must end before this one starts.
 
@@ -49,6 +58,19 @@ class Run(QueuedRun):
         self.is_over, self.after = True, []
         while self.when_over:
             self.when_over.pop()(has_succeeded=self.has_succeeded)
+
+    @property
+    def parts(self) -> list[bytes]:
+        """The input's line for each member or instance; a payload is a single part."""
+        is_payload = isinstance(self.what, UserEvent | Query)
+        return [self.input] if is_payload else self.input.split(b"\n")[:-1]
+
+    def keep_parts(self, is_kept: Sequence[bool]) -> None:
+        """Leave out members or instances; `is_kept` has a value for each of `parts`."""
+        if isinstance(self.what, ServiceEvent):
+            self.what = ServiceEvent(tuple(compress(self.what.changes, is_kept)))
+        elif not isinstance(self.what, UserEvent | Query):
+            self.what = list(compress(self.what, is_kept))
 
     @property
     def input(self) -> bytes:

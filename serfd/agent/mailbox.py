@@ -73,6 +73,15 @@ class Delivery:
         self._key = key
         self.pending = pending
 
+    def begin_attempt(self) -> tuple[int, bool]:
+        """Return the event's key in the mailbox, and whether an attempt may have begun before.
+
+        That holds after an earlier call for this event, and for each event from the journal.
+        """
+        attempted = self._mailbox._attempted_key
+        self._mailbox._attempted_key = max(attempted, self._key)
+        return self._key, self._key <= attempted
+
     def done(self) -> None:
         """Remove the event from the journal; without effect once it was put back."""
         self._mailbox._done(self._key)
@@ -102,6 +111,7 @@ class Mailbox:
         self._size_changed = size_changed
         self._pending: dict[int, Pending] = dict(self._journal.load())
         self._next_key = max(self._pending, default=0) + 1
+        self._attempted_key = self._next_key - 1
         self._changes = sum(isinstance(each, _MERGEABLE) for each in self._pending.values())
         self._catching_up: Deferred[str] | None = None
         """What the next delivery waits for, or has waited for."""

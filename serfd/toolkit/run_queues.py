@@ -6,7 +6,7 @@ A plugin imports it from `serfd.hooks`.
 import itertools
 import logging
 from collections import deque
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Generic, NamedTuple, TypeVar
 
@@ -90,10 +90,13 @@ class RunQueues(Generic[R]):
 
     def put(self, runs: Sequence[R]) -> None:
         """Start the runs of one event as soon as it is their turn."""
+        dropped, length_max = 0, self.limits.waiting_per_queue
         for run in runs:
             queue = self._queues.setdefault(run.queue, _Queue(self._logger))
-            queue.put(next(self._arrivals), run, length_max=self.limits.waiting_per_queue)
+            dropped += len(queue) >= length_max
+            queue.put(next(self._arrivals), run, length_max=length_max)
         self._start_ready()
+        self._review_backlog(dropped=dropped)
 
     def all_started(self) -> "Deferred[None]":
         """Return a Deferred that fires when no run waits any more."""
@@ -101,6 +104,12 @@ class RunQueues(Generic[R]):
         self._all_started = done
         self._start_ready()
         return done
+
+    def _review_backlog(self, *, dropped: int) -> None:
+        """Let a subclass act after runs have come or ended; `dropped` ones have just made room."""
+
+    def _waiting_runs(self) -> Iterator[R]:
+        return itertools.chain.from_iterable(self._queues.values())
 
     def _start_ready(self) -> None:
         # A run that fails to start ends immediately and would call this method recursively.
@@ -142,6 +151,7 @@ class RunQueues(Generic[R]):
         if not queue.running and not queue:
             del self._queues[run.queue]
         self._start_ready()
+        self._review_backlog(dropped=0)
 
 
 class _Queue(Generic[R]):
@@ -156,6 +166,9 @@ class _Queue(Generic[R]):
 
     def __len__(self) -> int:
         return len(self._waiting)
+
+    def __iter__(self) -> Iterator[R]:
+        return (run for _, run in self._waiting)
 
     def put(self, arrival: int, run: R, *, length_max: int) -> None:
         """Append the run; if `length_max` runs wait already, drop the oldest."""

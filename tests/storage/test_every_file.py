@@ -161,6 +161,20 @@ def pid_file(name, site, tmp_path):
     assert PidFiles().last(str(tmp_path / "a.pid")) == Program(42, float("inf"), "boot/7")
 
 
+def receipts(name, site, tmp_path):
+    path, runs = tmp_path / "script/receipts", tmp_path / "runs"
+    handlers = [f"user=echo good >> {runs}", f"user=echo bad >> {runs}; false"]
+    with SerfCluster(1, state_dir=str(tmp_path)) as cluster, cluster.errors_allowed():
+        cluster.load("script", handlers=handlers, wait=True, durable=True, event_retries=20)
+        cluster.user_event("deploy")
+        cluster.stop()
+        path.write_text(json.dumps(json.loads(path.read_text()) | {"later_key": LATER}) + "\n")
+        runs.unlink()
+        cluster.restart("n1")
+        cluster.stop()
+    assert set(runs.read_text().split()) == {"bad"}
+
+
 def refused_reload(name, site, tmp_path):
     """All of the file is the reason for the refusal, which `status` shows: nothing is unknown."""
     (tmp_path / name).write_bytes(b"unknown key\n\xff" + json.dumps(LATER).encode())
@@ -206,6 +220,7 @@ FILES = {
     "resync.d/*.json": Json(("state", "members"), WRAPPED),
     "PLUGIN/set-aside.jsonl": never_read_and_rewritten,
     "PLUGIN/*.pid": pid_file,
+    "PLUGIN/receipts": receipts,
     "containers/crashes.json": Json(("state", "records"), WRAPPED),
     "webhook/alerts.json": Json(("state",)),
     "PLUGIN/told.json": Json(("state",)),
@@ -231,6 +246,7 @@ WRITERS = {
     "plugins/runner/messages.py": ["runner/requests.json"],
     "plugins/runner/scheduled/once.py": ["runner/job-*.json"],
     "plugins/runner/outcomes.py": ["runner/outcomes"],
+    "plugins/script/receipts.py": ["PLUGIN/receipts"],
     "plugins/webhook/events/alerts.py": ["webhook/alerts.json"],
     "serfd/agent/outages/members_file.py": ["members.json"],
     "serfd/agent/outages/records_file.py": ["expected.json"],

@@ -80,6 +80,8 @@ class PluginAgent(ClusterAgent):
         self._topics = PluginTopics(agent, plugin)
         self._threads = PluginThreads(agent, plugin)
         self._ports: PluginPorts
+        self._options: Any  # the `PluginOptions`, from before the plugin's `__init__`
+        self._script_link: Callable[[], Any]  # returns the `ScriptLink`, from `start` on
         self._has_warned_of_sleep = False
         self._unfinished: list[Callable[[], str]] = []
         self.reads: list[str] = []  # the `service` of each reader, for the host

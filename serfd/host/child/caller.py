@@ -57,6 +57,7 @@ class ChildCaller:
         self._exited: Deferred[None] | None = None
         self.failed, self.judge_function = tally.failed, tally.judge_function
         self.ask_plugin = plugin.agent.ask_plugin
+        self.script_link = plugin.agent._script_link
         self._child.ended, self._child.doing = self._ended, self._doing
         self._attach()
 
@@ -144,7 +145,7 @@ class ChildCaller:
         timer = self._runtime.clock.callLater(patience, self._child.kill, "did not stop")
         return exited.addCallback(lambda _: timer.cancel() if timer.active() else None)
 
-    # For the child, as are `failed`, `judge_function` and `ask_plugin`.
+    # For the child, as are `failed`, `judge_function`, `ask_plugin` and `script_link`.
 
     def report(self, calls: int, *, is_busy: bool) -> None:
         """Count the calls that the plugin's process has made by itself, such as those of timers."""

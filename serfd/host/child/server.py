@@ -169,6 +169,7 @@ class PluginServer:
         self.host = host
         self.plugin.agent.hook_timeout = hook_timeout
         self.plugin.agent.ask_plugin = partial(self.bridge.call, host, "ask_plugin")
+        self.plugin.agent._script_link = partial(self.bridge.call, host, "script_link")
         self._tally = _ToldTally(partial(self.bridge.tell, host), self._runtime, self._report)
         self._caller = HookCaller(self.plugin, self._runtime, self._tally, self._report)
 

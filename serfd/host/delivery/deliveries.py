@@ -106,6 +106,11 @@ class Deliveries:
         return self._timer.is_set and self._state() in DELIVERING and not is_postponed
 
     @property
+    def under_way(self) -> Delivery | None:
+        """The event from the mailbox that the plugin is handling, if there is one."""
+        return self._handling if isinstance(self._handling, Delivery) else None
+
+    @property
     def is_drained(self) -> bool:
         """Whether no event or step waits, and that is not because `give_up` has dropped them."""
         is_waiting = self.mailbox or self._interposed is not None or self._is_at_gate

@@ -152,6 +152,10 @@ class FailurePolicy:
         self._crashes_in_event = self._failures_in_event = 0
         return False
 
+    def forgo_retries(self) -> None:
+        """Do not deliver the event under way again when its hook fails."""
+        self._failures_in_event = self._event_retries
+
     def made_up_event_ended(self, hook: str, result: HookResult, error: str) -> None:
         """Note the result of an event from `Resync`, which has its own pauses between repeats."""
         self.has_failures = True

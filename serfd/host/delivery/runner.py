@@ -21,6 +21,7 @@ from serfd.config.durations import Seconds
 from serfd.host.delivery.deliveries import Deliveries
 from serfd.host.delivery.failure_policy import REST, FailurePolicy
 from serfd.host.delivery.plugin_state import NEXT, RUNNING, SHOWN, PluginState
+from serfd.host.delivery.script_link import ScriptLink
 from serfd.host.hook_calls import START, STOP, HookCall, HookResult, Outcome, Tally
 from serfd.host.interpreter.watchdog import STALL_SHOWN
 from serfd.host.loading.building import LoadedPlugin
@@ -68,6 +69,7 @@ class PluginRunner:
         """While the plugin `is_awaited`: the queries that wait for its start."""
         self._admit_absence: Callable[[], None] = lambda: None
         """Lets the node tell other members that the plugin is absent, if its start fails."""
+        plugin.agent._script_link = lambda: self._scripts
         self._caller = caller = self._make_caller(runtime)
         self.deliveries = Deliveries(
             plugin,
@@ -81,6 +83,7 @@ class PluginRunner:
             self._check_drained,
         )
         self._call = self.deliveries.call
+        self._scripts: ScriptLink = ScriptLink(self.deliveries, self._policy, self._tally)
 
     def _make_caller(self, runtime: Runtime) -> "HookCaller | ChildCaller":
         if self.plugin.child is None:
@@ -130,7 +133,7 @@ class PluginRunner:
             timeouts=self._tally.timeouts,
             merged=mailbox.merged,
             lost=mailbox.lost + self._tally.dropped,
-            waiting=len(mailbox) + len(self.deliveries.ahead),
+            waiting=len(mailbox) + len(self.deliveries.ahead) + self._scripts.waiting,
             seconds=self._tally.seconds,
             last_error=self._tally.last_error,
             stalls=self._tally.stalls,
@@ -309,6 +312,7 @@ class PluginRunner:
         )
 
     def _crashed(self) -> None:
+        self._scripts.count_runs(added=-self._scripts.waiting, dropped=self._scripts.waiting)
         if self.state is PluginState.DRAINING:
             self._give_up()
         elif self.state in RUNNING:

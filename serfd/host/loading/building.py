@@ -30,7 +30,7 @@ from serfd.host.loading.checking import (
 )
 from serfd.host.loading.dead_hooks import dead_hooks
 from serfd.host.loading.finding import Found, InstalledPlugin, PluginFile, run_plugin_code
-from serfd.host.loading.options import PluginOptions
+from serfd.host.loading.options import PluginOptions, read_options
 from serfd.host.loading.plugin_folders import outdated_modules
 from serfd.net.load_tls import import_tls
 
@@ -188,6 +188,10 @@ def build(prepared: Prepared, agent: PluginAgent) -> LoadedPlugin:
     Raises ConfigError if the plugin's code fails, or a hook does not match its specification.
     """
     found = prepared.found
+    # A plugin's own process was given only the options that could be read before the import.
+    agent._options = read_options(
+        found.name, prepared.table, prepared.options, settings=prepared.setting_names
+    )
     source = (found.as_imported() if isinstance(found, InstalledPlugin) else found).source
     built = None if found.is_bundled else Origin(found.name)
     with origins.loading(built):

@@ -1,0 +1,84 @@
+"""`ScriptQueues`: queues of scripts that show their backlog in `serfctl plugins` and `status`."""
+
+import logging
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from serfd.hooks import Agent, NodeProblem, ProblemSet, RunLimits, RunQueues
+from serfd.hooks._bundled import script_link_of
+
+from .invoker import Invoker
+from .run import Run
+
+KILL_TIME = 10.0
+"""Seconds after its time limit by which a script has been killed, unless that is impossible."""
+
+log = logging.getLogger("serfd.plugins.script")
+
+
+class ScriptQueues(RunQueues[Run]):
+    """Counts the waiting and dropped runs, and warns of a long script while it holds up others."""
+
+    def __init__(
+        self,
+        agent: Agent,
+        invoker: Invoker,
+        invoke: Callable[[Run], Coroutine[Any, Any, None]],
+        limits: RunLimits,
+    ) -> None:
+        super().__init__(self._timed, limits, log)
+        self._agent, self._invoker, self._invoke = agent, invoker, invoke
+        self._problems = ProblemSet(agent.report_problem)
+        self._overdue: list[Run] = []
+        """The running scripts that have outlasted both `hook_timeout` and their time limit."""
+        self._counted = 0
+        """The number of waiting runs that the host knows of."""
+        self._has_postponed_event = False
+
+    def holds_up_event(self) -> bool:
+        """Return whether a script runs. If so, note that an event waits for it in the mailbox."""
+        self._has_postponed_event = bool(self.running)
+        self._review_backlog(dropped=0)
+        return self._has_postponed_event
+
+    async def _timed(self, run: Run) -> None:
+        def note_overdue() -> None:
+            self._overdue.append(run)
+            self._review_backlog(dropped=0)
+
+        limit = self._invoker.time_limit(run)
+        patience = max(self._agent.hook_timeout, limit + KILL_TIME if limit else 0)
+        cancel = self._agent.later(patience, note_overdue)
+        try:
+            await self._invoke(run)
+        finally:
+            cancel()
+
+    def _ended(self, run: Run) -> None:
+        # The hook goes on only when the run has left its queue, or the next event would wait.
+        super()._ended(run)
+        if run.ended is not None and not run.ended.called:  # it is cancelled with its hook
+            run.ended.callback(None)
+
+    def _review_backlog(self, *, dropped: int) -> None:
+        if (added := self.waiting - self._counted) or dropped:
+            self._counted += added
+            script_link_of(self._agent).count_runs(added=added, dropped=dropped)
+        self._has_postponed_event &= bool(self.running)
+        self._overdue = [run for run in self._overdue if not run.is_over]
+        self._problems.replace(map(self._problem, filter(self._holds_up_others, self._overdue)))
+
+    def _holds_up_others(self, run: Run) -> bool:
+        in_queue = sum(each.queue == run.queue for each in self._overdue)
+        return self._has_postponed_event or any(
+            len(self._overdue) >= self.limits.running
+            or (other.queue == run.queue and in_queue >= self.limits.running_per_queue)
+            or run in (other.before, *other.after)
+            for other in self._waiting_runs()
+        )
+
+    def _problem(self, run: Run) -> NodeProblem:
+        shown, seconds = self._invoker.shown_name(run), self._agent.hook_timeout
+        cause = f"script '{shown}' has run for over {seconds:g} s, and other runs wait behind it"
+        remedy = f"if it hangs, end its process, and set timeout in [plugins.{self._agent.plugin}]"
+        return NodeProblem("script", cause, remedy, subject=f"queue of {shown}")

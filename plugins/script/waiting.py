@@ -1,0 +1,98 @@
+"""`Waiter`: with `wait`, lets an event's hook last as long as its scripts, and fail with them."""
+
+import hashlib
+from collections.abc import Sequence
+
+from twisted.internet.defer import Deferred
+
+from serfd.hooks import Agent, CommandError, RetryLater
+from serfd.hooks._bundled import has_state_dir, options_of, script_link_of
+
+from .invoker import Invoker
+from .queues import ScriptQueues
+from .receipts import Progress, Receipts
+from .run import Run
+
+LOOK_AGAIN = 0.5
+"""Seconds for which an event is postponed while an earlier script still runs."""
+
+
+class Waiter:
+    """Runs one script at a time. When an event is repeated, those that have succeeded are not."""
+
+    def __init__(self, agent: Agent, queues: ScriptQueues, invoker: Invoker) -> None:
+        self._agent, self._queues, self._invoker = agent, queues, invoker
+        folder = agent.state_dir if has_state_dir(agent) else None
+        self._pid_file = str(folder / "script.pid") if folder else ""
+        self._receipts = Receipts(agent, folder)
+        self._progress: Progress | None = None
+        """That of the latest event with scripts; None before the first."""
+        self._is_stopping = False
+        agent.at_stop(self._note_stop)
+
+    async def handle(self, runs: Sequence[Run]) -> None:
+        """Run the scripts of the event whose hook is under way. Raises CommandError if any fails.
+
+        Cancelling leaves a running script alone, because it may be restarting serfd.
+        """
+        try:
+            is_left_running = self._pid_file and self._agent.running_for(self._pid_file) is not None
+            if self._queues.holds_up_event() or is_left_running:
+                raise RetryLater(LOOK_AGAIN)
+            event, is_repeated = script_link_of(self._agent).begin_attempt()
+            keys = {run: _keys(event, run, runs[:index]) for index, run in enumerate(runs)}
+            progress = (self._progress or await self._receipts.load()) if is_repeated else None
+            if not progress or all(map(progress.begun.keys().isdisjoint, keys.values())):
+                progress = Progress()
+            self._progress = progress
+            for run in runs:
+                await self._complete(run, keys[run], progress)
+            if errors := [run.error for run in runs if not run.has_succeeded]:
+                await self._receipts.store(progress)
+                raise CommandError("; ".join(errors))
+            await self._receipts.delete()
+        finally:
+            for run in runs:
+                if run.ended is None:  # it was never queued
+                    run._end()
+
+    async def _complete(self, run: Run, keys: list[str], progress: Progress) -> None:
+        """Run a script for the parts of the event for which it has not succeeded yet."""
+        run.is_awaited = True
+        run.keep_parts([key not in progress.succeeded for key in keys])
+        keys = [key for key in keys if key not in progress.succeeded]
+        retries = options_of(self._agent).event_retries
+        if why := max((progress.why_given_up(key, retries) for key in keys), default=""):
+            self._invoker.failed(run, why)
+            script_link_of(self._agent).forgo_retries()
+        if why or not keys:
+            run.has_succeeded = not keys
+            run._end()
+            return
+        was_stopping = self._is_stopping
+
+        def note_outcome(*, has_succeeded: bool) -> None:
+            # A script may fail just because serfd stops, as when the host reboots.
+            if has_succeeded or self._is_stopping == was_stopping:
+                progress.end(has_succeeded=has_succeeded)
+
+        progress.begin(keys)
+        await self._receipts.store(progress)
+        run.pid_file, run.receipts, run.ended = self._pid_file, self._receipts.path, Deferred()
+        run.when_over.append(note_outcome)
+        self._queues.put([run])
+        await run.ended
+
+    def _note_stop(self) -> None:
+        self._is_stopping = True
+
+
+def _keys(event: int, run: Run, earlier: Sequence[Run]) -> list[str]:
+    """Return a key for each part of a run's input; `event` is the number in the mailbox.
+
+    Parts count singly, because the mailbox adds members to an event that waits for its retry, and
+    `once` removes those that another member has handled.
+    """
+    occurrence = sum(each.script == run.script for each in earlier)
+    common = ascii((event, run.script, occurrence, run.event, run.variables)).encode()
+    return [hashlib.sha256(common + part).hexdigest()[:32] for part in run.parts]
