@@ -154,7 +154,8 @@ class PluginRunner:
     def _hook_error(self) -> str:
         """Return the errors of the hooks that keep failing, for all members or only for some."""
         for_some = dict.fromkeys(self._resync.failing_hooks, self._tally.last_error)
-        return "; ".join(dict.fromkeys((for_some | self._policy.hook_errors).values()))
+        errors = dict.fromkeys((for_some | self._policy.hook_errors).values())
+        return "; ".join(filter(None, (*errors, self._resync.advice)))
 
     # Calls that do not wait for events.
 

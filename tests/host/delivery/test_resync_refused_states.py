@@ -1,0 +1,117 @@
+"""With `resync_members`, a state for which the hook always fails holds up no other state."""
+
+import pytest
+
+from serfd.hooks import hookimpl
+from tests.host.delivery.resync_lists import STYLES, Database
+
+
+@pytest.fixture
+def cluster(serf_cluster, tmp_path):
+    cluster = serf_cluster(3, resync_members=True, state_dir=tmp_path)
+    with cluster.errors_allowed():
+        yield cluster
+
+
+@pytest.fixture
+def pools(cluster):
+    pools = Database(STYLES["pools of addresses"], cluster)
+    pools.load()
+    return pools
+
+
+def set_roles(cluster, *roles, of="n3"):
+    for role in roles:
+        cluster.update_tags(of, role=role)
+        cluster.run(5)
+
+
+def roles_in(pools):
+    return sorted(role for role, _ in pools.rows if role)
+
+
+def test_one_join_brings_a_member_back_whose_former_tags_are_refused(cluster, pools):
+    set_roles(cluster, "web", "late typo")
+    assert roles_in(pools) == []
+    cluster.run(60)
+    pools.calls.clear()
+    set_roles(cluster, "web")
+    cluster.run(100)
+    assert roles_in(pools) == ["web"]
+    assert [new.tags["role"] for old, new in pools.calls if old is None] == ["web"]
+
+
+@pytest.mark.parametrize("ends", [False, True])
+def test_the_warning_names_the_former_tags_until_the_hook_accepts_them(cluster, pools, ends):
+    set_roles(cluster, "typo", "web")
+    if ends:
+        cluster.leave("n3")
+    cluster.run(100)
+    [problem] = cluster.problems()
+    assert "must accept 'n3' with its former tags {'role': 'typo'}, also twice" in problem.cause
+    pools.unknown_roles = ()
+    cluster.run(40)
+    assert not cluster.problems()
+
+
+def test_the_warning_blames_no_former_tags_while_the_present_ones_are_refused(cluster, pools):
+    set_roles(cluster, "web", "typo")
+    cluster.run(60)
+    [problem] = cluster.problems()
+    assert "former tags" not in problem.cause
+
+
+@pytest.mark.parametrize("moves", [False, True])
+@pytest.mark.parametrize("end", ["leave", "fail"])
+def test_a_refused_end_holds_up_no_other_state_or_address(cluster, pools, end, moves):
+    set_roles(cluster, "web")
+    if moves:
+        cluster.restart("n3", new_address=True, tags={"role": "typo"})
+    set_roles(cluster, "typo")
+    assert roles_in(pools) == ["web"]
+    getattr(cluster, end)("n3")
+    cluster.run(100)
+    assert roles_in(pools) == []
+
+
+@pytest.mark.slow
+def test_a_member_that_has_been_refused_for_long_still_gets_its_turn(cluster, pools):
+    set_roles(cluster, "typo", "web")
+    cluster.run(1500)
+    set_roles(cluster, "typo", "", of="n2")
+    pools.fault = "refuses"
+    set_roles(cluster, "db")
+    pools.fault = ""
+    cluster.run(400)
+    assert roles_in(pools) == ["db"]
+
+
+def test_a_refused_join_holds_up_no_update(cluster):
+    updates, outages = [], [OSError("the database is down")]
+
+    class Roles:
+        @hookimpl
+        def member_join(self, members):
+            if any("role" in each.tags for each in members):
+                raise ValueError("a new member must have no role")
+
+        @hookimpl
+        def member_update(self, members):
+            if outages:
+                raise outages.pop()
+            updates.extend(each.tags["role"] for each in members)
+
+    cluster.load(Roles)
+    set_roles(cluster, "web")
+    cluster.run(30)
+    assert updates == ["web"]
+
+
+def test_a_failed_update_runs_no_join_script_again(cluster, tmp_path):
+    joins = tmp_path / "joins"
+    handlers = [f"member-join=cut -f1 >> {joins}", "member-update=false"]
+    cluster.load("script", handlers=handlers, resync_members=True)
+    set_roles(cluster, "web")
+    cluster.restart("n3", new_address=True)
+    cluster.run(10)
+    assert sorted(joins.read_text().split()) == ["n1", "n2", "n3"]
