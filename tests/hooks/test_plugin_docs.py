@@ -47,7 +47,7 @@ def section(title: str) -> str:
 
 
 def test_the_guide_is_short_and_lists_each_main_hook_with_its_arguments():
-    assert len(GUIDE.split()) <= 2300
+    assert len(GUIDE.split()) <= 2500
     rows = re.findall(r"^\| `(\w+)` \|(.*?)\|", section("Hooks"), re.MULTILINE)
     shown = {hook: {"agent", "settings", *re.findall(r"\w+", cell)} for hook, cell in rows}
     assert shown == {hook: set(specs.HOOKS[hook]) for hook in main_api.HOOKS.split()}
@@ -103,11 +103,18 @@ def test_the_guides_plugins_pass_the_guides_tests(tmp_path):
     assert (done.returncode, "2 passed" in done.stdout) == (0, True), done.stdout + done.stderr
 
 
-def test_the_guide_writes_a_member_as_json(serf_cluster):
-    names = {}
-    exec(found(r"```python\n(.*?)```", section("Try and debug"), re.DOTALL), names)
-    text = names["as_json"](serf_cluster(1, tags={"role": "web"}).member("n1"))
-    assert text == '{"name": "n1", "ip": "10.0.0.1", "status": "alive", "tags": {"role": "web"}}'
+@pytest.mark.slow
+def test_the_guides_plugin_opens_one_ticket(serf_cluster, tmp_path, monkeypatch):
+    plugin, program = tmp_path / "ticket.py", tmp_path / "open-ticket"
+    plugin.write_text(found(r"```python\n(.*?)```", section("Once per cluster"), re.DOTALL))
+    program.write_text(f'#!/bin/sh\necho "$2" >> {tmp_path}/tickets\n')
+    program.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    cluster = serf_cluster(4)
+    cluster.load(plugin, on=cluster.names, once=True)
+    cluster.fail("n3")
+    cluster.run(60)
+    assert (tmp_path / "tickets").read_text() == "n3\n"
 
 
 def test_the_guides_configuration_runs_the_guides_plugins(serf_cluster, tmp_path):

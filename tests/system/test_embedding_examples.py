@@ -62,7 +62,8 @@ def running(*argv: str, cwd: Path, **env: str) -> "Iterator[subprocess.Popen[byt
 
 def test_the_page_shows_the_files_that_are_type_checked() -> None:
     examples = (DOCS / "examples").glob("*.py")
-    files = {file.read_text() for file in examples if "records" not in file.name}  # a plugin
+    programs = (file.read_text() for file in examples if not file.name.startswith("test_"))
+    files = {text for text in programs if "from serfd.hooks import Agent" not in text}  # a plugin
     assert len(files) == 3
     assert files == set(BLOCKS[1:])
 

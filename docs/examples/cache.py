@@ -1,0 +1,20 @@
+"""Delete a key from this host's Redis when the user event `invalidate` names it."""
+
+from serfd.hooks import Agent, Struct, UserEvent, hookimpl
+
+
+class Settings(Struct):
+    prefix: str
+    port: int = 6379
+
+
+@hookimpl
+async def user_event(agent: Agent, event: UserEvent, settings: Settings) -> None:
+    if event.name != "invalidate":
+        return
+    if event.coalesce:
+        agent.logger.warning("send invalidate with -coalesce=false, or keys may be skipped")
+    key = settings.prefix + event.payload.decode()
+    result = await agent.run(["redis-cli", "-e", "-p", str(settings.port), "DEL", key], timeout=10)
+    if result.status != 0:
+        raise OSError(f"redis-cli: {result.status_text}: {result.stderr.decode()}")

@@ -1,0 +1,22 @@
+"""Post each failure of a member to a chat."""
+
+import json
+from collections.abc import Sequence
+from urllib.request import Request, urlopen
+
+from serfd.hooks import Agent, Member, Struct, hookimpl
+
+
+class Settings(Struct):
+    url: str
+
+
+def post(url: str, text: str) -> None:
+    body = json.dumps({"text": text}).encode()
+    urlopen(Request(url, body, {"Content-Type": "application/json"}), timeout=10).close()
+
+
+@hookimpl
+async def member_failed(agent: Agent, members: Sequence[Member], settings: Settings) -> None:
+    lines = [f"{each.name} ({each.ip}): {each.status.text}" for each in members]
+    await agent.in_thread(post, settings.url, "\n".join(lines))

@@ -1,0 +1,26 @@
+"""The plugins of docs/guides/recipes.md. tests/systemd/test_recipes.py follows the page's steps."""
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.system.pages import DOCS, SAVED, blocks
+
+
+def test_the_page_shows_the_tested_files():
+    plugins = [each for each in blocks("guides/recipes.md") if each.language == "python"]
+    assert len(plugins) == 5
+    for block in plugins:
+        name = Path(SAVED.search(block.before)[1]).name
+        assert block.text == (DOCS / "examples" / name).read_text()
+
+
+@pytest.mark.slow
+def test_their_own_tests_pass_outside_the_project(tmp_path):
+    shutil.copytree(DOCS / "examples", tmp_path, dirs_exist_ok=True)
+    command = [sys.executable, "-m", "pytest", "-q", "test_recipes.py"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout
