@@ -12,6 +12,7 @@ from pathlib import Path
 from serfd.events import Member
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.host.loading.drop_ins import INIT
+from serfd.host.loading.options import PluginOptions
 from serfd.installation import are_added_packages_outdated, install_command, is_own_name
 from serfd.text import nearest
 
@@ -38,6 +39,9 @@ _SINCE_PYTHON_3 = {"urllib2": "urllib.request", "httplib": "http.client"}
 
 _NO_MARKER = re.compile(r"'hookimpl'|'hook' from 'serfd|'serfd[.\w]*' has no attribute 'hook'")
 """Matches Python's errors for a plugin that seeks `hookimpl` in the wrong place, or as `hook`."""
+
+_MARKER_OPTION = re.compile(r"HookimplMarker.* unexpected keyword argument '(\w+)'")
+"""Matches Python's error for an argument that `@hookimpl` lacks; the group is its name."""
 
 _GUESSES = {
     (PluginAgent, "log|logging"): "use agent.logger",
@@ -95,6 +99,8 @@ def _advice(error: BaseException, path: Path | None) -> str:
     text = str(error)
     if isinstance(error, ImportError | NameError | AttributeError) and _NO_MARKER.search(text):
         return f"write {IMPORT_HOOKIMPL}, and mark each hook with @hookimpl"
+    if (option := _MARKER_OPTION.match(text)) and option[1] in PluginOptions._fields:
+        return f"{option[1]} belongs in the plugin's table [plugins.NAME] of the configuration"
     if isinstance(error, ImportError):
         return _for_import(error, path)
     if isinstance(error, NameError):

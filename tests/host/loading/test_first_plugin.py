@@ -54,3 +54,9 @@ def test_a_setting_without_a_type_is_told_to_have_one(plugins):
 def test_an_init_that_takes_a_config_is_shown_the_class_to_write(plugins):
     path = plugins.write("a", "class Plugin:\n  def __init__(self, agent, config): ...")
     assert f"at {path}:6. Add `class Settings(Struct): url: str` to" in plugins.error("a")
+
+
+@pytest.mark.parametrize("option", ["once", "durable", "colour"])
+def test_an_option_in_the_mark_is_sent_to_the_plugins_table(plugins, option):
+    plugins.write_module("a", f"@hookimpl({option}=True)\ndef member_failed(): ...")
+    assert (f"{option} belongs in the plugin's table" in plugins.error("a")) is (option != "colour")
