@@ -109,8 +109,9 @@ def read_options(
             f"key 'memory_limit' in [plugins.{name}] needs own_process = true", "memory_limit"
         )
     if options.once and given.get("resync_members"):
-        raise ConfigError(
+        raise InvalidTable(
             f"key 'once' in [plugins.{name}] excludes resync_members = true; "
-            "to keep a list from one member, use keep_in_step with a quorum"
+            "to keep a list from one member, use keep_in_step with a quorum",
+            "once",
         )
     return options._replace(resync_members=False) if options.once else options
