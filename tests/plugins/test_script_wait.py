@@ -4,8 +4,10 @@ import json
 
 import pytest
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 
 from serfd.testing.virtual_machine import VirtualMachine
+from serfd.testing.waiting import Waiter
 from tests.plugins.script_host import Running, member, result
 
 pytestmark = pytest.mark.slow
@@ -110,6 +112,11 @@ def cut_off_scripts(monkeypatch):
     monkeypatch.setattr(VirtualMachine, "run_program", run)
 
 
+def do_not_await_hooks(cluster, monkeypatch):
+    """Let the cluster's steps return after a second, even if a hook is under way."""
+    monkeypatch.setattr(Waiter, "settle", lambda _: cluster.simulation.run(1))
+
+
 DURABLE = {"wait": True, "durable": True, "event_retries": 9, "hook_timeout": "1h"}
 
 
@@ -119,7 +126,7 @@ def test_a_script_that_serfd_never_sees_end_does_not_run_forever(
 ):
     cut_off_scripts(monkeypatch)
     cluster.load("script", handlers=[f"user=echo ran >>seen; {ending}"], **DURABLE)
-    monkeypatch.setattr(cluster, "settle", lambda: cluster.run(1))
+    do_not_await_hooks(cluster, monkeypatch)
     cluster.user_event("a")
     for _ in range(4):
         cluster.fail("n1")
@@ -127,6 +134,42 @@ def test_a_script_that_serfd_never_sees_end_does_not_run_forever(
     assert (len(seen()), cluster.stats().waiting) == (runs, 0)
     stored = [json.loads(it.read_text()) for it in tmp_path.rglob("set-aside.jsonl")]
     assert [it["event"]["name"] for it in stored] == set_aside
+
+
+def test_a_script_that_fails_whenever_serfd_stops_counts_as_cut_off(cluster, monkeypatch):
+    cluster.load("script", handlers=["user=reboot"], **DURABLE)
+    runs = []
+
+    def run(machine, argv, **options):
+        runs.append(Deferred())
+        return runs[-1]
+
+    monkeypatch.setattr(VirtualMachine, "run_program", run)
+    do_not_await_hooks(cluster, monkeypatch)
+    cluster.user_event("a")
+    for _ in range(3):
+        # The stop waits for 15 s, so no retry begins before its end.
+        cluster.plugin()._agent.reactor.callLater(14.5, runs[-1].callback, result(143))
+        cluster.stop()
+        cluster.restart("n1")
+    assert (len(runs), cluster.stats().lost) == (3, 1)
+
+
+def test_the_changes_and_updates_of_a_service_take_turns(cluster, monkeypatch):
+    steps = []
+
+    def run(machine, argv, *, env, **options):
+        steps.append(env["SERF_EVENT"])
+        return deferLater(machine.reactor, 10, lambda: steps.append("end") or result())
+
+    monkeypatch.setattr(VirtualMachine, "run_program", run)
+    cluster.load("script", handlers=["service-changed=a", "service-updated=b"], wait=True)
+    with cluster.hold():
+        cluster.set_service("n2", "db", port=1)
+        cluster.set_service("n2", "db", port=2)
+        cluster.set_service("n2", "db", "warning")
+    cluster.run(90)
+    assert steps == ["service-changed", "end", "service-updated", "end", "service-changed", "end"]
 
 
 def test_restarts_neither_renew_nor_cut_short_the_retries(cluster, seen):
