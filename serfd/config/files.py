@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 FILE_SIZE_MAX = 1 << 24
 """Bytes of a configuration file."""
+_LOCATED_SIZE_MAX = 1 << 20
+"""Bytes of all files, up to which `locate` parses them again."""
 
 
 class Tables:
@@ -86,10 +88,15 @@ def with_line(source: str, place: str) -> str:
 
 
 def locate(paths: Sequence[str], place: str) -> str:
-    """Read the files again, except pipes, and return their `Tables.sources_of` a place."""
+    """Read the files again, except pipes, and return their `Tables.sources_of` a place.
+
+    Returns "" if the files are huge.
+    """
     try:
-        return read([each for each in _files(paths) if os.path.isfile(each)]).sources_of(place)
-    except ConfigError:  # a file has changed meanwhile
+        regular = [each for each in _files(paths) if os.path.isfile(each)]
+        is_small = sum(map(os.path.getsize, regular)) <= _LOCATED_SIZE_MAX
+        return read(regular).sources_of(place) if is_small else ""
+    except (ConfigError, OSError):  # a file has changed meanwhile
         return ""
 
 

@@ -106,6 +106,8 @@ def _with_source(error: _InvalidSetting, tables: Tables) -> str:
 
     A source may have other errors when it is read alone, because later ones complete it.
     """
+    if len(tables.single) == 1:
+        return f"{files.with_line(tables.sources, error.place)}: {error}"
     for source, table in tables.single:
         try:
             _convert(table)
@@ -120,7 +122,8 @@ def _secrets_in(value: object) -> Iterator[str]:
     """Yield the values of `SECRET_SETTINGS`, in whichever table they have landed."""
     if isinstance(value, list):
         for each in value:
-            yield from _secrets_in(each)
+            if isinstance(each, (list, dict)):
+                yield from _secrets_in(each)
     elif isinstance(value, dict):
         for key, each in value.items():
             if key in SECRET_SETTINGS and isinstance(each, str) and each:

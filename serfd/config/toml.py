@@ -152,7 +152,7 @@ def _check_outline(text: str) -> None:
 
 
 def _check_values(found: Any, depth: int) -> None:
-    if isinstance(found, dict | list):
+    if isinstance(found, (dict, list)):
         if depth > DEPTH_MAX:
             raise ValueError(_TOO_DEEP)
         for value in found.values() if isinstance(found, dict) else found:

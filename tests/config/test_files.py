@@ -1,5 +1,6 @@
 """Files and options are merged before anything is checked; the checks are tested in test_load."""
 
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -44,3 +45,13 @@ with daemon._listen_for_rpc(daemon._tables(given)) as rpc:
         capture_output=True, text=True, check=True, cwd=tmp_path,
     )  # fmt: skip
     assert done.stdout == "127.0.0.1 set()\n"
+
+
+def test_a_key_is_located_in_each_file_that_sets_it_unless_they_are_huge(tmp_path: Path) -> None:
+    (one := tmp_path / "1.toml").write_text("[plugins.a]\nurls = ['x']")
+    (two := tmp_path / "2.toml").write_text("plugins.a.urls = [1]")
+    os.mkfifo(pipe := tmp_path / "pipe")  # reading it would wait forever
+    paths = [str(tmp_path), str(pipe)]
+    assert config_files.locate(paths, "plugins.a.urls[1]") == f"{one}:2 + {two}:1"
+    (tmp_path / "3.toml").write_text("#" * (1 << 20))
+    assert config_files.locate(paths, "plugins.a.urls[1]") == ""
