@@ -12,6 +12,7 @@ member, the newer ones are made again. Times are in seconds on the reactor's clo
 from collections import Counter
 from collections.abc import Iterable, Sequence, Set
 from itertools import chain
+from typing import NamedTuple
 
 from msgspec import Struct, structs
 
@@ -30,6 +31,8 @@ from serfd.host.delivery.once.messages import (
 from serfd.host.delivery.once.sightings import Item, Sightings
 from serfd.wire.gomsgpack import as_bytes
 
+PAUSE = 1.0
+"""Seconds for which a member waits for an answer on a LAN, and between two polls."""
 SUBJECTS_MAX = 8192
 """A node has the receipts of this many subjects, and forgets the oldest first."""
 RECEIPTS_MAX = 32
@@ -39,6 +42,13 @@ SILENCES_MAX = 15
 GOSSIP_LAG = 2.0
 """Seconds by which one member may see a change later than another. Beyond that, a state that
 lasted only briefly can get a second call."""
+
+
+class _Rank(NamedTuple):
+    """Of two claims, the lower goes first. So a hook that keeps failing keeps out no other."""
+
+    failures: int
+    name: str
 
 
 class Poll(Struct):
@@ -70,6 +80,8 @@ class Ledger:
         """By subject, in the order of their calls."""
         self._leads: BoundedMap[bytes, str] = BoundedMap(SUBJECTS_MAX)
         """By digest, the member to ask first, because it is probably making the call."""
+        self._admitted: BoundedMap[bytes, tuple[_Rank, float]] = BoundedMap(SUBJECTS_MAX)
+        """By digest, the best claim of another member, and the time until which it counts."""
         self._silences: Counter[str] = Counter()
         self.peers: set[str] = set()
         """The living members that have turned out to have the plugin with `once`."""
@@ -166,9 +178,9 @@ class Ledger:
             receipt = self._receipt_for(it, now)
             is_busy = it.digest in to_try or self._is_busy(it)
             if receipt is None and question.purpose is Purpose.CLAIM:
-                is_busy = is_busy and not self._steps_back(asker, question.failures)
-                if not is_busy:
-                    self._leads[it.digest] = asker
+                rank = _Rank(question.failures, asker)
+                is_busy = is_busy and not self._steps_back(rank)
+                is_busy = is_busy or not self._admits(rank, it.digest, now)
             entry = ItemAnswer(
                 receipt=_number(receipt) if receipt else NO_CALL,
                 caller=receipt.caller if receipt else b"",
@@ -209,15 +221,23 @@ class Ledger:
             for it in claim.open_items
         )
 
-    def _steps_back(self, asker: str, failures: int) -> bool:
-        """Give up this node's claim if the asker's goes first; return whether it is given up.
-
-        The member that has failed less often goes first, so a broken hook keeps out no other.
-        """
+    def _steps_back(self, asker: _Rank) -> bool:
+        """Give up this node's claim if the asker's goes first; return whether it is given up."""
         claim = self._claim
-        if claim.is_calling or (failures, asker) > (claim.failures, self._own_name):
+        if claim.is_calling or asker > _Rank(claim.failures, self._own_name):
             return False
         claim.must_wait = True
+        return True
+
+    def _admits(self, asker: _Rank, digest: bytes, now: float) -> bool:
+        """Note a claim, unless one that goes first has just been noted; return whether it is.
+
+        This only saves questions: the asker would go on until it met that rival itself.
+        """
+        rival, until = self._admitted.get(digest, (asker, now))
+        if rival < asker and rival.name != asker.name and now < until:
+            return False
+        self._admitted[digest], self._leads[digest] = (asker, now + PAUSE), asker.name
         return True
 
     def _receipt_for(self, asked: ItemQuestion, now: float) -> Item | None:
@@ -244,6 +264,7 @@ class Ledger:
         receipts = sorted([*self._receipts.get(item.subject, ()), item], key=_number)
         self._receipts.renew(item.subject, receipts[-RECEIPTS_MAX:])
         self._leads.pop(item.digest, None)
+        self._admitted.pop(item.digest, None)
 
 
 def _number(receipt: Item) -> int:

@@ -60,6 +60,14 @@ def test_of_two_that_claim_together_the_lower_name_calls(n1, n2):
     assert (first.must_wait, second.must_wait) == (False, True)
 
 
+def test_a_bystander_stops_the_higher_of_two_claims_for_a_second(n1, n2):
+    bystander = Ledger("n0")
+    ask(n1, claim(n1, "failed", 10), bystander, 10)
+    ask(n2, early := claim(n2, "failed", 10), bystander, 10.5)
+    ask(n2, late := claim(n2, "failed", 10), bystander, 11.5)
+    assert (early.must_wait, late.must_wait) == (True, False)
+
+
 def test_a_member_in_a_call_about_the_same_member_does_not_step_back(n1, n2):
     claim(n2, "failed", 10).is_calling = True
     ask(n1, poll := claim(n1, "join", 11), n2, 11)

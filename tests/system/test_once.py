@@ -1,0 +1,39 @@
+"""`once` among real daemons, with a plugin whose process crashes in the hook."""
+
+import pytest
+
+pytestmark = [pytest.mark.daemon, pytest.mark.long]
+
+PLUGIN = """
+import os, pathlib
+from serfd.hooks import hookimpl
+
+FOLDER = pathlib.Path(__file__).parent
+
+@hookimpl
+def user_event(agent):
+    if not (first := FOLDER / "first").exists():
+        first.write_text(agent.name)
+    if first.read_text() == agent.name:
+        os._exit(1)
+    with (FOLDER / "tickets.txt").open("a") as file:
+        file.write(agent.name)
+"""
+
+
+def test_another_member_handles_the_event_that_crashes_a_plugins_process(agents, tmp_path):
+    (tmp_path / "tickets.py").write_text(PLUGIN)
+    table = {"once": True, "own_process": True}
+    config = {"plugin_dirs": [str(tmp_path)], "plugins": {"tickets": table}}
+    pair = agents.cluster({"a": "serfd", "b": "serfd"}, configs={"serfd": config})
+
+    with pair["a"].client() as client:
+        client.event("deploy")
+    for agent in pair.values():
+        agent.wait_for_log("was handled by")
+
+    crashed = (tmp_path / "first").read_text()
+    assert {crashed, (tmp_path / "tickets.txt").read_text()} == {"a", "b"}
+    with pair[crashed].client() as client:
+        (plugin,) = client.plugins()
+    assert (plugin["Once"], plugin["Lost"]) == (True, 0)
