@@ -1,6 +1,7 @@
 """Three daemons on loopback: one fails, one leaves. Run by `make demo`; ends by itself.
 
-With `--live` (`make demo LIVE=1`) members come and go until Ctrl-C, to be watched in a browser.
+With `--live` (`make demo LIVE=1`) two stay, and the third comes and goes until Ctrl-C, to be
+watched in a browser. A member that was left alone would distrust its view, and list no services.
 """
 
 import argparse
@@ -20,13 +21,17 @@ LIMIT = 30.0
 PACE = 8.0
 """Seconds between two changes that are to be watched."""
 HOST = "127.0.0.1"
+WEB_PORTS = {"agent-one": 8081, "agent-two": 8082, "agent-three": 8083}
+"""The port that each member announces for the service `web`. Nothing listens there."""
 
 
 class Daemon(AgentProcess):
-    """A serfd with quick timings."""
+    """A serfd with quick timings, and an instance of the service `web`."""
 
     def __init__(self, name: str, folder: Path, *options: str) -> None:
-        options = ("--profile", "local", *options)
+        service = folder / f"{name}.toml"
+        service.write_text(f"[services.web]\nport = {WEB_PORTS[name]}\n")
+        options = ("--profile", "local", "--config", str(service), *options)
         super().__init__("serfd", name, command_of("serfd"), options, folder=folder, env={})
 
     def ctl(self, command: str, *arguments: str) -> str:
@@ -70,7 +75,8 @@ def serving(folder: Path) -> str:
         f'[plugins.http]\nlisten = ["{HOST}:{http}"]\n[plugins.dns]\nlisten = "{HOST}:{dns}"\n'
     )
     print(f"Watch the members in a browser: http://{HOST}:{http}/")
-    print(f"Ask for them by DNS: dig @{HOST} -p {dns} agent-two.node.serf.internal\n")
+    print(f"Ask for a member by DNS: dig @{HOST} -p {dns} +short agent-two.node.serf.internal")
+    print(f"Ask for their service: dig @{HOST} -p {dns} +short web.service.serf.internal SRV\n")
     return str(path)
 
 
@@ -98,8 +104,8 @@ def main() -> None:
         one = start("agent-one", "--config", serving(folder))
         two, three = start("agent-two"), start("agent-three")
         for other in (two, three):
-            print(f"\n$ serfctl join -rpc-addr {one.rpc_addr} {other.bind}")
-            print(one.ctl("join", other.bind), end="")
+            print(f"\n$ serfctl join -rpc-addr {other.rpc_addr} {one.bind}")
+            print(other.ctl("join", one.bind), end="")
 
         def sees(**others: str) -> Callable[[], bool]:
             wanted = {"agent-one": "alive"} | {f"agent-{k}": v for k, v in others.items()}
@@ -114,20 +120,21 @@ def main() -> None:
         wait("agent-one sees it as failed", sees(two="alive", three="failed"), one)
         show(one)
 
-        print(f"Ctrl-C for agent-two (SIGINT to process {two.process.pid}): it leaves.")
-        two.process.send_signal(signal.SIGINT)
-        wait("agent-two has ended", lambda: two.process.poll() is not None, two)
-        wait("agent-one sees it as left", sees(two="left", three="failed"), one)
-        show(one)
         while is_live:
             print("agent-three comes back. Ctrl-C ends the demo.")
             three = start("agent-three")
-            one.ctl("join", three.bind)
+            three.ctl("join", one.bind)
             time.sleep(PACE)
             print("kill -9 for agent-three.")
             three.process.kill()
             three.process.wait()
             time.sleep(PACE)
+
+        print(f"Ctrl-C for agent-two (SIGINT to process {two.process.pid}): it leaves.")
+        two.process.send_signal(signal.SIGINT)
+        wait("agent-two has ended", lambda: two.process.poll() is not None, two)
+        wait("agent-one sees it as left", sees(two="left", three="failed"), one)
+        show(one)
     print("The daemons are stopped. That was all.")
 
 
