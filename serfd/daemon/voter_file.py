@@ -3,6 +3,15 @@
 A voter that may have forgotten a request cannot help anybody to a lease until that request has
 expired (docs/spec/leases.md). The file exists only while the daemon is stopped, so a crash leaves
 none behind that lacks the latest votes.
+
+`Daemon` (assembly.py) makes three calls, and the place of each matters:
+
+1. `resume`, before the node starts, so that it casts no vote without its memory; and before the
+   history starts, which changes the files by which `resume` knows that no daemon has run since.
+2. `see_off`, after the plugins have stopped and given their leases back. The node still votes.
+3. `store`, after the history has stopped, so that it notes the final state of those files.
+
+If the history runs during 1 or 3, the file looks outdated, and the node starts as after a crash.
 """
 
 import logging

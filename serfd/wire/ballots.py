@@ -1,5 +1,8 @@
 """Ballots and votes, the two messages about leases (docs/spec/leases.md).
 
+A *lease* is the right to run a resource. A member requests it with a *ballot*, and each *voter*
+answers with a *vote*. That names the *rivals*, the members whose requests have come first.
+
 A ballot travels in an extra field of a ping, and the vote in its ack. Both are arrays, and a reader
 ignores elements beyond those that it knows, so a later release may only append optional fields.
 A *bundle* is a ballot that carries further ones, and is answered by a list of votes.
@@ -174,6 +177,8 @@ class Vote(Struct, frozen=True):
 
 
 class _WireVote(Struct, array_like=True):
+    """A `Vote` as it is sent. The order of the fields is the format."""
+
     rivals: Annotated[tuple[bytes, ...], Meta(max_length=RIVALS_MAX)]
     mark: _Number
     uptime: float
@@ -191,6 +196,8 @@ class _WireVote(Struct, array_like=True):
 
 
 class _WireBallot(Struct, array_like=True):
+    """A `Ballot` as it is sent, with the `further` ones of a bundle. The order is the format."""
+
     key: Annotated[bytes, Meta(max_length=16)]
     session: _Number
     number: _Number
@@ -216,9 +223,10 @@ def encode_ballot(ballot: Ballot, further: tuple[bytes, ...] | None = None) -> b
 
     Releases up to 0.4.0 ignore that list, and answer only the first ballot.
     """
-    *fields, restart_wait, _ = structs.astuple(ballot)
-    fields += (further, restart_wait) if restart_wait else (further,)
-    return _VERSION + msgpack.encode(fields)
+    fields = structs.asdict(ballot)
+    del fields["local_role"]
+    wire = _WireBallot(**fields, further=further)
+    return _encode(wire, up_to="restart_wait" if ballot.restart_wait else "further")
 
 
 def decode_ballot(content: bytes) -> Ballot:
@@ -260,7 +268,7 @@ def encode_vote(vote: Vote) -> bytes:
         vote.mark_since, role, vote.memory, as_bytes(vote.holder), vote.settings,
         vote.leftovers, vote.ended, vote.announced, vote.is_unfit, vote.has_lost_mark,
     )  # fmt: skip
-    return _VERSION + msgpack.encode(wire if vote.has_lost_mark else structs.astuple(wire)[:-1])
+    return _encode(wire, up_to="has_lost_mark" if vote.has_lost_mark else "is_unfit")
 
 
 def decode_vote(voter: str, ballot: Ballot, payload: bytes) -> Vote:
@@ -302,9 +310,15 @@ def _length(content: bytes) -> int:
 
 
 def _ballot(wire: _WireBallot) -> Ballot:
-    fields = list(structs.astuple(wire))
-    del fields[-2]  # `further`
-    return Ballot(*fields)
+    fields = structs.asdict(wire)
+    del fields["further"]
+    return Ballot(**fields)
+
+
+def _encode(wire: _WireBallot | _WireVote, *, up_to: str) -> bytes:
+    """Encode the fields up to and including the one named; a reader gives the others defaults."""
+    count = wire.__struct_fields__.index(up_to) + 1
+    return _VERSION + msgpack.encode(structs.astuple(wire)[:count])
 
 
 def _name(encoded: bytes) -> str:

@@ -1,4 +1,17 @@
-"""`Votes`: every node votes on leases, whether or not it runs the plugin that wants one."""
+"""`Votes`: every node votes on leases, whether or not it runs the plugin that wants one.
+
+This module only carries the messages. `Voter` decides this node's votes, and `serfd.ownership`
+decides when to ask and what follows from the answers.
+
+    lease   the right to run a resource, such as a virtual IP, for some seconds
+    key     the bytes that identify a lease
+    voter   a member that is asked who may have a lease; this node may ask itself
+    ballot  a member's request for a lease, or its question who has one. It travels in a ping.
+    vote    a voter's answer to a ballot. It travels in the ping's ack.
+    bundle  several ballots in one ping. Releases up to 0.4.0 answer only the first.
+    news    a vote that this node's voter gives a lease on this node unasked, such as when the
+            holder has given the lease back
+"""
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -47,6 +60,8 @@ Voted = Callable[[Vote], None]
 
 
 class _Question(Struct, frozen=True):
+    """A ballot, and the function that gets the vote on it."""
+
     ballot: Ballot
     voted: Voted
 
@@ -145,7 +160,7 @@ class Votes:
         self._tell_own_leases(self.voter.end_restart_waits(self._context.time.now, name))
 
     def stop(self, now: float) -> Memory:
-        """Stop voting, and return the voter's memory, to which no promise can be added now."""
+        """Stop voting, and return the voter's memory, to which no request can be added now."""
         self._is_stopped = True
         return self.voter.memory(now)
 
