@@ -319,9 +319,10 @@ class _Loader:
         prepared = await self._prepare(_Wanted(found, table, defaults._replace(own_process=guess)))
         options = read_options(found.name, table, defaults, settings=prepared.setting_names)
         if options.once and found.is_bundled and options.plugin != SCRIPT_PLUGIN:
-            raise ConfigError(
+            raise InvalidTable(
                 f"key 'once' in [plugins.{found.name}]: the bundled plugin {options.plugin} must "
-                "see every event itself; remove the key"
+                "see every event itself; remove the key",
+                "once",
             )
         if options.own_process == guess:
             prepared.options = options

@@ -46,7 +46,7 @@ class Gate:
         self._agent = agent
         self._plugin = plugin
         self._now: Callable[[], float] = agent.reactor.seconds
-        self._ledger = Ledger(agent.name)
+        self._ledger = Ledger(agent.name, self._now())
         self._mailbox = mailbox
         self._put: Callable[[MemberEvent], None] = mailbox.put
         self._may_rejoin = bool(mailbox)

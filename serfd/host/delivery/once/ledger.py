@@ -73,7 +73,8 @@ class Poll(Struct):
 class Ledger:
     """One node's knowledge of the calls of one plugin. A receipt is an `Item` that has a call."""
 
-    def __init__(self, own_name: str) -> None:
+    def __init__(self, own_name: str, now: float) -> None:
+        self._started_at = now
         self._own_name = own_name
         self.sightings = Sightings(own_name)
         self._receipts: BoundedMap[bytes, list[Item]] = BoundedMap(SUBJECTS_MAX)
@@ -138,9 +139,12 @@ class Ledger:
             poll.last_call = max(poll.last_call, entry.last_call)
             if item.call is not None:
                 continue
+            alive_since = joined_at = now - entry.alive_for
+            if item.member is not None and item.member.name == member:
+                joined_at = now - answer.member_for
             if entry.receipt:
                 self._settle(item, entry.receipt, entry.caller)
-            elif self._was_never_away(item, alive_since=now - entry.alive_for):
+            elif self._was_never_away(item, alive_since) or self._was_there_before(item, joined_at):
                 item.call = NO_CALL
             elif entry.is_busy:
                 poll.must_wait, self._leads[item.digest] = True, member
@@ -189,7 +193,7 @@ class Ledger:
                 alive_for=self.sightings.alive_for(it.subject, now),
             )
             entries.append(entry)
-        return Answer(entries)
+        return Answer(entries, member_for=max(0.0, now - self.sightings.met_at))
 
     def told(
         self, caller: str, done: ItemQuestion, waiting: Iterable[Item], now: float
@@ -248,12 +252,17 @@ class Ledger:
                 return it
         return None
 
-    def _was_never_away(self, item: Item, *, alive_since: float) -> bool:
+    def _was_never_away(self, item: Item, alive_since: float) -> bool:
         """Whether this node missed a member only by being cut off, and nobody has reported that."""
         failure, true = item.returns_from or item, self.sightings.latest.get(item.subject)
         is_back = true is not None and true.kind is MemberEventKind.JOIN
         is_unreported = failure.is_doubtful and not failure.call
         return is_back and is_unreported and alive_since < failure.seen_at
+
+    def _was_there_before(self, item: Item, joined_at: float) -> bool:
+        """Whether a member seems to join only because the cluster has found this new node."""
+        is_met = item.kind is MemberEventKind.JOIN and item.is_first
+        return is_met and joined_at < self._started_at <= item.seen_at
 
     def _last(self, subject: bytes) -> int:
         receipts = self._receipts.get(subject)

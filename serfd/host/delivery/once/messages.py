@@ -71,6 +71,8 @@ class Answer(Struct):
     """Has an entry for each item of the question, in the same order; none after `DONE`."""
 
     items: list[ItemAnswer]
+    member_for: _Seconds = 0.0
+    """Seconds since the answering member first saw another one."""
 
 
 def hashed(*parts: str | bytes) -> bytes:

@@ -34,6 +34,8 @@ class Item(Struct, eq=False):
     """When this node saw the subject's next change."""
     is_doubtful: bool = False
     """Whether it is a failure that this node saw while it may have been cut off."""
+    is_first: bool = False
+    """Whether this node knew nothing of the subject before."""
     returns_from: "Item | None" = None
     """The doubtful failure that this join has ended."""
     call: int | None = None
@@ -51,6 +53,8 @@ class Sightings:
         """By the `id` of its member, which the item keeps from being used again."""
         self.latest: BoundedMap[bytes, Item] = BoundedMap(SIGHTINGS_MAX)
         """By subject, the item that is true now."""
+        self.met_at = inf
+        """When this node first saw another member."""
 
     def saw(self, event: MemberEvent, now: float, *, may_be_cut_off: bool) -> list[Item]:
         """Note an event; return those of its items that need a call."""
@@ -113,7 +117,11 @@ class Sightings:
             self._make_latest(item)
 
     def _make_latest(self, item: Item) -> None:
-        if (last := self.latest.get(item.subject)) is not None:
+        if item.member is not None and item.member.name != self._own_name:
+            self.met_at = min(self.met_at, item.seen_at)
+        if (last := self.latest.get(item.subject)) is None:
+            item.is_first = True
+        else:
             last.ended_at = item.seen_at
             if last.is_doubtful and item.kind is _JOIN:
                 item.returns_from = last

@@ -6,7 +6,8 @@ Each fault begins at a random moment, without waiting for the one before to be n
 judged by its *witnesses*: the members with a working hook that run at its end.
 
 - Every event that a witness has seen had a successful call. Only a member that was cut off itself
-  may keep quiet about the failure and return of one that ran all the time.
+  may keep quiet about the failure and return of one that ran all the time, and one that
+  starts about the members that it finds.
 - The last call about each member's presence, and about its tags, is true. Nobody can correct a
   call of a member that has died without telling anybody; those are counted apart.
 """
@@ -93,7 +94,8 @@ class Story:
     def observe(self, name):
         process, agent = self.sim.processes[name], self.node(name).daemon.agent
         seen, owed = self.seen.setdefault(process, []), self.owed.setdefault(process, [])
-        missed = set()
+        # A member need not report those that were there before its start.
+        missed = {each.key for each in self.sim.running if not process.node.member(each.key)}
 
         def happened(event):
             if isinstance(event, UserEvent):
@@ -106,6 +108,8 @@ class Story:
                         changed(event.name.removeprefix("member-"), member)
 
         def changed(kind, member):
+            if member.since is None:
+                missed.discard(member.name)
             is_own = member.name == name and kind != "update"
             if kind not in self.kinds or is_own or (kind == "join" and member.since is None):
                 return

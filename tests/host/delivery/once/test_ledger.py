@@ -46,12 +46,12 @@ def ask(asker, poll, other, now):
 
 @pytest.fixture
 def n1():
-    return Ledger("n1")
+    return Ledger("n1", 0)
 
 
 @pytest.fixture
 def n2():
-    return Ledger("n2")
+    return Ledger("n2", 0)
 
 
 def test_of_two_that_claim_together_the_lower_name_calls(n1, n2):
@@ -61,7 +61,7 @@ def test_of_two_that_claim_together_the_lower_name_calls(n1, n2):
 
 
 def test_a_bystander_stops_the_higher_of_two_claims_for_a_second(n1, n2):
-    bystander = Ledger("n0")
+    bystander = Ledger("n0", 0)
     ask(n1, claim(n1, "failed", 10), bystander, 10)
     ask(n2, early := claim(n2, "failed", 10), bystander, 10.5)
     ask(n2, late := claim(n2, "failed", 10), bystander, 11.5)

@@ -5,7 +5,8 @@ import pytest
 from serfd.ctl.agent_output import plugins_text
 from serfd.errors import ConfigError
 from serfd.hooks import RetryLater, Struct, hookimpl
-from serfd.testing import SerfCluster
+from serfd.testing import SerfCluster, plugin_node
+from serfd.testing.virtual_daemon import JoinOnce
 
 pytestmark = pytest.mark.slow
 
@@ -156,6 +157,17 @@ def test_a_member_that_leaves_still_handles_what_no_other_would(desk):
             cluster.simulation.user_event("n1", name, b"")
         cluster.leave("n1")
         assert desk.tickets == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize("size", [2, 3])
+def test_a_restarted_member_that_the_others_find_does_not_report_them(desk, size, monkeypatch):
+    with SerfCluster(size) as cluster:
+        cluster.load(desk.plugin, on=["n1", "n2"], once=True)
+        cluster.fail("n1")
+        monkeypatch.setattr(plugin_node, "JoinOnce", lambda agent, seeds: JoinOnce(agent, []))
+        cluster.restart("n1")
+        cluster.run(10)
+        assert desk.tickets == ["failed n1", "join n1"]
 
 
 def test_the_survivor_of_a_pair_acts(desk):
