@@ -90,8 +90,7 @@ class Gate:
         trust = self._agent.trust
         # Nobody asks a member that has left, so its call would be a second one.
         if trust is Trust.LEFT and (await self._check(event)).must_wait:
-            log.info("plugin %s: leaving %s to other members", self._plugin, call_for(event))
-            return DONE
+            return self.LATER
         poll = self._ledger.begin(Purpose.CLAIM, event, self._now())
         try:
             if poll.open_items and self._is_in_doubt():

@@ -236,3 +236,18 @@ def test_tables_that_cannot_work_are_refused(cluster, tmp_path):
         cluster.reload(once="yes")
     with pytest.raises(ConfigError, match="the bundled plugin hosts must see every event"):
         cluster.load("hosts", once=True, target=str(tmp_path / "hosts"))
+
+
+def test_a_member_that_leaves_beside_a_silent_one_keeps_its_durable_events(desk):
+    with SerfCluster(3) as cluster:
+        cluster.load(desk.plugin, once=True, durable=True)
+        desk.seconds = 4
+        for name in "abc":
+            cluster.simulation.user_event("n1", name, b"")
+        cluster.run(1)
+        cluster.simulation.kill("n3")
+        cluster.leave("n1")
+        desk.seconds = 0
+        cluster.restart("n1")
+        cluster.run(120)
+        assert desk.tickets[:3] == ["a", "b", "c"]
