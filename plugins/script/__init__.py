@@ -31,7 +31,7 @@ from serfd.hooks import (
     UserEvent,
     hookimpl,
 )
-from serfd.hooks._bundled import note_handlers, options_of, resync_of
+from serfd.hooks._bundled import note_handlers, options_of, resync_of, script_link_of
 
 from .directories import ScriptDirectories
 from .handlers import SERVICE_CHANGED, SERVICE_UPDATED, command, parse_handler
@@ -147,8 +147,12 @@ class Plugin:
 
     @hookimpl
     def start(self) -> None:
-        """Tell the log the handlers, and `resync_members` which changes of members have scripts."""
+        """Tell the log the handlers, and `once` and `resync_members` which events have scripts."""
         note_handlers(self._agent, [each.script for each in self._handlers])
+        if options_of(self._agent).once:
+            filters = [item for each in self._handlers for item in each.filters]
+            # The directories are read at each event, so any event may have a script.
+            script_link_of(self._agent).claim_only(["*"] if self._directories else filters)
         if self._waiter is not None and self._timeout > self._agent.hook_timeout:
             advice = "plugin %s: scripts end after %g s, before their timeout; raise hook_timeout"
             log.warning(advice, self._agent.plugin, self._agent.hook_timeout)

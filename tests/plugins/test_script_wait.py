@@ -257,3 +257,22 @@ def test_once_needs_no_state_dir(serf_cluster, seen):
     cluster.fail("n3")
     cluster.run(30)
     assert seen() == ["n3"]
+
+
+@anywhere
+def test_a_member_without_a_script_for_an_event_leaves_it_to_the_others(cluster, seen, own_process):
+    table = {"once": True, "own_process": own_process}
+    cluster.load("script", on=cluster.names, handlers=["user:old=true"], **table)
+    cluster.reload(on="n3", handlers=["user:new=echo $SERF_SELF_NAME >>seen"], **table)
+    for name in ("new", "other"):
+        cluster.user_event(name, source="n1")
+    cluster.run(30)
+    assert seen() == ["n3"]
+    assert cluster.log.count("was handled by") == 1
+
+
+@pytest.mark.parametrize("events", ["", "*=", "user=", "user:=", "member-leave,user:a="])
+def test_once_holds_for_each_form_of_a_filter(cluster, seen, events):
+    cluster.load("script", on=cluster.names, handlers=[f"{events}echo ran >>seen"], once=True)
+    send(cluster, "a")
+    assert seen() == ["ran"]

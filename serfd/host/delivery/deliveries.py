@@ -70,6 +70,8 @@ class Deliveries:
         self.mailbox = mailbox
         self._resync = resync
         self._gate: Gate | None = None
+        self.is_wanted: Callable[[MemberEvent | UserEvent], bool] = lambda _: True
+        """Whether the plugin's hook may act on an event. With `once`, it claims no other."""
         self._caller = caller
         self._policy = policy
         self._tally = tally
@@ -268,7 +270,7 @@ class Deliveries:
         mailbox, caller, limit = self.mailbox, self._caller, self._hook_timeout
         self._handling = delivery = mailbox.take()
         event = delivery.pending
-        if (gate := self._gate) is not None and gate.covers(event):
+        if (gate := self._gate) is not None and gate.covers(event) and self.is_wanted(event):
             return Deferred.fromCoroutine(gate.attempt(event, partial(self._let_in, gate)))
         if type(event) is MemberEvent:
             self._resync.hook_begins(event, is_made_up=False)

@@ -1,5 +1,8 @@
 """`ScriptLink`: what the plugin `script` and its host tell each other beside the hooks."""
 
+from collections.abc import Sequence
+
+from serfd.events import MemberEvent, UserEvent
 from serfd.host.delivery.deliveries import Deliveries
 from serfd.host.delivery.failure_policy import FailurePolicy
 from serfd.host.hook_calls import Tally
@@ -20,6 +23,16 @@ class ScriptLink:
         self._tally.dropped += dropped
         for _ in range(dropped):
             self._tally.overflowed()
+
+    def claim_only(self, filters: Sequence[str]) -> None:
+        """With `once`, leave to other members the events that match none of these filters."""
+
+        def is_wanted(event: MemberEvent | UserEvent) -> bool:
+            if isinstance(event, UserEvent):
+                return not {"*", "user", "user:", f"user:{event.name}"}.isdisjoint(filters)
+            return not {"*", event.kind.value}.isdisjoint(filters)
+
+        self._deliveries.is_wanted = is_wanted
 
     def begin_attempt(self) -> tuple[int, bool]:
         """Do `Delivery.begin_attempt` for the event under way; one from `Resync` is always new."""
