@@ -91,7 +91,10 @@ class Change:
         with TemporaryDirectory() as fetched:
             given = dict(self._fetch(source, Path(fetched)) for source in sources)
             for name in given.keys() & self._pip.own.keys():
-                raise Failure(f"serfd already has {name} {self._pip.own[name]}, which must stay")
+                # A script that was written for an earlier release may name a library of this one.
+                if installation.is_own_name(name) or not self._pip.has(given[name]["source"]):
+                    version = self._pip.own[name]
+                    raise Failure(f"serfd already has {name} {version}, which must stay")
             self._build(requested | given, Path(fetched), is_offline=False)
 
     def remove(self, names: Sequence[str]) -> None:

@@ -73,6 +73,13 @@ class Pip:
                 )
         return missing
 
+    def has(self, source: str) -> bool:
+        """Return whether serfd's own libraries satisfy a requirement, with its extras."""
+        try:
+            return not self.missing_libraries([source], ["--no-index"])
+        except Failure:
+            return False
+
     def unpack(self, wheels: Sequence[Path], into: Path) -> None:
         """Install exactly these wheels into an empty directory. Raises Failure."""
         self._run("install", "--no-deps", "--no-index", "--target", str(into), *map(str, wheels))

@@ -135,3 +135,11 @@ def test_a_first_installation_that_is_interrupted_during_its_check_is_undone(
     with pytest.raises(KeyboardInterrupt):
         install(wheel(tmp_path, "mine", "1", {"mine": ""}))
     assert [it.name for it in (tmp_path / "added").iterdir()] == ["lock"]
+
+
+def test_a_library_that_serfd_now_brings_along_can_still_be_asked_for(added, tmp_path):
+    wheel(tmp_path / "index", "jeepney", "99", {"jeepney": ""})
+    assert "Installed mine 1" in install("jeepney", wheel(tmp_path, "mine", "1", {"mine": ""}))
+    assert added.versions() == {"mine": "1"}
+    with pytest.raises(Failure, match="serfd already has jeepney"):
+        install("jeepney>=99")
