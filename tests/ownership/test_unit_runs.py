@@ -21,6 +21,10 @@ RECORDED = {
     "SIGKILL": (f"{RUNS} {fails('signal')}", True),
     "watchdog": (f"{RUNS} deactivating/stop-watchdog/watchdog^ {fails('watchdog')}", True),
     "ExecStop fails": (f"{RUNS} deactivating/stop/success^ {fails('exit-code')}", False),
+    "ExecStop fails before ExecStopPost": (
+        f"{RUNS} deactivating/stop/success^ deactivating/stop-post/exit-code^ {fails('exit-code')}",
+        False,
+    ),
     "RuntimeMaxSec": (f"{RUNS} deactivating/stop-sigterm/timeout^ {fails('timeout')}", False),
     "the start times out": (
         f"{IDLE} activating/start/success deactivating/stop-sigterm/timeout "
@@ -32,14 +36,15 @@ RECORDED = {
 """The signals of systemd 252, and whether the run has crashed."""
 
 
-def send(runs, words, invocation=1):
+def send(runs, words, invocation=1, job=0, **service):
     for word in words:
         active, sub, result = word.removesuffix("^").split("/")
-        runs.properties_changed({"Result": result})
+        runs.properties_changed({"Result": result, **service})
         runs.properties_changed(
             {
                 "ActiveState": active,
                 "SubState": sub,
+                "Job": (job, "/"),
                 "InvocationID": bytes([invocation]),
                 "InactiveExitTimestampMonotonic": 5,
                 "ActiveEnterTimestampMonotonic": 5 if word.endswith("^") else 0,
@@ -60,9 +65,38 @@ def test_a_late_subscriber_judges_a_run_rightly_or_leaves_it_to_the_fallback(nam
     words = signals.split()
     for missed in range(1, len(words)):
         send(runs := UnitRuns(), words[missed:])
-        is_over = words[missed].startswith(("inactive", "failed", "activating/auto-restart"))
-        assert runs.has_crashed is (None if is_over else is_crash)
-        assert runs.can_judge({"InvocationID": "01"}) is not is_over
+        if words[missed].startswith(("active", "activating/start", "deactivating/stop/success")):
+            assert runs.has_crashed is is_crash
+        assert runs.has_crashed in (None, is_crash)
+        assert runs.can_judge({"InvocationID": "01"}) is (runs.has_crashed is not None)
+
+
+@pytest.mark.parametrize(
+    ("job", "end", "is_crash"),
+    [
+        pytest.param(0, fails("exit-code"), True, id="STOPPING=1, exit 1"),
+        pytest.param(
+            0, f"deactivating/stop-post/success^ {fails('exit-code')}", False, id="exit 0"
+        ),
+        pytest.param(7, "failed/failed/exit-code^", False, id="systemctl stop, exit 143"),
+    ],
+)
+def test_a_program_that_announces_its_own_stop_is_judged_by_its_exit(job, end, is_crash):
+    send(runs := UnitRuns(), RUNS.split(), MainPID=348)
+    send(runs, ["deactivating/stop-sigterm/success^"], job=job, MainPID=348)
+    send(runs, end.split(), job=job, MainPID=0)
+    assert runs.has_crashed is is_crash
+
+
+def test_a_restart_that_fails_before_it_has_a_process_is_a_crash():
+    send(runs := UnitRuns(), RECORDED["exit 0"][0].split())
+    send(runs, ["inactive/dead/resources", "failed/failed/resources"], invocation=2)
+    assert runs.has_crashed
+
+
+def test_a_run_whose_main_process_systemd_does_not_know_is_left_to_the_fallback():
+    send(runs := UnitRuns(), RECORDED["ExecStop fails"][0].split(), ExecMainPID=0)
+    assert not runs.can_judge({"InvocationID": "01"})
 
 
 def state_after(ends, restart, shown_id=None):

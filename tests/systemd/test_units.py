@@ -83,6 +83,10 @@ def test_systemds_signals_tell_crashes_from_planned_ends(one: Machine) -> None:
     kinds = {
         "exits": ("Restart=always", "sleep 4; exit 1"),
         "killed": ("Restart=always", "sleep 4; kill -9 $$$$"),
+        "announces": (
+            "Restart=on-failure\nNotifyAccess=all",
+            "sleep 3; systemd-notify STOPPING=1; sleep 1; exit 1",
+        ),
         "recycled": ("Restart=on-failure\nRuntimeMaxSec=4", "exec sleep infinity"),
         "planned": (
             "Restart=always\nRestartSec=99\nSuccessExitStatus=3\nExecStop=false",
@@ -105,7 +109,7 @@ def test_systemds_signals_tell_crashes_from_planned_ends(one: Machine) -> None:
         def crashing() -> set[str]:
             return set(re.findall(r"(\w+)\.service keeps crashing", one.log()))
 
-        broken = {"exits", "killed", "alias"}
+        broken = {"exits", "killed", "announces", "alias"}
         until("the crashes are warnings", lambda: crashing() >= broken, limit=120)
         assert crashing() == broken
     finally:
