@@ -10,7 +10,6 @@ import stat
 import sys
 import threading
 from collections.abc import Callable
-from functools import partial
 from io import RawIOBase, TextIOWrapper
 from operator import call
 from typing import Any, NamedTuple
@@ -238,18 +237,25 @@ def install() -> None:
         os.register_at_fork(after_in_child=queue.do_without_thread)
 
 
-def divert(send: Callable[[int, bytes], object]) -> None:
-    """After `install`, pass all output to `send`, with its descriptor. A fork writes by itself."""
-    for descriptor, queue in _queues.items():
-        queue.write = partial(send, descriptor)
+def divert(writer_for: Callable[[int], Callable[[bytes], object]]) -> None:
+    """After `install`, replace each queue with its descriptor's writer. A fork writes by itself."""
+    for queue in set(_queues.values()):
+        queue.write = writer_for(queue._descriptor)
 
 
-def write(descriptor: int, data: bytes) -> None:
-    """Write what another process has diverted, as if this one had printed it."""
-    if _queues:
-        _queues[descriptor].write(data)
-    else:
+def take_over(descriptor: int, data: bytes, *, only_if_behind: bool) -> bool:
+    """Write another process's output as if this one had printed it, and return whether it did.
+
+    With `only_if_behind`, the output is declined unless earlier bytes still wait in the queue.
+    """
+    queue = _queues.get(descriptor)
+    if only_if_behind and (queue is None or queue._is_empty()):
+        return False
+    if queue is None:
         OutputQueue(descriptor)._write_now(data)
+    else:
+        queue.write(data)
+    return True
 
 
 def report_to(losses: Losses) -> None:

@@ -1,10 +1,14 @@
 """What ordinary plugins and their authors do harms no real daemon, with or without own_process."""
 
 import os
+import re
+import select
 import signal
+import socket
 import subprocess
 import sys
-from contextlib import closing
+import time
+from contextlib import closing, contextmanager
 
 import pytest
 
@@ -36,6 +40,30 @@ def user_event():
         os.mkdir("crashed")
         os._exit(3)
     os.mkdir("replaced")
+"""
+PRINTS_MUCH = """
+@hookimpl
+def start():
+    for number in range(2000):
+        sys.stdout.write(f"<{number}>{'x' * 2000}\\n")
+"""
+PRINTS_FROM_EVERYWHERE = """
+import atexit, signal
+class Loud:
+    def __del__(self): print("<del>")
+@hookimpl
+def start(agent):
+    atexit.register(print, "<atexit>")
+    print("x" * 400_000)
+    thread = threading.Thread(target=lambda: [Loud() for _ in range(100)])
+    thread.start()
+    signal.signal(signal.SIGALRM, lambda *_: print("<signal>"))
+    for number in range(100):
+        signal.setitimer(signal.ITIMER_REAL, 0.0001)
+        assert agent.members()[0].name
+        print(f"<{number}>")
+    thread.join()
+    os.mkdir("printed")
 """
 SLOW_START = """
 @hookimpl
@@ -145,6 +173,60 @@ def test_a_process_prints_to_an_unread_log_and_its_last_lines_outlive_it(tmp_pat
             assert read.count(b"x") >= 300_000
         finally:
             daemon.kill()
+
+
+@contextmanager
+def daemon_with_log(folder, kind):
+    """Yield a daemon whose drop-ins have their own processes, and the reading end of its log."""
+    write_config(folder, {"drop_in_dir": "plugins.d", "own_process": True})
+    if kind == "socket":
+        reader, writer = (each.detach() for each in socket.socketpair())
+    else:
+        reader, writer = os.pipe() if kind == "pipe" else os.openpty()
+    argv = [SERFD, "--config-dir", "."]
+    with subprocess.Popen(argv, cwd=folder, stdout=writer, stderr=writer) as daemon:
+        os.close(writer)
+        try:
+            yield daemon, reader
+        finally:
+            daemon.kill()
+            os.close(reader)
+
+
+def read_until(log, word, pause=0.0):
+    read = bytearray()
+    while word not in read[-5000:]:
+        assert select.select([log], [], [], 20)[0], f"{word} has not arrived"
+        more = os.read(log, 4096)
+        assert more, f"the log ends without {word}"
+        read += more
+        time.sleep(pause)
+    return read
+
+
+def numbers_in(log):
+    return [int(each) for each in re.findall(rb"<(\d+)>", log)]
+
+
+@pytest.mark.parametrize("kind", ["pipe", "socket", "terminal"])
+def test_a_slow_reader_gets_all_that_a_process_prints(tmp_path, drop, kind):
+    drop(PRINTS_MUCH)
+    with daemon_with_log(tmp_path, kind) as (_, log):
+        read = read_until(log, b"<1999>", pause=0.002)
+    assert numbers_in(read) == list(range(2000))
+
+
+@pytest.mark.parametrize("kind", ["pipe", "socket", "terminal"])
+def test_threads_signals_and_finalizers_print_to_an_unread_log(tmp_path, drop, kind):
+    drop(PRINTS_FROM_EVERYWHERE)
+    with daemon_with_log(tmp_path, kind) as (daemon, log):
+        until("the plugin has started", (tmp_path / "printed").exists)
+        read = read_until(log, b"<99>")
+        daemon.terminate()
+        read += read_until(log, b"<atexit>")
+    assert numbers_in(read) == list(range(100))
+    assert (read.count(b"<del>"), read.count(b"<atexit>")) == (100, 1)
+    assert b"<signal>" in read
 
 
 def test_the_log_status_and_doctor_lead_from_a_blocking_hook_to_own_process(agents, tmp_path, drop):

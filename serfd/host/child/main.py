@@ -16,6 +16,7 @@ from typing import Any
 
 from twisted.python.failure import Failure
 
+from serfd.host.child.output import ChildOutput
 from serfd.host.child.process import STACK_SIGNAL
 from serfd.host.child.server import PluginServer
 from serfd.host.interpreter import own_writes
@@ -47,9 +48,7 @@ def main() -> None:
     queued_output.install()
     reactor = install()
     link = _Link(reactor, *(socket.socket(fileno=each) for each in sockets))
-    # Output waits in the daemon's queue: one here would lose the last lines at a crash, and without
-    # any, `print` would block while nobody reads the log.
-    queued_output.divert(link.print)
+    queued_output.divert(lambda descriptor: ChildOutput(descriptor, link.print).write)
     reactor.addReader(link)
     reactor.callWhenRunning(_leave_signals_to_daemon)
     reactor.run()
@@ -70,6 +69,9 @@ class _Link:
     ) -> None:
         self._up, self._down = up, down
         self._lock = RLock()
+        self._is_talking = False
+        """Whether the thread that has the lock is in the middle of a message, or awaits a reply."""
+        self._soon = reactor.callFromThread
         self.fileno = down.fileno
         log = _DaemonLog(self)
         runtime = Runtime(reactor, GuestLoop(reactor), _Borrower(reactor, self, ports), None)
@@ -84,12 +86,16 @@ class _Link:
         os.register_at_fork(after_in_child=own_writes.listeners.clear)
         os.register_at_fork(after_in_child=lambda: logs.set_up("INFO", sys.stderr))
 
-    def print(self, descriptor: int, data: bytes) -> None:
-        """Let the daemon write to its stdout or stderr. Large output takes several messages."""
+    def print(self, descriptor: int, data: bytes, *, only_if_behind: bool = False) -> bool:
+        """Call `queued_output.take_over` in the daemon."""
         bridge = self.server.bridge
-        with suppress(OSError):  # the daemon has ended
-            for at in range(0, len(data), _READ_SIZE):
-                bridge.tell(bridge.other, "print", descriptor, data[at : at + _READ_SIZE])
+        with self._lock:
+            if self._is_talking:  # a signal handler or a `__del__` has interrupted this thread
+                self._soon(self.print, descriptor, data)
+                return True
+        return bool(
+            bridge.call(bridge.other, "print", descriptor, data, only_if_behind=only_if_behind)
+        )
 
     def doRead(self) -> None:
         self._messages.feed(_read(self._down))
@@ -103,15 +109,24 @@ class _Link:
         return "daemon"
 
     def _send(self, message: bytes) -> None:
-        with self._lock:
-            self._up.sendall(message)
+        self._talk(self._up.sendall, message)
 
     def _exchange(self, request: bytes) -> Any:
+        return self._talk(self._ask, request)
+
+    def _talk(self, send: Callable[[bytes], Any], message: bytes) -> Any:
         with self._lock:
-            self._up.sendall(request)
-            while (reply := next(self._replies, None)) is None:
-                self._replies.feed(_read(self._up))
-            return reply
+            was_talking, self._is_talking = self._is_talking, True
+            try:
+                return send(message)
+            finally:
+                self._is_talking = was_talking
+
+    def _ask(self, request: bytes) -> Any:
+        self._up.sendall(request)
+        while (reply := next(self._replies, None)) is None:
+            self._replies.feed(_read(self._up))
+        return reply
 
 
 def _read(source: socket.socket) -> bytes:

@@ -221,8 +221,8 @@ class _Services:
     def wrote(self, path: str) -> None:
         own_writes.record(path)
 
-    def print(self, descriptor: int, data: bytes) -> None:
-        queued_output.write(descriptor, data)
+    def print(self, descriptor: int, data: bytes, *, only_if_behind: bool) -> bool:
+        return queued_output.take_over(descriptor, data, only_if_behind=only_if_behind)
 
     def record(self, method: str, *args: object, **kwargs: object) -> None:
         getattr(self.agent.metrics, method)(*args, **kwargs)
