@@ -388,7 +388,9 @@ class PluginHost:
             from serfd.host.delivery.once.gate import Gate
 
             if plugin.name not in self._gates:
-                self._gates[plugin.name] = Gate(self._agent, plugin.name, mailbox)
+                self._gates[plugin.name] = Gate(
+                    self._agent, plugin.name, mailbox, lambda: self._has_started
+                )
             new.deliveries.use_gate(self._gates[plugin.name])
         if old is not None and old.state in RUNNING:
             new.hide_absence(self._agent)

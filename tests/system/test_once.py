@@ -1,4 +1,4 @@
-"""`once` among real daemons, with a plugin whose process crashes in the hook."""
+"""`once` among real daemons."""
 
 import pytest
 
@@ -37,3 +37,16 @@ def test_another_member_handles_the_event_that_crashes_a_plugins_process(agents,
     with pair[crashed].client() as client:
         (plugin,) = client.plugins()
     assert (plugin["Once"], plugin["Lost"]) == (True, 0)
+
+
+def test_the_tags_that_a_member_starts_with_are_no_update(agents, tmp_path):
+    seen = tmp_path / "seen"
+    table = {"once": True, "handlers": [f"member-update,user=echo $SERF_EVENT >>{seen}"]}
+    config = {"services": {"web": {"port": 80}}, "plugins": {"script": table}}
+    (agent,) = agents.cluster({"a": "serfd"}, configs={"serfd": config}).values()
+
+    with agent.client() as client:
+        client.event("deploy")
+    agent.wait_for_log("user_event('deploy') was handled by")
+
+    assert seen.read_text() == "user\n"

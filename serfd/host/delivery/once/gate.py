@@ -41,8 +41,14 @@ class Gate:
     LATER = HookResult(Outcome.FAILED, retry_in=PAUSE)
     """The result of an attempt that has not called the hook, and must be repeated."""
 
-    def __init__(self, agent: Agent, plugin: str, mailbox: Mailbox) -> None:
-        """Begin to answer other members. `mailbox` may have events from before a restart."""
+    def __init__(
+        self, agent: Agent, plugin: str, mailbox: Mailbox, has_started: Callable[[], bool]
+    ) -> None:
+        """Begin to answer other members. `mailbox` may have events from before a restart.
+
+        `has_started` returns whether the daemon has begun to start its plugins.
+        """
+        self._has_started = has_started
         self._agent = agent
         self._plugin = plugin
         self._now: Callable[[], float] = agent.reactor.seconds
@@ -79,6 +85,8 @@ class Gate:
             return event
         if event.kind is not MemberEventKind.UPDATE:
             self._members_changed_at = self._now()
+        elif not self._has_started():
+            event = self._without_own_update(event)
         is_cut_off = may_act.may_be_cut_off(self._agent.trust)
         news = self._ledger.sightings.saw(event, self._now(), may_be_cut_off=is_cut_off)
         return _members_of(event, news)
@@ -143,6 +151,14 @@ class Gate:
         for member in self._agent.members():
             if member.status in _LIVING:
                 sightings.found(member, now)
+
+    def _without_own_update(self, event: MemberEvent) -> MemberEvent:
+        """Leave out this starting node, which builds up its tags in steps that no other sees."""
+        others = {it.name: it for it in event.members}
+        if (own := others.pop(self._agent.name, None)) is not None:
+            self._ledger.sightings.found(own, self._now())
+        before = {it.name: it for it in event.before}
+        return MemberEvent.merged(event.kind, list(others.values()), before)
 
     def _others(self) -> set[str]:
         living = {it.name for it in self._agent.members() if it.status in _LIVING}
