@@ -9,7 +9,6 @@ from twisted.internet.defer import Deferred
 
 from serfd.agent.answers import Answers
 from serfd.agent.cluster_view import ClusterAgent, ClusterView
-from serfd.agent.embedding import ClusterEvent, EmbeddedNode, Events
 from serfd.agent.mailbox import Lost
 from serfd.agent.view.selection import Selection
 from serfd.agent.view.watches import Watch
@@ -24,6 +23,7 @@ from serfd.events import (
     Trust,
     UserEvent,
 )
+from serfd.features.embedding import ClusterEvent, EmbeddedNode, Events
 from serfd.net.asyncio_reactor import AsyncioReactor
 from serfd.serf.keys import KeyResult
 

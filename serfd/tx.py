@@ -8,7 +8,6 @@ from twisted.internet.defer import Deferred
 
 from serfd.agent.answers import Answers, as_deferred
 from serfd.agent.cluster_view import ClusterAgent
-from serfd.agent.embedding import ClusterEvent, EmbeddedNode, Events
 from serfd.agent.mailbox import Lost
 from serfd.agent.view.selection import Selection
 from serfd.agent.view.watches import Watch
@@ -23,6 +22,7 @@ from serfd.events import (
     Trust,
     UserEvent,
 )
+from serfd.features.embedding import ClusterEvent, EmbeddedNode, Events
 from serfd.serf.keys import KeyResult
 
 __all__ = [

@@ -42,7 +42,7 @@ PROGRAMS = tests/client/test_real_agents.py tests/system/test_pages.py tests/sys
 	$(patsubst %,tests/interop/test_%.py,consul dns foreign_command_lines http mixed_answers \
 	mixed_encryption mixed_events mixed_membership reloaded_haproxy service_templates)
 # The tests of the code that calls third-party packages, and of the code that differs between Pythons.
-LIBRARY_TESTS = tests/checks tests/config tests/discovery tests/http tests/net tests/subprocesses tests/ownership/test_unit_signals.py \
+LIBRARY_TESTS = tests/features/checks tests/config tests/discovery tests/http tests/net tests/subprocesses tests/ownership/test_unit_signals.py \
 	tests/host/loading/test_checking.py tests/host/delivery/test_journal.py tests/host/api/test_specs.py \
 	tests/plugins/test_metrics_plugin.py tests/plugins/test_template.py tests/plugins/test_template_limits.py \
 	tests/rpc/test_messages.py tests/rpc/test_request_buffer.py tests/rpc/test_tls.py tests/serf/test_patterns.py \

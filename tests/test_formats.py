@@ -7,9 +7,9 @@ import msgpack
 import pytest
 from msgspec import Struct
 
-from serfd.agent.drain.order_messages import Reply
 from serfd.agent.problem_list import ProblemList
 from serfd.events import Service
+from serfd.features.drain.order_messages import Reply
 from serfd.formats import NAMED_MAX
 from serfd.gossip.leases import votes
 from serfd.gossip.questions import Question

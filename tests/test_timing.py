@@ -1,9 +1,9 @@
 """Time constants that have different causes, but only work in a certain order."""
 
-from serfd.agent.drain import rounds, wait
 from serfd.agent.outages import rules
-from serfd.agent.resources import downtime
 from serfd.agent.view import may_act
+from serfd.features.drain import rounds, wait
+from serfd.features.resources import downtime
 from serfd.gossip.heartbeats import recap
 from serfd.ownership.resources import scores
 from serfd.rpc import auth_throttle, connection

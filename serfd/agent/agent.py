@@ -10,16 +10,10 @@ from twisted.internet.defer import Deferred, gatherResults
 
 from serfd import __version__
 from serfd.agent import asking
-from serfd.agent.drain import order_messages
-from serfd.agent.drain.topic import DRAINS
 from serfd.agent.history import History
-from serfd.agent.overview.overview import Overview
 from serfd.agent.plugin_problems import problems_of
 from serfd.agent.plugin_stats import PluginStats as PluginStats
-from serfd.agent.problem_feed.feed import ProblemFeed
 from serfd.agent.running_node import NodeDriver, RunningNode
-from serfd.agent.services.check_output import CHECK_OUTPUT, output_of
-from serfd.agent.services.registry import Registry
 from serfd.agent.surveys import LongTopic
 from serfd.agent.view.watches import Watches
 from serfd.config.settings import Config
@@ -29,6 +23,12 @@ from serfd.events import (
     QueryAnswer,
     QueryDone,
 )
+from serfd.features.drain import order_messages
+from serfd.features.drain.topic import DRAINS
+from serfd.features.overview.overview import Overview
+from serfd.features.problem_feed.feed import ProblemFeed
+from serfd.features.services.check_output import CHECK_OUTPUT, output_of
+from serfd.features.services.registry import Registry
 from serfd.gossip.leases.votes import Ballot, Vote, Votes
 from serfd.gossip.questions import Answered, Question, Questioner
 from serfd.logs.ring import LogRing
@@ -40,15 +40,15 @@ from serfd.serf.query_values import EVERYBODY, QueryParams
 from serfd.telemetry.process_figures import runtime_stats
 
 if TYPE_CHECKING:  # a plugin's own process needs no core
-    from serfd.agent.drain.drains import Drains
-    from serfd.agent.drain.orders import Orders
-    from serfd.agent.drain.readers import Readers
-    from serfd.agent.drain.values import DrainState, ShowProgress
     from serfd.agent.outages.expectations import Expectations
     from serfd.agent.outages.members_file import MembersFile
     from serfd.agent.outages.outages import Outages
-    from serfd.agent.resources.resources import Resources
     from serfd.agent.view.service_changes import ServiceChanges
+    from serfd.features.drain.drains import Drains
+    from serfd.features.drain.orders import Orders
+    from serfd.features.drain.readers import Readers
+    from serfd.features.drain.values import DrainState, ShowProgress
+    from serfd.features.resources.resources import Resources
     from serfd.gossip.examiner import Listener, TestPing
     from serfd.gossip.member_table import MemberTable
     from serfd.serf.joins import Joined
@@ -130,15 +130,15 @@ class Agent(RunningNode):
     @cached_property
     def drains(self) -> "Drains":
         """The part that drains this node's instances, and answers other members' drains."""
-        from serfd.agent.drain.context import DrainContext
-        from serfd.agent.drain.drains import Drains
+        from serfd.features.drain.context import DrainContext
+        from serfd.features.drain.drains import Drains
 
         return Drains(DrainContext(self, self.registry, self))
 
     @cached_property
     def orders(self) -> "Orders":
         """The part that changes this node's maintenance when an operator on another member asks."""
-        from serfd.agent.drain.orders import Orders
+        from serfd.features.drain.orders import Orders
 
         return Orders(self)
 
@@ -146,14 +146,14 @@ class Agent(RunningNode):
         self, member: str, order: order_messages.MaintenanceOrder, progress: "ShowProgress | None"
     ) -> "Deferred[DrainState]":
         """Have `member` begin or end maintenance; see `ClusterAgent.change_maintenance`."""
-        from serfd.agent.drain.remote import give_order
+        from serfd.features.drain.remote import give_order
 
         return give_order(self, member, order, progress)
 
     @cached_property
     def readers(self) -> "Readers":
         """The part that tells draining members whether this node's plugins have applied a drain."""
-        from serfd.agent.drain.readers import Readers
+        from serfd.features.drain.readers import Readers
 
         return Readers(self, self.watches, lambda: self.plugins())
 
@@ -291,7 +291,7 @@ class Agent(RunningNode):
 
         Their code is imported only at the first use.
         """
-        from serfd.agent.resources.resources import Resources
+        from serfd.features.resources.resources import Resources
 
         return Resources(self)
 

@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.task import deferLater
 
-from serfd.agent import services
 from serfd.agent.answers import Answers, Wait, as_deferred
-from serfd.agent.drain.order_messages import MaintenanceOrder
-from serfd.agent.overview.values import ClusterStatus
 from serfd.agent.view.catalog import Catalog, ServiceRule
 from serfd.agent.view.selection import Selection
 from serfd.agent.view.watches import Watch
 from serfd.arguments import checks_arguments
 from serfd.config.durations import Seconds
 from serfd.events import Instance, Member, Query, Status, Trust
+from serfd.features import services
+from serfd.features.drain.order_messages import MaintenanceOrder
+from serfd.features.overview.values import ClusterStatus
 from serfd.serf.coordinates import distance
 from serfd.serf.keys import INSTALL, LIST, REMOVE, USE, KeyResult
 from serfd.serf.node_view import NodeView
@@ -25,8 +25,8 @@ from serfd.serf.query_values import QueryParams
 
 if TYPE_CHECKING:
     from serfd.agent.agent import Agent
-    from serfd.agent.drain.values import DrainState
-    from serfd.agent.services.withdrawals import Withdrawal
+    from serfd.features.drain.values import DrainState
+    from serfd.features.services.withdrawals import Withdrawal
 
 _log = logging.getLogger("serfd.agent")
 

@@ -1,4 +1,4 @@
-"""The settings of a health check. `serfd.checks.plan` checks what their types cannot describe."""
+"""The settings of a health check. `serfd.features.checks.plan` checks more than their types."""
 
 from collections.abc import Mapping
 from typing import Annotated

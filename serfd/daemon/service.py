@@ -44,8 +44,8 @@ from serfd.daemon.setup import (
 from serfd.daemon.signals import STOPPED_BY_MANAGER, Signals, end_with_stacks_on
 from serfd.daemon.state_directories import StateDirectories, foreign_directories, minding_owners
 from serfd.daemon.stop_deadline import EXIT_TIME, STOP_MARGIN_MAX, end_within
-from serfd.doctor.doctor import Doctor
 from serfd.errors import EXIT_CANNOT, EXIT_DONE, EXIT_NOT_LEFT, DropInsRefused, SerfdError
+from serfd.features.doctor.doctor import Doctor
 from serfd.host.loading.drop_ins import Refusal, files_without_table
 from serfd.logs import setup as logs
 from serfd.logs.ring import LogRing

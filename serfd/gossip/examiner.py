@@ -1,4 +1,4 @@
-"""The pings of `serfctl doctor`, on both ends. `serfd.doctor` repeats them and draws conclusions.
+"""The pings of `serfctl doctor`, on both ends. `serfd.features.doctor` draws the conclusions.
 
 They use the field `Exam`, which other agents skip before they send an ordinary ack. It is padding,
 which serfd returns; or on a stream, it asks for `Facts` and for a call back: acks over UDP and a

@@ -9,23 +9,8 @@ from serfd.address import is_port
 from serfd.agent.answers import Answers
 from serfd.agent.asking import Encoding, NoAnswer, Topic
 from serfd.agent.built_in_queries import BUILT_IN_QUERIES
-from serfd.agent.drain.values import DrainState, MaintenanceChange
 from serfd.agent.outages.values import Outage
-from serfd.agent.overview.deploy_values import (
-    ClusterDeploys,
-    DeployRecord,
-    MemberStep,
-    MemberVersion,
-    ServiceDeploys,
-)
-from serfd.agent.overview.values import (
-    ClusterDeploy,
-    ClusterMaintenance,
-    ClusterProblem,
-    ClusterStatus,
-)
 from serfd.agent.plugin_stats import PluginStats
-from serfd.agent.problem_feed.values import PASSING_TIME, MemberProblem, MemberProblems
 from serfd.agent.view.catalog import Catalog, ServiceRule
 from serfd.agent.view.differences import differences
 from serfd.agent.view.selection import NOT_WELL, Selection, lacks_tags
@@ -55,6 +40,21 @@ from serfd.events import (
     Trust,
     UserEvent,
 )
+from serfd.features.drain.values import DrainState, MaintenanceChange
+from serfd.features.overview.deploy_values import (
+    ClusterDeploys,
+    DeployRecord,
+    MemberStep,
+    MemberVersion,
+    ServiceDeploys,
+)
+from serfd.features.overview.values import (
+    ClusterDeploy,
+    ClusterMaintenance,
+    ClusterProblem,
+    ClusterStatus,
+)
+from serfd.features.problem_feed.values import PASSING_TIME, MemberProblem, MemberProblems
 from serfd.host.api.plugin_agent import PluginAgent as Agent
 from serfd.host.api.plugin_agent import PluginMetrics
 from serfd.host.api.specs import hookimpl
@@ -79,17 +79,17 @@ from serfd.text import is_printable, readable
 from serfd.user_files import is_litter, read_text
 
 if TYPE_CHECKING:
-    from serfd.agent.resources.reports import Resource, ResourceList
-    from serfd.agent.resources.resources import Resources
-    from serfd.agent.services.checks import CheckStatus
-    from serfd.agent.services.node_checks import CheckResult, NodeChecks
-    from serfd.agent.services.provisions import ProvidedInstance
-    from serfd.agent.services.registry import Registry
-    from serfd.agent.services.withdrawals import Withdrawal
-    from serfd.checks.plan import CheckPlan
-    from serfd.checks.rounds import Rounds
-    from serfd.checks.verdict import Health
     from serfd.config.checks import CheckSettings
+    from serfd.features.checks.plan import CheckPlan
+    from serfd.features.checks.rounds import Rounds
+    from serfd.features.checks.verdict import Health
+    from serfd.features.resources.reports import Resource, ResourceList
+    from serfd.features.resources.resources import Resources
+    from serfd.features.services.checks import CheckStatus
+    from serfd.features.services.node_checks import CheckResult, NodeChecks
+    from serfd.features.services.provisions import ProvidedInstance
+    from serfd.features.services.registry import Registry
+    from serfd.features.services.withdrawals import Withdrawal
     from serfd.http.client import HttpPost, HttpReply, HttpTarget
     from serfd.http.messages import HttpAnswer, HttpPeer, HttpRequest, HttpStream, problem
     from serfd.http.server import HttpLimits, HttpServer, pages
@@ -276,17 +276,17 @@ __all__ = [
 
 # These are imported when they are first used, because most plugins need none of them.
 _HOMES = {
-    "agent.resources.reports": "Resource ResourceList",
-    "agent.resources.resources": "Resources",
-    "agent.services.checks": "CheckStatus",
-    "agent.services.node_checks": "CheckResult NodeChecks",
-    "agent.services.provisions": "ProvidedInstance",
-    "agent.services.registry": "Registry",
-    "agent.services.withdrawals": "Withdrawal",
+    "features.resources.reports": "Resource ResourceList",
+    "features.resources.resources": "Resources",
+    "features.services.checks": "CheckStatus",
+    "features.services.node_checks": "CheckResult NodeChecks",
+    "features.services.provisions": "ProvidedInstance",
+    "features.services.registry": "Registry",
+    "features.services.withdrawals": "Withdrawal",
     "config.checks": "CheckSettings",
-    "checks.plan": "CheckPlan",
-    "checks.rounds": "Rounds",
-    "checks.verdict": "Health",
+    "features.checks.plan": "CheckPlan",
+    "features.checks.rounds": "Rounds",
+    "features.checks.verdict": "Health",
     "http.server": "HttpServer HttpLimits pages",
     "http.messages": "HttpRequest HttpPeer HttpAnswer HttpStream problem",
     "http.client": "HttpTarget HttpPost HttpReply",

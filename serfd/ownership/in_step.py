@@ -9,11 +9,11 @@ from weakref import WeakKeyDictionary
 
 from twisted.internet import defer
 
-from serfd.agent.drain.values import MEMBER_LIST
 from serfd.agent.view.may_act import is_usual_distrust, may_be_cut_off
 from serfd.agent.view.selection import NOT_WELL, Selection
 from serfd.config.redaction import redacted
 from serfd.events import Instance, Member, Status
+from serfd.features.drain.values import MEMBER_LIST
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.host.api.retries import pause_after
 from serfd.host.hook_calls import RetryLater

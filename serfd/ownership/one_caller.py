@@ -14,9 +14,9 @@ from zlib import crc32
 from msgspec import Struct
 
 from serfd.agent.asking import NoAnswer, Topic
-from serfd.agent.drain.rounds import ROUND_INTERVAL
-from serfd.agent.drain.values import MaintenanceChange
 from serfd.events import HEALTH_TAG, Status
+from serfd.features.drain.rounds import ROUND_INTERVAL
+from serfd.features.drain.values import MaintenanceChange
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.ownership.election.owners import Owners
 from serfd.ownership.leases.lease_problems import GRACE, PLUGINS_START

@@ -17,13 +17,13 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from serfd.agent.agent import Agent, PluginStats
-from serfd.agent.drain.order_messages import MaintenanceOrder
 from serfd.agent.history import READ_DEFAULT
 from serfd.agent.view.catalog import Catalog
 from serfd.agent.view.selection import Selection
 from serfd.client.protocol import INVALID_TOKEN, IPC_VERSION, REPLY_SIZE_MAX
 from serfd.errors import CommandError
 from serfd.events import QueryAnswer, Status
+from serfd.features.drain.order_messages import MaintenanceOrder
 from serfd.logs.formats import LEVELS
 from serfd.logs.secret_handlers import public_stats
 from serfd.problems import Reloaded, printable

@@ -7,8 +7,8 @@ import msgspec
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
-from serfd.agent.drain.values import ERROR_CODES, DrainState, ShowProgress
 from serfd.errors import CommandError
+from serfd.features.drain.values import ERROR_CODES, DrainState, ShowProgress
 from serfd.rpc.messages import pack
 
 if TYPE_CHECKING:

@@ -11,9 +11,9 @@ from typing import Any
 
 from serfd.agent.agent import Agent, PluginStats
 from serfd.agent.cluster_view import ClusterAgent
-from serfd.agent.drain.values import DrainState
 from serfd.config.load import load
 from serfd.events import HEALTHS, Event, HealthText, Member, Query, Status, UserEvent
+from serfd.features.drain.values import DrainState
 from serfd.metrics import Metrics
 from serfd.problems import NodeProblem
 from serfd.serf.query_values import QueryParams

@@ -3,9 +3,9 @@
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import NamedTuple
 
-from serfd.agent.drain.values import MEMBER_LIST, MaintenanceChange
 from serfd.agent.view.selection import Selection
 from serfd.events import HEALTH_TAG, SERVICES_TAG
+from serfd.features.drain.values import MEMBER_LIST, MaintenanceChange
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.wakeup import Wakeup
 

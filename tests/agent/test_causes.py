@@ -2,7 +2,7 @@
 
 import pytest
 
-from serfd.agent.problem_feed.beacon import AgedProblem, digest_of
+from serfd.features.problem_feed.beacon import AgedProblem, digest_of
 from serfd.hooks import PASSING_TIME, NodeProblem
 from serfd.problems import Causes
 from tests.agent.problem_plugins import Listener, Part, read

@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.client import connect
-from tests.checks.grpc_server import real_server
+from tests.features.checks.grpc_server import real_server
 from tests.interop.released_nodes import start_release
 from tests.system.processes import until_is
 

@@ -7,7 +7,7 @@ import pytest
 
 from serfd.ctl.commands.run import request
 from serfd.storage.disk_deadline import HANGS, WRITE_TIME_MAX
-from tests.agent.services.hanging_disk import HangingDisk
+from tests.features.services.hanging_disk import HangingDisk
 from tests.plugins.agents import agent_in
 from tests.plugins.http_clients import TOKENS, ask
 from tests.plugins.jobs import JOB_TIME, SECRET, Runner, answers, signed

@@ -11,9 +11,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from plugins.http.consul.definitions import Fields, check_table
-from serfd.checks.plan import CheckPlan
 from serfd.config.load import convert
 from serfd.config.services import ServiceCheck, ServiceSettings
+from serfd.features.checks.plan import CheckPlan
 from serfd.hooks import ConfigError
 from tests.plugins.http_clients import TOKENS, ask, get
 
@@ -126,8 +126,8 @@ def test_a_new_table_replaces_the_registered_instance_of_its_id(start):
 
 
 def test_the_page_has_a_valid_example_and_every_key():
-    from serfd.agent.services.definitions import Definitions
     from serfd.config.load import load
+    from serfd.features.services.definitions import Definitions
 
     page = (ROOT / "docs/concepts/services.md").read_text()
     example = tomllib.loads(re.search(r"```toml\n(.*?)```", page, re.DOTALL)[1])
@@ -342,7 +342,7 @@ def test_without_its_extra_a_grpc_check_is_refused_and_a_stored_one_fails(start,
     table = {"check": {"grpc": "127.0.0.1:1/a.B", "tls": True, "status": "passing"}}
     put(cluster, "instances/a", table)
     put(cluster, "instances/other")
-    monkeypatch.delitem(sys.modules, "serfd.checks.grpc")
+    monkeypatch.delitem(sys.modules, "serfd.features.checks.grpc")
     monkeypatch.setitem(sys.modules, "h2", None)
     advice = "grpc needs serfd's extra `grpc`"
     assert advice in put(cluster, "instances/b", table, status=400).json["detail"]

@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 
 from plugins import owner
 from serfd.agent.asking import pack, unpack
-from serfd.agent.resources.reports import Report
+from serfd.features.resources.reports import Report
 from serfd.hooks import OwnedResource, ProcessResult, ResourceSettings
 from serfd.ownership.resources.fitness import GivingUp
 from tests.plugins.agents import agent_in

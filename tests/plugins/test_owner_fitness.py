@@ -5,9 +5,9 @@ from itertools import groupby
 
 import pytest
 
-from serfd.checks.verdict import Health
 from serfd.config.load import convert
 from serfd.config.services import ServiceSettings
+from serfd.features.checks.verdict import Health
 from serfd.hooks import ConfigError, OwnedResource, ResourceSettings
 from serfd.ownership.election.elected_keys import TAGS_SPARED
 from tests.plugins.agents import Idle

@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.errors import ConfigError
-from tests.agent.drain.conftest import site
+from tests.features.drain.conftest import site
 from tests.plugins.agents import built
 from tests.plugins.template_host import ME, Running, template
 from tests.plugins.values import member

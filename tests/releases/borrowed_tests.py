@@ -30,12 +30,14 @@ SHOW_PRODUCT = "import serfd.package_files as it; print(it.__file__); print(it.b
 
 _import = builtins.__import__
 _setattr = pytest.MonkeyPatch.setattr
+_delitem = pytest.MonkeyPatch.delitem
 
 
 def pytest_configure():
     check_product()
     check_moves()
     pytest.MonkeyPatch.setattr = lenient_setattr
+    pytest.MonkeyPatch.delitem = lenient_delitem
     keep_renamed_attributes()
 
 
@@ -198,6 +200,11 @@ def lenient_setattr(patch, target, *arguments, **keywords):
     if isinstance(target, str):
         target = todays_name(target)
     return _setattr(patch, target, *arguments, **keywords)
+
+
+def lenient_delitem(patch, mapping, name, raising=True):
+    """Delete as usual, but follow a module that has moved, which a test wants imported again."""
+    return _delitem(patch, mapping, todays_name(name) if mapping is sys.modules else name, raising)
 
 
 def find(released_name):

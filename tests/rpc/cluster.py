@@ -4,8 +4,8 @@ from random import Random
 
 from serfd.agent.agent import Agent
 from serfd.agent.joining import ClusterJoin
-from serfd.doctor.doctor import Doctor
 from serfd.events import Member, Query, Status, UserEvent
+from serfd.features.doctor.doctor import Doctor
 from serfd.serf.query_values import QueryParams
 from serfd.testing import SerfCluster
 from serfd.wire.serf_messages import encode_tags

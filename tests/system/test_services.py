@@ -7,7 +7,7 @@ import pytest
 
 from serfd import client
 from serfd.ctl.main import main as serfctl
-from tests.checks.targets import site
+from tests.features.checks.targets import site
 from tests.system.processes import LOCAL, free_port, until_is
 
 pytestmark = pytest.mark.daemon

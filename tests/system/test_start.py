@@ -12,8 +12,8 @@ from pathlib import Path
 import msgpack
 import pytest
 
-from serfd.agent.services.last_health import STOP_TIME_MAX
 from serfd.client.connection import Connection
+from serfd.features.services.last_health import STOP_TIME_MAX
 from tests.certificates import Authority
 from tests.programs import require
 from tests.system.processes import SERFCTL, SERFD, free_port, run, toml, until, until_is

@@ -16,10 +16,7 @@ from serfd.agent.asking import INTERVAL, TIMEOUT, A, NoAnswer, Q, Topic, ask
 from serfd.agent.cluster_view import ClusterAgent
 from serfd.agent.history import READ_DEFAULT
 from serfd.agent.outages.values import Outage
-from serfd.agent.overview.deploy_values import ClusterDeploys, ServiceDeploys
 from serfd.agent.plugin_stats import PluginStats
-from serfd.agent.problem_feed.values import MemberProblems
-from serfd.agent.services.check_output import CHECK_OUTPUT
 from serfd.agent.view.watches import Watch
 from serfd.arguments import checks_arguments
 from serfd.config.durations import Seconds
@@ -27,6 +24,9 @@ from serfd.config.settings import TlsFiles
 from serfd.denials import permission_hint
 from serfd.errors import ConfigError
 from serfd.events import Event, Instance, Member, ServiceEvent, Status
+from serfd.features.overview.deploy_values import ClusterDeploys, ServiceDeploys
+from serfd.features.problem_feed.values import MemberProblems
+from serfd.features.services.check_output import CHECK_OUTPUT
 from serfd.formats import ignored
 from serfd.gossip.questions import Question
 from serfd.host.api.plugin_ports import PluginPorts
@@ -47,8 +47,8 @@ from serfd.wire.ballots import Ballot, Vote
 
 if TYPE_CHECKING:
     from serfd.agent.agent import Agent
-    from serfd.agent.drain.values import MaintenanceChange
-    from serfd.agent.resources.resources import Resources
+    from serfd.features.drain.values import MaintenanceChange
+    from serfd.features.resources.resources import Resources
 
 P = ParamSpec("P")
 T = TypeVar("T")

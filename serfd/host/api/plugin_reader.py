@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from serfd.agent.drain.values import MaintenanceChange
 from serfd.config.redaction import redacted
+from serfd.features.drain.values import MaintenanceChange
 from serfd.text import error_text
 from serfd.wire.drain_messages import Apply, Outcome
 
 if TYPE_CHECKING:
-    from serfd.agent.drain.readers import Readers
+    from serfd.features.drain.readers import Readers
 
 RETRY = 1.0
 """Seconds until a function that has raised an exception is called again."""

@@ -3,9 +3,9 @@
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
-from serfd.agent.resources.reports import HELD, RELEASED, Report
-from serfd.agent.resources.resources import Order
 from serfd.events import UNFIT
+from serfd.features.resources.reports import HELD, RELEASED, Report
+from serfd.features.resources.resources import Order
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.ownership.election.rendezvous import hash_of
 from serfd.ownership.election.rules import ElectionRules

@@ -4,7 +4,7 @@ import math
 
 from msgspec import Struct
 
-from serfd.agent.resources.reports import WORKS
+from serfd.features.resources.reports import WORKS
 from serfd.problems import NodeProblem
 
 

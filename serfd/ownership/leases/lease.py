@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable, Collection, Mapping
 from hashlib import sha256
 
-from serfd.agent.resources.resources import Order
+from serfd.features.resources.resources import Order
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.ownership.leases.departures import Departures
 from serfd.ownership.leases.lease_driver import LeaseDriver

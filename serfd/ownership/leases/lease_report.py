@@ -3,8 +3,8 @@
 import math
 from collections.abc import Callable
 
-from serfd.agent.resources.reports import HELD, RELEASED, RELEASING, TAKING, Report
-from serfd.agent.resources.resources import Order
+from serfd.features.resources.reports import HELD, RELEASED, RELEASING, TAKING, Report
+from serfd.features.resources.resources import Order
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.ownership.leases.circumstances import Circumstances
 from serfd.ownership.protocol.session import Session

@@ -3,8 +3,8 @@
 import math
 from collections.abc import Callable, Collection, Iterator, Sequence
 
-from serfd.checks.verdict import Health
 from serfd.events import Member, health_in
+from serfd.features.checks.verdict import Health
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
 from serfd.ownership.election.rules import HEALTH

@@ -6,7 +6,7 @@ from typing import Protocol, TypeAlias
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from serfd.agent.resources.reports import FAILS, UNTESTED, WORKS
+from serfd.features.resources.reports import FAILS, UNTESTED, WORKS
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.limits import Backoff
 from serfd.net.timer import Timer

@@ -26,7 +26,7 @@ NEVER_RESOLVED = {
 def test_the_process_loads_no_agent_registry_or_gossip():
     program = "import sys, serfd.host.child.main, serfd.hooks; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
-    assert not {"serfd.agent.running_node", "serfd.agent.services.registry"} & set(loaded)
+    assert not {"serfd.agent.running_node", "serfd.features.services.registry"} & set(loaded)
     assert [it for it in loaded if it.startswith("serfd.gossip.")] == ["serfd.gossip.questions"]
 
 

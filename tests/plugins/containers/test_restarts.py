@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from serfd.agent.services.last_health import STOP_TIME_MAX
-from serfd.agent.services.last_provisions import FILE
+from serfd.features.services.last_health import STOP_TIME_MAX
+from serfd.features.services.last_provisions import FILE
 
 WEB = {"serfd.service": "web"}
 LABELS = {

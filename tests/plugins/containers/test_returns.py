@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from plugins.runner.deploys.stability import Stability
-from serfd.agent.services.last_provisions import FILE
-from serfd.agent.services.returns import PROVIDERS_WAIT
+from serfd.features.services.last_provisions import FILE
+from serfd.features.services.returns import PROVIDERS_WAIT
 from serfd.hooks import DrainIncomplete, Withdrawal
 from tests.plugins.containers.mock_engine import SOCKET
 

@@ -1,0 +1,1 @@
+"""The optional features, which build on the core."""

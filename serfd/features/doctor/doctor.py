@@ -1,0 +1,283 @@
+"""`Doctor`: tests this node's network, on request and now and then by itself.
+
+Blocked TCP and a small MTU leave no trace in ordinary gossip, so only tests keep `status` true.
+"""
+
+import logging
+import math
+import shlex
+from collections.abc import Callable, Coroutine, Iterable
+from random import Random
+from typing import Any, TypeVar
+
+from msgspec import structs
+from twisted.internet.defer import CancelledError, Deferred, FirstError, TimeoutError, gatherResults
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from serfd.agent.agent import Agent
+from serfd.agent.joining import ClusterJoin
+from serfd.agent.problem_list import loopback_problem, stream_problem
+from serfd.config.settings import GossipConfig
+from serfd.effects import Address
+from serfd.errors import CommandError, UnavailableError
+from serfd.events import Member, Status, Trust
+from serfd.features.doctor.findings import Here, findings, unaccepted_address, untested
+from serfd.features.doctor.listening import checked_at_loopback, try_announced_address
+from serfd.features.doctor.visit import Visit
+from serfd.net import interfaces
+from serfd.net.sockets import ANYWHERE
+from serfd.problems import Diagnosis, NodeProblem
+from serfd.text import shown
+
+T = TypeVar("T")
+
+SAMPLE = 4
+"""The most members that one examination of this node's network tests the connection with."""
+DRAWN = 32
+"""In a large cluster, the members to test the network with are chosen among this many random
+ones."""
+SEEDS_MAX = 32
+"""The most addresses of seeds (the nodes in the join list) that one network examination tries."""
+RESOLVE_TIMEOUT = 4.0
+RUNNING_MAX = 4
+"""The most examinations of the network that `serfctl doctor` may run on a node at the same time."""
+TICK, CALM_TICK = 5.0, 15.0
+"""Seconds between two decisions on whether the node should examine itself: the first normally, the
+second after an examination that has found nothing."""
+ROUTINE_INTERVAL, TROUBLE_INTERVAL = 600.0, 30.0
+"""Seconds between two examinations that the node begins by itself: the first normally, the second
+after a finding or a new symptom."""
+SYMPTOM_INTERVAL_MAX = 240.0
+"""Seconds up to which the interval doubles while symptoms go on and examinations find nothing."""
+_UNLISTED = ("unreachable", "loss", "delay")
+"""Kinds of findings that are not listed as problems. Gossip reports their effects by itself, and a
+listed finding would be tested again and again, over a link that may be congested."""
+
+_log = logging.getLogger("serfd.agent")
+
+
+class Doctor:
+    """Tests this node's network with other members, and lists what it finds as problems."""
+
+    def __init__(self, agent: Agent, gossip: GossipConfig, join: ClusterJoin, rng: Random) -> None:
+        self._agent = agent
+        self._gossip = gossip
+        self._join = join
+        self._rng = rng
+        self.advise: Callable[[], list[NodeProblem]] = list
+        """Returns the warnings about this node's settings. Set by the daemon."""
+        self._running = 0
+        self._examined_at = -math.inf
+        self._situation = (0, 0)
+        self._symptom_interval = TROUBLE_INTERVAL
+        self._small_sizes: dict[str, int] = {}
+        """The largest packet for each member of the last examination that lost larger ones."""
+
+    def start(self) -> None:
+        """Plan tests of this node's network: once it has met other members, then periodically."""
+        self._agent.metrics.sources["agent.problems"] = lambda: len(self._agent.problems())
+        self._tick_later()
+
+    def examine(self, member: str, progress: Callable[[str], None]) -> Deferred[Diagnosis]:
+        """Test the connections to the seeds and to some members, including `member` if given.
+
+        `progress` is called with a line of text as each test begins. Raises CommandError.
+        """
+        if member and self._agent.member(member) is None:
+            raise CommandError(f"there is no member {shown(member)}")
+        if self._running >= RUNNING_MAX:
+            raise CommandError(f"{RUNNING_MAX} examinations are running: try again in 10 s")
+        return Deferred.fromCoroutine(self._examine(member, progress)).addErrback(_logged)
+
+    async def _examine(self, member: str, progress: Callable[[str], None]) -> Diagnosis:
+        agent, visits, seeds = self._agent, self._sample(member), Diagnosis([], [], [])
+        self._running += 1
+        try:
+            await deferLater(agent.reactor, 0)  # the caller is not ready for progress yet
+            tests = [self._test_seed(*seed, seeds, progress) for seed in self._join.seeds()]
+            tests += [try_announced_address(agent.reactor, it) for it in checked_at_loopback(agent)]
+            results = await _all([self._visit(visits, progress, is_thorough=True), *tests])
+        finally:
+            self._running -= 1
+        self._keep(results[0])
+        found = [problem for problems in results for problem in problems]
+        causes = {each.cause for each in found}
+        found += [each for each in agent.problems() if each.cause not in causes]
+        if not any(it.kind in ("address", "loopback") and agent.name in it.nodes for it in found):
+            found += unaccepted_address(self._here(), visits)
+        gaps = [*untested(visits), *seeds.untested]
+        if not visits:
+            gaps.append(
+                "UDP, packet size, calls back, clock and settings: no other member is known"
+            )
+        failed = {each.name for each in agent.members() if each.status is Status.FAILED}
+        if failed := failed - {each.name for each in visits}:
+            first = shlex.quote(min(failed))
+            gaps.append(f"{len(failed)} failed member(s): try serfctl doctor {first}")
+        tested = [each.name for each in visits] + seeds.tested
+        advice = [structs.replace(each, nodes=(agent.name,)) for each in self.advise()]
+        return Diagnosis(list(dict.fromkeys(found)), tested, gaps, advice)
+
+    def _tick_later(self, _: object = None) -> None:
+        is_calm = self._examined_at > -math.inf and not self._agent.problem_list.examined
+        self._agent.reactor.callLater(CALM_TICK if is_calm else TICK, self._tick)
+
+    def _tick(self) -> None:
+        if self._begin_if_due():
+            routine = Deferred.fromCoroutine(self._examine_itself())
+            _ = routine.addErrback(_logged).addBoth(self._tick_later)
+        else:
+            self._tick_later()
+
+    def _begin_if_due(self) -> bool:
+        agent, problems = self._agent, self._agent.problem_list
+        others = min(agent.table.present - 1, SAMPLE)
+        if others < 1 or agent.trust is Trust.LEFT:
+            problems.examined = []
+            return False
+        situation = problems.symptoms.count, others
+        interval = ROUTINE_INTERVAL if situation == self._situation else self._symptom_interval
+        waited = agent.reactor.seconds() - self._examined_at
+        if waited < (TROUBLE_INTERVAL if problems.examined else interval):
+            return False
+        doubled = 2 * self._symptom_interval
+        goes_on = waited < doubled and not problems.examined
+        self._symptom_interval = min(doubled, SYMPTOM_INTERVAL_MAX) if goes_on else TROUBLE_INTERVAL
+        self._situation, self._examined_at = situation, agent.reactor.seconds()
+        return True
+
+    async def _examine_itself(self) -> None:
+        problems = self._agent.problem_list
+        found = self._own(await self._visit(self._sample()))
+        if (kinds := {each.kind for each in found}) - {each.kind for each in problems.examined}:
+            # A member that stops in the middle of a visit looks like a firewall.
+            found = [each for each in await self._visit(self._sample()) if each.kind in kinds]
+        self._keep(found)
+
+    def _own(self, found: Iterable[NodeProblem]) -> list[NodeProblem]:
+        """Return the findings that belong in this node's list of problems."""
+        return [it for it in found if self._agent.name in it.nodes and it.kind not in _UNLISTED]
+
+    def _keep(self, found: Iterable[NodeProblem]) -> None:
+        problems = self._agent.problem_list
+        known = {each.kind for each in problems.examined}
+        problems.examined = [
+            each if len(each.nodes) == 1 else structs.replace(each, severity="warning")
+            for each in self._own(found)
+        ]
+        for each in self._agent.problems():
+            if each.kind not in known and each in problems.examined:
+                _log.warning("%s; on %s, %s", each.cause, " or ".join(each.nodes), each.remedy)
+                self._agent.record("problem", each.cause)
+
+    def _sample(self, wanted: str = "") -> list[Visit]:
+        agent = self._agent
+        # Listing thousands of members would stall the daemon, so gossip draws a few.
+        names = {peer.name for peer in agent.table.choose_alive(DRAWN, self._rng)}
+        drawn = map(agent.member, sorted(names | {wanted})) if len(names) == DRAWN else None
+        others = [each for each in drawn or agent.members() if each and each.name != agent.name]
+        chosen = [each for each in others if each.name == wanted]
+        status = Status.ALIVE if any(it.status is Status.ALIVE for it in others) else Status.FAILED
+        rest = [each for each in others if each.status is status and each.name != wanted]
+        chosen += self._rng.sample(rest, min(len(rest), SAMPLE - len(chosen)))
+        return [Visit(agent, it.name, _address(it)) for it in sorted(chosen, key=lambda m: m.name)]
+
+    async def _visit(
+        self,
+        visits: list[Visit],
+        progress: Callable[[str], None] = lambda _: None,
+        *,
+        is_thorough: bool = False,
+    ) -> list[NodeProblem]:
+        size_max, problems = self._gossip.packet_size_max, self._agent.problem_list
+        sizes = {} if is_thorough else self._small_sizes
+        is_own = any(each.kind == "mtu" for each in problems.examined)
+        own_size = min(sizes.values(), default=0) if is_own else 0
+        await _all(
+            it.as_member(
+                size_max,
+                progress,
+                measures_loss=is_thorough,
+                last_size=sizes.get(it.name, own_size),
+            )
+            for it in visits
+        )
+        self._small_sizes = {it.name: it.size for it in visits if it.size and it.size < size_max}
+        if problems.on_loopback() or problems.on_shared_address():
+            return []  # that explains whatever has failed
+        return list(findings(self._here(), visits))
+
+    def _here(self) -> Here:
+        problems = self._agent.problem_list
+        name, port = self._agent.name, problems.bound.port
+        return Here(name, problems.advertised, port, self._gossip, self._listens_at)
+
+    def _listens_at(self, address: Address) -> bool:
+        """Whether this node listens at `address` by being bound to all its host's addresses."""
+        bound = self._agent.problem_list.bound
+        if bound.host not in (ANYWHERE, "::") or bound.port != address.port:
+            return False
+        try:
+            return bool(interfaces.holder_of(address.host))
+        except UnavailableError:  # a sandbox may forbid netlink
+            return False
+
+    async def _test_seed(
+        self,
+        entry: str,
+        resolving: Deferred[list[Address]],
+        seeds: Diagnosis,
+        progress: Callable[[str], None],
+    ) -> list[NodeProblem]:
+        agent, problems = self._agent, self._agent.problem_list
+        progress(f"seed {entry}")
+        try:
+            addresses = await resolving.addTimeout(RESOLVE_TIMEOUT, agent.reactor, _timed_out)
+        except TimeoutError:
+            seeds.untested.append(f"seed {entry}: no address within {RESOLVE_TIMEOUT:g} s")
+            return []
+        except ValueError as error:
+            cause, remedy = f"the seed {entry} has no address: {error}", "correct the join list"
+            return [NodeProblem("seed", cause, remedy, nodes=(agent.name,))]
+        new = [it for it in addresses if f"seed {it}" not in seeds.tested]
+        visits = [Visit(agent, "", each) for each in new[: SEEDS_MAX - len(seeds.tested)]]
+        seeds.tested.extend(f"seed {each.address}" for each in visits)
+        if skipped := len(new) - len(visits):
+            seeds.untested.append(f"seed {entry}: {skipped} addresses past the first {SEEDS_MAX}")
+        await _all(each.as_seed() for each in visits)
+        found = []
+        if problem := loopback_problem(problems.bound, problems.advertised, (a.host for a in new)):
+            found.append(structs.replace(problem, nodes=(agent.name,)))
+        is_alone = agent.status_counts()[Status.ALIVE] < 2
+        unsure = (each.address for each in visits if each.tcp_out is None)
+        seeds.untested.extend(f"seed {each}: TCP, since most packets are lost" for each in unsure)
+        for visit in (each for each in visits if each.tcp_out is False):
+            problem = stream_problem(f"the seed {visit.address}", visit.tcp_error)
+            nodes = [agent.name] if is_alone else []
+            if not is_alone or problem.kind == "unreachable":
+                nodes.append(str(visit.address))
+            found.append(structs.replace(problem, severity="warning", nodes=tuple(nodes)))
+        return found
+
+
+def _address(member: Member) -> Address:
+    return Address(member.ip, member.port)
+
+
+async def _all(work: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
+    try:
+        return await gatherResults(map(Deferred.fromCoroutine, work), consumeErrors=True)
+    except FirstError as error:
+        error.subFailure.raiseException()
+
+
+def _timed_out(result: object, timeout: float) -> list[Address]:
+    """Raise TimeoutError for a lookup that took too long, whatever its cancellation has raised."""
+    raise TimeoutError
+
+
+def _logged(failure: Failure) -> Failure:
+    if not failure.check(CancelledError):
+        _log.error("Examining this node failed", extra={"details": failure})
+    return failure

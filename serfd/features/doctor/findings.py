@@ -1,0 +1,262 @@
+"""From the results of visits to findings: what is wrong, and on which node.
+
+A test that fails with some members and passes with others blames those members. One that fails
+with all blames this node. With a single member to compare with, it names both.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
+
+from msgspec import structs
+
+from serfd.agent.problem_list import loopback_problem, shared_address_problem, stream_problem
+from serfd.config.settings import PACKET_SIZE_MIN, GossipConfig
+from serfd.effects import Address
+from serfd.features.doctor.visit import LOSS_MAX, SIZE_MIN, Visit
+from serfd.problems import NodeProblem
+
+CLOCK_DIFFERENCE_MAX = 2.0
+"""The most seconds by which the clocks of two members may differ without a finding."""
+TUNNEL_PACKET_SIZE = 1200
+"""Bytes of a datagram that fit through any tunnel that carries IPv6, whose least MTU is 1280."""
+
+
+class Here(NamedTuple):
+    """The node that has made the visits."""
+
+    name: str
+    advertised: Address
+    bound_port: int
+    gossip: GossipConfig
+    listens_at: Callable[[Address], bool] = lambda _: False
+    """Whether this node listens at an address besides the advertised one."""
+
+
+_Test = Callable[[Here, Visit], NodeProblem | bool]
+"""Judges one visit. It returns True if the test has passed, False if it could not be made, or the
+problem, in whose cause `_THEM` stands for the visited member's name."""
+_THEM = "\0"
+
+
+def findings(here: Here, visits: Sequence[Visit]) -> Iterator[NodeProblem]:
+    """Yield what the visits to members have shown."""
+    for visit in visits:
+        problem = loopback_problem(visit.address, visit.address, [here.advertised.host])
+        if problem is None and visit.tcp_out is False and _leads_here(here, visit.address):
+            problem = shared_address_problem([visit.name], visit.address)
+        if problem is not None:
+            yield _placed(problem, visit.name, visit.name)
+            visits = [each for each in visits if each is not visit]
+    tests: list[_Test] = [_answers, _advertised, _udp, _tcp_in, _size, _tcp_size]
+    tests += [_loss, _delay, _clock, _settings]
+    for test in tests:
+        results = {visit.name: test(here, visit) for visit in visits}
+        faults = {name: it for name, it in results.items() if isinstance(it, NodeProblem)}
+        is_common = True not in results.values()
+        kinds = {fault.kind for fault in faults.values()}
+        is_alike = len(kinds) == 1 and "unreachable" not in kinds  # they may all be down
+        if faults and (test is _advertised or (is_common and is_alike and len(faults) > 1)):
+            alike: dict[NodeProblem, list[str]] = {}
+            for name, fault in faults.items():
+                alike.setdefault(fault, []).append(name)
+            for fault, names in alike.items():
+                yield _placed(fault, ", ".join(names), here.name)
+        else:
+            for name, fault in faults.items():
+                suspects = (here.name, name) if is_common else (name,)
+                yield _placed(fault, name, *suspects)
+
+
+def unaccepted_address(here: Here, visits: Sequence[Visit]) -> Iterator[NodeProblem]:
+    """Yield a warning if all who answered decline to call back, and see this node at another IP.
+
+    A member calls back only the address that it lists, and keeps a known node's old address while
+    the node still answers there. A busy member declines too, and NAT changes the IP, so this is
+    no proof and does not belong in the node's list of problems.
+    """
+    seen_at = {visit.name: visit.facts.seen_at for visit in visits if visit.facts}
+    is_accepted = any(visit.has_promised_call or visit.udp_in for visit in visits)
+    if seen_at and not is_accepted and here.advertised.host not in seen_at.values():
+        host = min(seen_at.values())
+        yield NodeProblem(
+            "address",
+            f"{here.name} advertises {here.advertised}, but its connections come from {host}, and "
+            f"{', '.join(seen_at)} declined to call it back",
+            _readvertise(here, Address(host, here.bound_port)),
+            nodes=(here.name,),
+        )
+
+
+def untested(visits: Sequence[Visit]) -> Iterator[str]:
+    """Yield what the visits to members could not show."""
+    gaps: dict[str, list[str]] = {}
+    for visit in visits:
+        if not visit.tcp_out:
+            gap = "TCP from there, clock and settings, for lack of a TCP connection"
+        elif visit.facts is None:
+            gap = "TCP and large packets from there, clock and settings (Serf, or serfd to 0.2.0)"
+        elif visit.tcp_in is None or visit.udp_in is None:
+            gap = (
+                "the call back (busy, heavy loss, or this node is not listed there at its address)"
+            )
+        else:
+            gap = ""
+        if gap:
+            gaps.setdefault(gap, []).append(visit.name)
+        if visit.size is None:
+            why = "since too many packets are lost" if visit.udp_echo else "for lack of UDP"
+            gaps.setdefault(f"packet size, {why}", []).append(visit.name)
+        elif visit.tcp_out and visit.tcp_large is None:
+            gaps.setdefault("large messages over TCP", []).append(visit.name)
+    return (f"{', '.join(names)}: {gap}" for gap, names in gaps.items())
+
+
+def _leads_here(here: Here, address: Address) -> bool:
+    """Whether a visit to this address reaches this node itself, as one to Docker's bridge does."""
+    return address == here.advertised or here.listens_at(address)
+
+
+def _placed(fault: NodeProblem, them: str, *nodes: str) -> NodeProblem:
+    return structs.replace(fault, cause=fault.cause.replace(_THEM, them), nodes=nodes)
+
+
+def _answers(here: Here, visit: Visit) -> NodeProblem | bool:
+    if visit.tcp_out is not False:
+        return bool(visit.tcp_out)
+    problem = stream_problem(_THEM, visit.tcp_error)
+    if problem.kind != "unreachable":
+        return problem
+    if visit.udp_echo:
+        cause = f"TCP from {here.name} does not reach {_THEM}, although UDP does"
+        return NodeProblem("tcp", cause, _open("TCP", visit.address.port), "error")
+    return stream_problem(f"{_THEM} at {visit.address}", visit.tcp_error)
+
+
+def _is_misdirected(here: Here, visit: Visit) -> bool:
+    """Whether the member reaches this node, but not where this node claims to be."""
+    if not visit.udp_echo or visit.udp_in is not False or visit.tcp_in:
+        return False
+    return visit.facts is None or Address(visit.facts.seen_at, here.bound_port) != here.advertised
+
+
+def _advertised(here: Here, visit: Visit) -> NodeProblem | bool:
+    if not _is_misdirected(here, visit):
+        return bool(visit.udp_in)
+    better = Address(visit.facts.seen_at, here.bound_port) if visit.facts else "its real address"
+    return NodeProblem(
+        "address",
+        f"{_THEM} cannot reach {here.name} at its advertised address {here.advertised}",
+        _readvertise(here, better),
+        "error",
+    )
+
+
+def _udp(here: Here, visit: Visit) -> NodeProblem | bool:
+    if not (visit.tcp_out or visit.udp_echo) or _is_misdirected(here, visit):
+        return False
+    port = visit.address.port
+    if visit.udp_in is False:
+        cause, port = f"UDP from {_THEM} does not reach {here.name}", here.advertised.port
+    elif visit.udp_echo:
+        return True
+    elif visit.udp_in:
+        cause = f"UDP from {here.name} does not reach {_THEM}"
+    else:
+        cause = f"UDP does not pass between {here.name} and {_THEM}"
+    return NodeProblem("udp", cause, _open("UDP", port), "error")
+
+
+def _tcp_in(here: Here, visit: Visit) -> NodeProblem | bool:
+    if visit.tcp_in is not False or _is_misdirected(here, visit):
+        return bool(visit.tcp_in)
+    cause = f"TCP from {_THEM} does not reach {here.name}"
+    return NodeProblem("tcp", cause, _open("TCP", here.advertised.port), "error")
+
+
+def _size(here: Here, visit: Visit) -> NodeProblem | bool:
+    wanted = here.gossip.packet_size_max
+    if visit.size in (None, wanted):
+        # Other agents return no large packet, so they cannot show that this node would get one.
+        return visit.size is not None and visit.facts is not None
+    return NodeProblem(
+        "mtu",
+        f"packets of over {visit.size or SIZE_MIN} bytes are lost between {here.name} and {_THEM}, "
+        f"and gossip sends up to {wanted}",
+        _shrink(visit.size or 0),
+        "error",
+    )
+
+
+def _tcp_size(here: Here, visit: Visit) -> NodeProblem | bool:
+    if visit.tcp_large is not False:
+        return bool(visit.tcp_large and visit.facts)
+    cause = (
+        f"large messages over TCP hang between {here.name} and {_THEM}, although small ones pass"
+    )
+    is_lower = here.gossip.packet_size_max > TUNNEL_PACKET_SIZE
+    return NodeProblem("mtu", cause, _shrink(TUNNEL_PACKET_SIZE if is_lower else 0), "error")
+
+
+def _loss(here: Here, visit: Visit) -> NodeProblem | bool:
+    if not visit.udp_echo:
+        return False
+    loss = 1 - visit.echoes / visit.pings
+    if loss <= LOSS_MAX:
+        return loss <= LOSS_MAX / 2  # a member just below the limit does not clear this node
+    cause = (
+        f"packets are lost between {here.name} and {_THEM}: {100 * loss:.0f} % of {visit.pings} "
+        f"pings got no answer, and a round trip takes {_duration(visit.round_trip)}"
+    )
+    return NodeProblem("loss", cause, "look for a congested or faulty link, or an overloaded host")
+
+
+def _delay(here: Here, visit: Visit) -> NodeProblem | bool:
+    limit = here.gossip.probe_timeout
+    if not visit.udp_echo or visit.round_trip <= limit:
+        return visit.udp_echo and visit.round_trip <= limit / 2
+    cause = (
+        f"a round trip between {here.name} and {_THEM} takes {_duration(visit.round_trip)}, "
+        f"longer than the {_duration(limit)} of gossip.probe_timeout"
+    )
+    remedy = 'look for a congested link; if the delay is normal, use profile = "wan" on all members'
+    return NodeProblem("delay", cause, remedy)
+
+
+def _clock(here: Here, visit: Visit) -> NodeProblem | bool:
+    if abs(visit.clock_ahead) - visit.clock_error <= CLOCK_DIFFERENCE_MAX:
+        return visit.facts is not None
+    how = f"{abs(visit.clock_ahead):.0f} s {'behind' if visit.clock_ahead > 0 else 'ahead of'}"
+    cause = f"the clock of {here.name} is {how} that of {_THEM}"
+    return NodeProblem("clock", cause, "run NTP: scheduled jobs and the history use the clock")
+
+
+def _settings(here: Here, visit: Visit) -> NodeProblem | bool:
+    theirs = visit.facts.settings if visit.facts else {}
+    different = [
+        f"{name} {own:g} and {theirs[name]:g}"
+        for name, own in structs.asdict(here.gossip).items()
+        if theirs.get(name, own) != own
+    ]
+    if not different:
+        return bool(theirs)
+    cause = f"the gossip settings of {here.name} differ from those of {_THEM}: "
+    remedy = "use the same profile and [gossip] table on all members"
+    return NodeProblem("settings", cause + ", ".join(different), remedy)
+
+
+def _readvertise(here: Here, better: Address | str) -> str:
+    return f"set advertise to {better} and restart, or forward UDP and TCP from {here.advertised}"
+
+
+def _shrink(size: int) -> str:
+    """Return the remedy for a small MTU. `size`: the bytes of a datagram that passes, or 0."""
+    lower = "lower gossip.packet_size_max" + (f" to {size}" if size >= PACKET_SIZE_MIN else "")
+    return f"correct the MTU and let IP fragments pass, or {lower} on all members and restart"
+
+
+def _duration(seconds: float) -> str:
+    return f"{seconds:.1f} s" if seconds >= 1 else f"{max(1, round(1000 * seconds))} ms"
+
+
+def _open(protocol: str, port: int) -> str:
+    return f"allow {protocol} port {port}, in and out, in the firewall or security group"

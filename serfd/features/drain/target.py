@@ -1,0 +1,160 @@
+"""`DrainTarget`: what a drain puts into maintenance, and what keeps it from returning to use."""
+
+from twisted.internet.defer import Deferred
+
+from serfd.errors import CommandError
+from serfd.events import Instance, health_in
+from serfd.features.drain.context import DrainContext
+from serfd.features.services.definitions import NODE
+from serfd.features.services.withdrawals import WHOLE_NODE, Withdrawal, requested
+
+
+class DrainTarget:
+    """The instance, service or node that a drain or a return acts on. Its instances may change.
+
+    An operator names the target, and the return then ends the withdrawals of all authors. Any other
+    author, such as a deploy, passes its `Withdrawal`. Its return ends only that withdrawal, and
+    does not wait for instances that other authors keep withdrawn.
+    """
+
+    def __init__(self, context: DrainContext, subject: str | Withdrawal) -> None:
+        """`subject` is an instance's id, a service's name, empty for the node, or a `Withdrawal`.
+
+        Raises LookupError for an unknown instance.
+        """
+        self._context = context
+        self._registry = registry = context.registry
+        self.own = subject if isinstance(subject, Withdrawal) else None
+        if isinstance(subject, Withdrawal):
+            registry.check_withdrawal(subject)
+            self.scope = subject.scope
+        else:
+            self.scope = registry.scope_of(subject)
+        kind = "the service " if self.scope.service else ""
+        self.what = f"{kind}{self.scope.name!r}" if self.scope.name else "this node"
+        """The words by which a message to the operator names the target."""
+
+    def instances(self) -> list[Instance]:
+        """Return the target's instances as this node announces them."""
+        return self._context.own(self.scope)
+
+    def is_broken(self) -> bool:
+        """Whether the target's instances fail their checks already, so that they serve nobody.
+
+        A drain then need not wait for a reader that keeps listing them for lack of better ones.
+        """
+        healths = {each.health for each in self.instances()}
+        return healths <= {"critical", "maint"} if self.scope.service else healths == {"critical"}
+
+    def changed(self, *, is_withdrawn: bool) -> list[str]:
+        """Return the ids of the instances whose change readers must confirm, or `NODE`."""
+        if is_withdrawn:
+            # Readers may still list an instance that has gone a moment ago.
+            return self._ids() or [self.scope.name]
+        return [each for each in self._ids() if not self._is_held_by_others(each)]
+
+    # Withdrawing.
+
+    def withdrawal(
+        self, reason: str, *, by: str, until_restart: bool, until_gone: bool
+    ) -> Withdrawal:
+        """Return the `Withdrawal` that a drain of the target will add, without adding it.
+
+        Raises the errors that `Registry.withdraw` would raise.
+        """
+        asked = self.own or requested(
+            self.scope, reason, until_restart=until_restart, until_gone=until_gone, by=by
+        )
+        self._registry.check_withdrawal(asked)
+        return asked
+
+    def check_withdrawn(self) -> None:
+        """Raise CommandError if somebody has ended the maintenance of a drained instance."""
+        if not all(map(self._registry.authors, self._ids())):
+            raise CommandError(f"the maintenance of {self.what} was ended meanwhile")
+
+    # Returning.
+
+    def release(self) -> Deferred[None]:
+        """End the target's maintenance at once; fires when the change is stored on disk."""
+        if self.own is not None:
+            return self._registry.release(self.own)
+        return self._registry.set_maintenance(self.scope.name, enable=False)
+
+    def checked(self) -> list[str]:
+        """Return the ids of the instances whose checks must pass before the target returns.
+
+        A deploy leaves out the instances that an operator has withdrawn too: they stay withdrawn
+        anyway, and the operator may have stopped them.
+        """
+        is_deploy = self.own is not None and self.own.author == "deploy"
+        awaited = self._registry.awaited_in(self.scope, is_deploy=is_deploy)
+        if self.own is None:
+            return awaited
+        return [each for each in awaited if "operator" not in self._others(each)]
+
+    def fault(self) -> str:
+        """Return why the target's checks do not pass, or an empty string if they do.
+
+        Raises CommandError if the target is an instance that has been removed.
+        """
+        if not self._ids():
+            if self.scope.service:
+                return f"there is no instance of {self.scope.service}"
+            if all(each.scope != self.scope for each in self._registry.withdrawals()):
+                raise CommandError(f"the instance {self.what} was removed meanwhile")
+            return "its plugin has not provided it yet"
+        return next(filter(None, map(self._registry.check_fault, self.checked())), "")
+
+    def obstacle(self) -> str:
+        """Return why readers would not use the target's instances now, or an empty string.
+
+        Raises CommandError if the target has been removed or withdrawn again during its return.
+        """
+        fault, registry = self.fault(), self._registry
+        ids = self.changed(is_withdrawn=False)
+        if any(map(registry.authors, ids)):
+            raise CommandError(f"the maintenance of {self.what} was begun again meanwhile")
+        if fault or not ids:
+            return fault
+        withdrawn = registry.maintenance()
+        if self.scope != WHOLE_NODE and NODE in withdrawn:
+            return "the whole node is in maintenance"
+        if health_in(self._context.node.tags) == "critical":
+            return "the checks of the whole node do not pass"
+        is_late = any(
+            not (it.is_healthy or it.service.has_ended or it.service.id in withdrawn)
+            for it in self.instances()
+        )
+        if is_late or any(map(registry.is_ending, ids)):
+            return "its health is not announced yet"
+        return ""
+
+    def consequence(self, *, has_begun: bool = True) -> str:
+        """Return a sentence for the end of an error message: whether maintenance is on now.
+
+        `has_begun` says whether the drain had withdrawn anything before the error. The sentence is
+        empty if a deploy or another plugin has asked for the drain, because that decides for
+        itself whether maintenance stays on.
+        """
+        if self.own is not None:
+            return ""
+        if not has_begun:
+            return ". Maintenance has not begun"
+        registry, ids = self._registry, self._ids()
+        is_ending = any(it.is_ending for it in registry.withdrawals() if it.scope == self.scope)
+        if any(map(registry.is_ending, ids)) if ids else is_ending:
+            return ". Maintenance will end when the checks pass"
+        is_on = not ids or any(map(registry.authors, ids))
+        return ". Maintenance stays on" if is_on else ". Maintenance has ended"
+
+    def _ids(self) -> list[str]:
+        return self._registry.instances_in(self.scope)
+
+    def _others(self, instance: str) -> set[str]:
+        """Return who has withdrawn `instance` or the node, besides this target's own author."""
+        assert self.own is not None
+        return (self._registry.authors(instance) | self._registry.authors(NODE)) - {self.own.author}
+
+    def _is_held_by_others(self, instance: str) -> bool:
+        return self.own is not None and bool(self._others(instance))

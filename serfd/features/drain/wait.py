@@ -1,0 +1,451 @@
+"""`DrainWait`: runs one drain or return, and waits until the other members have applied it."""
+
+import logging
+from collections.abc import Callable, Collection, Iterator, Mapping
+from functools import lru_cache, partial
+from itertools import islice
+from math import inf
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
+
+from serfd.agent.asking import INTERVAL
+from serfd.agent.view.may_act import is_completing, is_on_its_own
+from serfd.errors import DrainIncomplete, LastInstance
+from serfd.events import Event, MemberEvent, Status, health_in
+from serfd.features.checks.verdict import one_line
+from serfd.features.drain.context import DrainContext
+from serfd.features.drain.rounds import (
+    BURST_MAX,
+    RENEWAL,
+    SILENT,
+    PeerRound,
+    ReaderRound,
+)
+from serfd.features.drain.target import DrainTarget
+from serfd.features.drain.values import DrainState, ShowProgress, Stage
+from serfd.features.services.node_health import MAINTENANCE
+from serfd.features.services.withdrawals import WHOLE_NODE, Withdrawal
+from serfd.net.wakeup import Wakeup
+from serfd.wire import drain_messages as wire
+from serfd.wire.drain_messages import Apply, Count, Progress
+
+TRAILERS_MAX = 4096
+"""The most versions of members' metadata that a drain keeps decoded while it waits for readers."""
+
+NAMES_SHOWN_MAX = 20
+"""The most members that a drain's progress message lists by name; it only counts the rest."""
+BURST_PAUSE = 0.01
+"""Seconds between two batches of questions that ask members whether they have applied a drain."""
+PROGRESS_INTERVAL = 0.25
+"""The least seconds between two progress reports within one stage of a drain. It is also the
+longest that a `DrainWait` sleeps, so that it is awake for each round of questions to other members.
+"""
+RECHECK_INTERVAL = 1.0
+"""Seconds between two runs of a failing check while `undrain` waits for that check to pass."""
+
+_log = logging.getLogger("serfd.services")
+
+
+class DrainWait:
+    """Carries out one call of `drain` or `undrain`, and reports its progress to the caller."""
+
+    def __init__(
+        self, context: DrainContext, target: DrainTarget, timeout: float, delay: float,
+        progress: ShowProgress | None,
+    ) -> None:  # fmt: skip
+        self._context = context
+        self._node = node = context.node
+        self._registry = context.registry
+        self._target = target
+        self.number = node.random.getrandbits(63)
+        self._what = target.what
+        self._timeout, self._delay = timeout, delay
+        self._deadline = self._now + timeout
+        self._progress = progress
+        self._shown: DrainState | None = None
+        self._shown_at = self._stage_began = -inf
+        self._stage: Stage | None = None
+        self._peers: dict[str, PeerRound] = {}
+        self._ungranted: set[PeerRound] = set()
+        self._readers: dict[Apply, ReaderRound] = {}
+        """For each drained or returning instance, the record of which members have confirmed it."""
+        self._kept: list[str] | None = []
+        """A sentence for each resource that the drained node could not hand over to another member;
+        None while the handover is under way."""
+        self._warnings: list[str] = []
+        self._handover_delay = "handing over what it holds"
+        self._is_handing_over = False
+        """Whether the node is handing over its resources. The wait does not time out meanwhile: the
+        handover ends at the same deadline, and only its result names the resources that stayed."""
+        self._wakeup = Wakeup(node.reactor)
+        self._questions: set[Deferred[None]] = set()
+        """The questions to other members that have not been answered yet."""
+        self._unsubscribe = node.subscribe(self._happened)
+
+    async def drain(self, withdrawal: Withdrawal, keep: int, *, force: bool) -> DrainState:
+        """Make sure that `keep` other instances stay, withdraw the target, and wait for readers."""
+        # A reader with nothing better may keep an instance that fails requests anyway. Waiting for
+        # it would only hold up the repair.
+        target = self._target
+        is_broken, is_node = target.is_broken(), target.scope == WHOLE_NODE
+        try:
+            if is_node and not force:
+                await self._claim_resources()
+            self._context.claims[self.number] = target.scope
+            await self._count_peers(keep)
+            stored = self._registry.withdraw(withdrawal)
+        finally:
+            self._context.claims.pop(self.number, None)
+            if is_node:
+                self._context.parts.resources.deciding.discard(self.number)
+            self._end_questions()
+        storing = self._outcome_of(stored)
+        handover = self._hand_over() if is_node else None
+        try:
+            await self._await_readers(is_withdrawn=True, is_forced=force or is_broken)
+        finally:
+            if handover is not None:
+                handover.cancel()
+        if self._kept and not force:
+            raise DrainIncomplete("; ".join(self._kept) + target.consequence())
+        if is_node:
+            out = {it.name for it in self._node.members() if health_in(it.tags) == MAINTENANCE}
+            self._warnings = await self._context.parts.resources.needed_votes(in_maintenance=out)
+            for warning in self._warnings:
+                _log.warning("%s", one_line(warning))
+        return await self._finish(storing, is_withdrawn=True)
+
+    async def undrain(self, healthy_for: float | None) -> DrainState:
+        """End maintenance when the checks pass afresh; wait until readers use the target again."""
+        target = self._target
+        if healthy_for is None and target.own is None:
+            stored = self._registry.end_maintenance_when_passing(target.scope.name)
+        else:
+            await self._await_steady_checks(healthy_for or 0.0)
+            stored = target.release()
+        storing = self._outcome_of(stored)
+        while True:
+            await self._await_checks(target.obstacle)
+            if await self._await_readers(is_withdrawn=False, is_forced=False):
+                return await self._finish(storing, is_withdrawn=False)
+
+    def progressed(self, member: str, progress: Progress) -> None:
+        """Record a member's unprompted report of how far it has applied this drain or return."""
+        for apply, readers in self._readers.items():
+            # The incarnation tells two changes of one wait apart: an instance may return twice.
+            if (apply.wait, apply.incarnation) == (progress.wait, progress.incarnation):
+                readers.progressed(member, progress)
+                self._wake_if_done(readers)
+
+    def close(self) -> None:
+        """Cancel the open questions to other members and stop following events, after the drain."""
+        self._end_questions()
+        self._unsubscribe()
+
+    def _happened(self, event: Event) -> None:
+        if isinstance(event, MemberEvent) and any(
+            it.name == self._node.name for it in event.members
+        ):
+            self._wakeup.wake()
+
+    # Questions.
+
+    def _ask(
+        self, member: str, message: wire.Message, round_: PeerRound | ReaderRound,
+        *, interval: float = INTERVAL,
+    ) -> None:  # fmt: skip
+        def ended(_: object) -> None:
+            self._questions.discard(question)
+            self._wake_if_done(round_)
+
+        asked = self._context.ask(member, message, interval=interval)
+        self._questions.add(question := asked.addCallback(partial(round_.answered, member)))
+        _ = question.addErrback(lambda failure: failure.trap(CancelledError)).addCallback(ended)
+
+    def _wake_if_done(self, round_: PeerRound | ReaderRound) -> None:
+        """Wake the sleeping drain if the answer that `round_` has just received may let it go on.
+
+        There may be thousands of answers. So a reader's answer wakes the wait only when all readers
+        have confirmed, and a round of peers that allows the drain only when all rounds allow it.
+        """
+        if isinstance(round_, ReaderRound):
+            rounds = reversed(self._readers.values())  # The one that began last usually ends last.
+            is_due = not any(each.waiting for each in rounds)
+        elif round_.is_granted:
+            self._ungranted.discard(round_)
+            is_due = not self._ungranted
+        else:
+            is_due = True
+        if is_due:
+            self._wakeup.wake()
+
+    def _end_questions(self) -> None:
+        while self._questions:
+            self._questions.pop().cancel()
+
+    # The peers.
+
+    async def _claim_resources(self) -> None:
+        """Wait until no member counts on this node to take over a resource.
+
+        Meanwhile this drain enters its number in `resources.deciding`, which keeps other members
+        from beginning to count on this node.
+        """
+        resources = self._context.parts.resources
+        while self.number not in resources.deciding:
+            resources.deciding.add(self.number)
+            # A drain that has given way claims again only when the way is free. If it claimed at
+            # each look, the drain that goes first could see that claim at each of its own looks.
+            while obstacles := await resources.drain_obstacles():
+                if not all(each.keeps_claim for each in obstacles):
+                    resources.deciding.discard(self.number)
+                await self._pause("peers", {each.member: each.why for each in obstacles})
+
+    async def _count_peers(self, keep: int) -> None:
+        """Wait until other members confirm that `keep` healthy instances of each service will stay.
+
+        Raises LastInstance if too few would be left.
+        """
+        node, context = self._node, self._context
+        services = {it.service.name.lower() for it in self._target.instances() if it.is_healthy}
+        for service in sorted(services) if keep else ():
+            self._peers[service] = peers = PeerRound(node.name, keep)
+            peers.answered(node.name, context.count(service, without=self.number))
+        version = None
+        while open_rounds := {k: v for k, v in self._peers.items() if not v.is_granted}:
+            waiting = {node.name: node.trust.reason}
+            if not is_completing(node.trust):
+                if version != (version := node.members_version):
+                    self._list_instances()
+                waiting = self._ask_peers(open_rounds, keep)
+            self._ungranted = {each for each in open_rounds.values() if not each.is_granted}
+            if self._ungranted:
+                await self._pause("peers", waiting)
+
+    def _list_instances(self) -> None:
+        listed: dict[str, dict[str, int]] = {each: {self._node.name: 0} for each in self._peers}
+        for each in self._context.catalog.instances(self._node.members()):
+            if each.is_healthy and (counts := listed.get(each.service.name.lower())) is not None:
+                counts[each.member.name] = counts.get(each.member.name, 0) + 1
+        for service, peers in self._peers.items():
+            peers.update(listed[service])
+
+    def _ask_peers(self, rounds: Mapping[str, PeerRound], keep: int) -> dict[str, str]:
+        waiting: dict[str, str] = {}
+        for service, peers in rounds.items():
+            if peers.is_refused:
+                raise LastInstance(self._refusal(service, keep))
+            for member in () if peers.is_granted else peers.to_ask(self._now):
+                self._ask(member, Count(self.number, service), peers)
+            waiting |= peers.waiting
+        return waiting
+
+    def _refusal(self, service: str, keep: int) -> str:
+        if keep > 1:
+            return f"without {self._what}, {service} would have fewer than {keep} healthy instances"
+        verb = "is" if self._target.scope.instance else "has"
+        return f"{self._what} {verb} the last healthy instance of {service}"
+
+    # The checks.
+
+    async def _await_steady_checks(self, seconds: float) -> None:
+        """Wait until the target's checks have passed for `seconds` without a failure.
+
+        The checks are run afresh at the start and at the end of that time.
+        """
+        target, registry = self._target, self._registry
+        self._recheck()
+        while True:
+            await self._await_checks(target.fault)
+            until = self._now + seconds
+            while self._now < until and not target.fault():
+                why = f"its checks must pass for {seconds:g} s"
+                await self._pause("checks", {self._node.name: why}, until=until)
+            if seconds and not target.fault():
+                self._recheck()
+                while any(map(registry.is_rechecking, target.checked())):
+                    await self._pause("checks", {self._node.name: target.fault()})
+            if not target.fault():
+                return
+
+    def _recheck(self) -> None:
+        for instance in self._target.checked():
+            self._registry.recheck(instance)
+
+    async def _await_checks(self, fault: Callable[[], str]) -> None:
+        due = self._now + RECHECK_INTERVAL
+        while why := fault():
+            if self._now >= due:
+                due = self._now + RECHECK_INTERVAL
+                for instance in self._target.checked():
+                    self._registry.hurry_checks(instance)
+            await self._pause("checks", {self._node.name: why})
+
+    # The readers.
+
+    def _hand_over(self) -> Deferred[None]:
+        def done(kept: list[str]) -> None:
+            self._is_handing_over = False
+            if kept and self._now >= self._deadline:
+                self._handover_delay = "; ".join(kept)
+            else:
+                self._kept = kept
+            self._wakeup.wake()
+
+        self._kept, self._is_handing_over = None, True
+        self._registry.give_up_resources()
+        over = self._context.parts.resources.handed_over(max(0.0, self._deadline - self._now))
+        return over.addErrback(lambda failure: [failure.getErrorMessage()]).addCallback(done)
+
+    async def _await_readers(self, *, is_withdrawn: bool, is_forced: bool) -> bool:
+        """Wait until all members that read the services have applied the drain or return: True.
+
+        Return False instead if a returning instance fails its checks again meanwhile.
+        """
+        node, version, target = self._node, None, self._target
+        incarnation = node.incarnation(node.name)
+        service = target.scope.service if is_withdrawn else ""
+        self._readers = {}
+        for instance in target.changed(is_withdrawn=is_withdrawn):
+            number = node.random.getrandbits(63) if self._readers else self.number
+            apply = Apply(number, incarnation, instance, is_withdrawn, service)
+            self._readers[apply] = ReaderRound(is_forced=is_forced)
+        names = {each.service.name for each in target.instances()} | {target.scope.service}
+        hashes = wire.hashes_of(names - {""})
+        decode = lru_cache(TRAILERS_MAX)(wire.decode_trailer)
+        while self._holds(is_withdrawn=is_withdrawn):
+            if version != (version := node.members_version):
+                for readers in self._readers.values():
+                    readers.update(self._members(hashes, decode))
+            is_burst = self._ask_readers()
+            waiting = {k: why for it in self._readers.values() for k, why in it.waiting.items()}
+            if self._kept is None:
+                waiting.setdefault(node.name, self._handover_delay)
+            is_hopeless = is_forced and is_on_its_own(node.trust)
+            if not (node.trust or is_hopeless):  # it may not know all readers
+                waiting[node.name] = node.trust.reason
+            if not waiting:
+                self._end_questions()
+                return True
+            until = self._now + BURST_PAUSE if is_burst else inf
+            await self._pause("readers", waiting, until=until)
+        self._end_questions()
+        return False
+
+    def _ask_readers(self) -> bool:
+        """Ask a batch of readers for their progress; return whether more may be left to ask."""
+        count = 0
+        for apply, readers in self._readers.items():
+            for member in readers.to_ask(self._now) if count < BURST_MAX else ():
+                interval = RENEWAL if member in readers.silent else INTERVAL
+                self._ask(member, apply, readers, interval=interval)
+                count += 1
+        return count >= BURST_MAX
+
+    def _members(
+        self, hashes: frozenset[bytes], decode: Callable[[bytes], frozenset[bytes] | None]
+    ) -> Iterator[tuple[str, Status, bool | None]]:
+        for name, status, meta in self._node.metadata():
+            reads = decode(meta)
+            if name == self._node.name and reads is None:  # its tags leave no room to say so
+                yield name, status, True
+            else:
+                yield name, status, None if reads is None else not hashes.isdisjoint(reads)
+
+    def _holds(self, *, is_withdrawn: bool) -> bool:
+        """Whether the drain or return is still in effect. Raises CommandError if it was undone."""
+        if not is_withdrawn:
+            return not self._target.obstacle()
+        self._target.check_withdrawn()
+        return True
+
+    async def _finish(self, storing: list[Failure | None], *, is_withdrawn: bool) -> DrainState:
+        until, self._deadline = self._now + self._delay, inf
+        while self._now < until:
+            await self._pause("delay", {}, until=until)
+            if is_withdrawn:
+                self._holds(is_withdrawn=True)
+        while not storing:
+            await self._pause("delay", {self._node.name: "storing the change"})
+        if storing[0] is not None:
+            storing[0].raiseException()
+        state = self._state("done", {})
+        self._context.parts.record(
+            "maint", f"{self._what} is {'drained' if is_withdrawn else 'back'}"
+        )
+        if self._progress is not None:
+            self._progress(state)
+        return state
+
+    # Waiting.
+
+    @property
+    def _now(self) -> float:
+        now: float = self._node.reactor.seconds()
+        return now
+
+    async def _pause(self, stage: Stage, waiting: Mapping[str, str], *, until: float = inf) -> None:
+        """Report the progress, then sleep until something changes or the clock reaches `until`.
+
+        Raises DrainIncomplete if the wait's timeout has passed.
+        """
+        is_over = self._now >= self._deadline and not self._is_handing_over
+        is_due = self._now >= self._shown_at + PROGRESS_INTERVAL
+        if stage != self._stage:
+            self._stage, self._stage_began = stage, self._now
+            is_due = True
+        if set(waiting.values()) == {SILENT}:  # answers that are on their way are no news
+            is_due = is_due and self._now >= self._stage_began + PROGRESS_INTERVAL
+        if self._progress is not None and (is_over or is_due):
+            before, self._shown = self._shown, self._state(stage, waiting)
+            if self._shown != before:
+                self._shown_at = self._now
+                self._progress(self._shown)
+        if is_over:
+            then = self._target.consequence(has_begun=stage != "peers")
+            text = f"after {self._timeout:g} s, still waiting for {_named(waiting)}{then}"
+            _log.warning("maintenance of %s: %s", self._what, text)
+            raise DrainIncomplete(text)
+        deadline = self._deadline if self._now < self._deadline else inf
+        await self._wakeup.wait(min(PROGRESS_INTERVAL, min(until, deadline) - self._now))
+
+    def _outcome_of(self, stored: Deferred[None]) -> list[Failure | None]:
+        """Return a list to which the outcome of a write will be appended: None, or its failure.
+
+        The wait goes on asking the readers meanwhile, so a slow disk does not delay them.
+        """
+        outcome: list[Failure | None] = []
+        _ = stored.addBoth(outcome.append).addCallback(self._wakeup.wake)
+        return outcome
+
+    def _state(self, stage: Stage, waiting: Mapping[str, str]) -> DrainState:
+        rounds = self._readers.values()
+        confirmed = sorted(set.intersection(*(it.confirmed for it in rounds)) if rounds else ())
+        unconfirmed = {name: why for it in rounds for name, why in it.unconfirmed.items()}
+        if waiting:
+            text = f"waiting for {_named(waiting)}"
+        elif stage == "delay":
+            text = f"waiting {self._delay:g} s more, for requests in flight"
+        else:
+            text = f"confirmed by {_named(confirmed) or 'no reader'}"
+            if unconfirmed:
+                text += f"; {_named(unconfirmed)} cannot confirm"
+        kept = tuple(self._kept or ())
+        return DrainState(
+            stage, dict(waiting), tuple(confirmed), unconfirmed, kept, text, tuple(self._warnings)
+        )
+
+
+def _named(members: Collection[str]) -> str:
+    """List members as in `n1, n2 (each: no answer), n3 (busy)`; a mapping gives the reasons."""
+    by_reason: dict[str, list[str]] = {}
+    for name in islice(sorted(members), NAMES_SHOWN_MAX):
+        why = one_line(members[name]) if isinstance(members, Mapping) else ""
+        by_reason.setdefault(why, []).append(one_line(name))
+    text = ", ".join(
+        ", ".join(names) + (why and f" ({'each: ' if names[1:] else ''}{why})")
+        for why, names in by_reason.items()
+    )
+    more = len(members) - NAMES_SHOWN_MAX
+    return f"{text} and {more} more" if more > 0 else text

@@ -1,0 +1,99 @@
+"""`Overview`: asks all members what is wrong with them, and answers them.
+
+docs/spec/questions.md has the messages. Nothing is sent or kept while nobody asks.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Annotated, Protocol
+
+from msgspec import Meta, Struct
+from msgspec.structs import replace
+
+from serfd.agent.outages.values import UNMET
+from serfd.agent.surveys import Asker, LongTopic, SharedSurvey
+from serfd.bounded import BoundedMap
+from serfd.events import Member, Status
+from serfd.features.overview.deploys import DeploySurvey
+from serfd.features.overview.reports import DeployStep, MemberReport, conclude, own_report
+from serfd.features.overview.values import ClusterProblem, ClusterStatus
+from serfd.features.services.registry import Registry
+from serfd.problems import Causes, NodeProblem, Retraction
+
+if TYPE_CHECKING:
+    from serfd.agent.outages.outages import Outages
+
+DEPLOYS_MAX = 1024
+"""Steps of deploys that plugins may report at a time; one more pushes out the oldest."""
+
+
+class _Agent(Asker, Protocol):
+    registry: Registry
+
+    @property
+    def outages(self) -> "Outages": ...
+    def members(self) -> Sequence[Member]: ...
+    def problems(self) -> list[NodeProblem]: ...
+
+
+class _Ask(Struct, frozen=True, array_like=True):
+    serial: int = 0
+    offset: Annotated[int, Meta(ge=0)] = 0
+
+
+class Overview:
+    """Collects the status of the cluster, and answers the members that collect it elsewhere."""
+
+    def __init__(self, agent: _Agent) -> None:
+        self._agent = agent
+        self._deploys: BoundedMap[Retraction, DeployStep] = BoundedMap(DEPLOYS_MAX)
+        self._topic = LongTopic(
+            agent, "/status", _Ask, MemberReport, self._reply, new_keys=["due_to"]
+        )
+        self.read = SharedSurvey(self._survey).read
+        """Returns the cluster's status. Silent members delay it by about a second in all."""
+        self._past_deploys = DeploySurvey(agent)
+        self.read_deploys = self._past_deploys.read
+        self.report_deploys = self._past_deploys.report
+
+    def report_deploy(self, run: str, job: str, step: str) -> Callable[[], None]:
+        """List this node's step in a deploy until the result is called."""
+        retraction = Retraction(self._deploys)
+        self._deploys[retraction] = DeployStep(run, job, step)
+        return retraction
+
+    def _reply(self, member: str, ask: _Ask) -> MemberReport:
+        agent, deploys = self._agent, [*self._deploys.values()]
+        return own_report(agent.problems(), agent.registry, deploys, agent.outages.expected)
+
+    async def _survey(self) -> ClusterStatus:
+        agent, present = self._agent, (Status.ALIVE, Status.LEAVING)
+        members = list(agent.members())
+        asked = [it.name for it in members if it.status in present or it.name == agent.name]
+        status = conclude(members, await self._topic.survey(asked, _Ask()), agent.outages.expected)
+        # A service that another member expects is down here too, if this node lacks the setting.
+        unmet = [it for it in status.problems if it.kind == UNMET and it.is_outage]
+        if outages := agent.outages.with_reported({it.subject for it in unmet}) or []:
+            status = replace(status, problems=[it for it in status.problems if it not in unmet])
+        # A member that has left for a reboot has not failed before it is overdue.
+        excused = {it.name for it in members if it.status is Status.LEFT}
+        down, doubt = {it.member for it in outages}, agent.outages.doubt
+        missing = [it.name for it in agent.outages.missing_members()]
+        status = replace(
+            status,
+            failed=[name for name in missing if name in down or name not in excused],
+            switched_off=[] if doubt else [name for name in missing if name not in down],
+            outages=outages,
+            doubt=doubt,
+        )
+        return replace(status, problems=_with_listed_causes(status))
+
+
+def _with_listed_causes(status: ClusterStatus) -> list[ClusterProblem]:
+    """Return the problems, of which only those keep `due_to` that belong beneath their cause."""
+    off = set(status.switched_off)
+    members = [
+        NodeProblem("member", "", "", subject=it, is_outage=it not in off) for it in status.failed
+    ]
+    instances = [it.problem for it in status.outages if it.instance and it.since is None]
+    causes = Causes([*members, *instances, *status.problems])
+    return [it if causes.explain(it) else replace(it, due_to="") for it in status.problems]

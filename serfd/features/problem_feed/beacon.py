@@ -1,0 +1,212 @@
+"""`Beacon`: announces that this node has problems, while some member listens for them.
+
+Some problems are computed only when somebody asks, so the beacon reads the node's list every
+second. In a cluster without a listener it announces nothing, and stops reading as soon as this
+node has no problem.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from zlib import crc32
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from serfd.agent.problem_list import ProblemList
+from serfd.agent.view.may_act import may_be_cut_off
+from serfd.events import Trust
+from serfd.features.problem_feed.values import PASSING_TIME, delay_of
+from serfd.net.timer import Timer
+from serfd.problems import NodeProblem, ProblemSlot, unheld_resource
+from serfd.text import cut
+
+if TYPE_CHECKING:  # a plugin's own process needs no core
+    from serfd.serf.problem_signs import ProblemSigns
+
+LOOK_INTERVAL = 1.0
+"""Seconds between two readings of this node's problems."""
+QUIET_SHARE = 0.25
+"""The share of its delay for which a lesser problem is not announced. Most of those that pass end
+in that time, and so cause no gossip."""
+ANNOUNCED_MAX = 256
+"""Problems of one member that reach a listener; outages come first."""
+SUBJECT_MAX = 120
+"""Characters of a cause that name a problem without a subject."""
+
+_NO_ROOM = NodeProblem(
+    "tags",
+    "this node's tags leave no room to announce its problems, so they raise no alert",
+    "shorten its tags by 32 bytes",
+    subject="alerts",
+)
+
+
+class AgedProblem(Struct, frozen=True):
+    """One entry of a member's answer."""
+
+    problem: NodeProblem
+    age: float
+    """Seconds for which the member has had the problem."""
+
+
+class _Known(NamedTuple):
+    problem: NodeProblem
+    since: float
+    has_subject: bool
+    """False if the beacon has named the problem after its first cause."""
+    last_seen: float | None
+    """When a problem that is only remembered was last observed; None for one that goes on."""
+
+    def is_announced(self, now: float) -> bool:
+        """Whether the problem has lasted long enough to be announced."""
+        if self.last_seen is None:
+            return now - self.since >= QUIET_SHARE * delay_of(self.problem)
+        # Listeners let an announced problem grow older by themselves. So one that comes in
+        # moments, such as a stall, is announced only when it has recurred for its whole delay.
+        return max(0.0, self.last_seen - self.since) >= delay_of(self.problem)
+
+
+class _Agent(Protocol):
+    @property
+    def reactor(self) -> Any: ...
+    @property
+    def name(self) -> str: ...
+    @property
+    def trust(self) -> Trust: ...
+    @property
+    def problem_list(self) -> ProblemList: ...
+    def problems(self) -> list[NodeProblem]: ...
+    def report_problem(self, problem: NodeProblem) -> Callable[[], None]: ...
+    def announce_signs(self, value: str) -> None: ...
+
+
+class Beacon:
+    """Keeps this node's `Signs` up to date."""
+
+    def __init__(self, agent: _Agent, signs: "ProblemSigns") -> None:
+        self._agent = agent
+        self._signs = signs
+        self._known: dict[tuple[str, str], _Known] = {}
+        """This node's problems at the last reading, by kind and subject."""
+        self._last_causes: dict[tuple[str, str], tuple[str, float]] = {}
+        """By plugin and name, the last `due_to` of a resource's outage, and when it was read."""
+        self._listeners: Counter[str] = Counter()
+        self._timer = Timer(agent.reactor, self._look)
+        self._no_room = ProblemSlot(agent.report_problem)
+        self._trust = Trust.JOINING
+        """This node's trust at the last reading."""
+        self._is_stopped = False
+
+    def add_listener(self, hashed: str) -> None:
+        """Announce at once that a plugin of this node listens."""
+        self._listeners[hashed] += 1
+        self._look()
+
+    def remove_listener(self, hashed: str) -> None:
+        """Take a listener back after the next interval, so that a reload causes no gossip."""
+        self._listeners -= Counter([hashed])
+        if not self._is_stopped:
+            self._timer.set(LOOK_INTERVAL)
+
+    def signs_changed(self) -> None:
+        """Begin to read this node's problems if a member has begun to listen."""
+        if self._signs.listeners and not (self._timer.is_set or self._is_stopped):
+            self._timer.set(0)
+
+    def stop(self) -> None:
+        """Read and announce nothing more."""
+        self._is_stopped = True
+        self._timer.cancel()
+
+    def announced(self) -> list[AgedProblem]:
+        """Return the problems that have lasted long enough to be announced, outages first."""
+        now = self._agent.reactor.seconds()
+        known = (each for each in self._known.values() if each.is_announced(now))
+        lasting = [AgedProblem(each.problem, now - each.since) for each in known]
+        return sorted(lasting, key=lambda each: not each.problem.is_outage)[:ANNOUNCED_MAX]
+
+    def read_now(self) -> list[AgedProblem]:
+        """Read this node's problems again, and return those that `announced` then returns.
+
+        An answer leads to an alert, so it must not name a problem that has ended since the last
+        reading, such as one that a partition has caused.
+        """
+        self._read(self._agent.problems())
+        return self.announced()
+
+    def _look(self) -> None:
+        from serfd.serf.problem_signs import Signs
+
+        me = self._agent.name
+        is_heard = bool(self._listeners) or any(name != me for name in self._signs.listeners)
+        # The age of a problem is right only if it is read without a gap. n5 loses its network,
+        # and first finds that the listener has failed. It must still see that it is cut off.
+        if (is_heard or self._known) and not self._is_stopped:
+            self._timer.set(LOOK_INTERVAL)
+            self._read(self._agent.problems())
+        wanted = Signs(digest_of(self.announced()) if is_heard else "", (*sorted(self._listeners),))
+        if wanted != self._signs.of(me):
+            self._agent.announce_signs(wanted.encode())
+        self._no_room.set(None if wanted == self._signs.of(me) else _NO_ROOM)
+
+    def _is_returning(self) -> bool:
+        """Whether this node is just meeting the others again.
+
+        Most problems that it had while it was cut off end in a moment, so they must not be due.
+        """
+        before, trust = self._trust, self._agent.trust
+        self._trust = trust
+        return trust is not Trust.ISOLATED and (may_be_cut_off(trust) or may_be_cut_off(before))
+
+    def _with_last_causes(self, problems: Sequence[NodeProblem], now: float) -> list[NodeProblem]:
+        """Return the problems, in which a resource's outage keeps its cause for `PASSING_TIME`.
+
+        n2 and n3 fail, and `db` loses its quorum. When n2 returns, `db` is down until n1 has
+        started it. Without its cause, that recovery would reach a chat as a new outage.
+        """
+        causes = {key: it for key, it in self._last_causes.items() if now < it[1] + PASSING_TIME}
+        self._last_causes, result = causes, []
+        for problem in problems:
+            due_to, resource = problem.due_to, unheld_resource(problem)
+            if resource and due_to:
+                causes[resource] = due_to, now
+            elif resource and resource in causes:
+                due_to, _ = causes[resource]
+            result.append(replace(problem, due_to=due_to))
+        return result
+
+    def _read(self, problems: Sequence[NodeProblem]) -> None:
+        """Match the problems with those of the last reading, so that each keeps its age."""
+        now, before = self._agent.reactor.seconds(), self._known
+        self._known = {}
+        problems = self._with_last_causes(problems, now)
+        is_returning = self._is_returning()
+        unnamed = {key: each.problem for key, each in before.items() if not each.has_subject}
+        subjects = {(each.kind, each.cause): each.subject for each in unnamed.values()}
+        causes = {(each.kind, each.cause) for each in problems}
+        # A problem without a subject that appears as another of its kind vanishes is a rewording.
+        vanished = [key for key, each in unnamed.items() if (each.kind, each.cause) not in causes]
+        for problem in sorted(problems, key=lambda each: not each.is_outage):
+            subject = problem.subject or subjects.get((problem.kind, problem.cause))
+            if not subject and (old := [key for key in vanished if key[0] == problem.kind]):
+                vanished.remove(old[0])
+                subject = old[0][1]
+            key = problem.kind, subject or cut(problem.cause, SUBJECT_MAX) or problem.kind
+            # One that has just lost its cause needs a moment to end, like one that has just begun.
+            goes_on = key in before and (problem.due_to or not before[key].problem.due_to)
+            since = before[key].since if goes_on and not is_returning else now
+            named = replace(problem, subject=key[1])
+            quiet_for = self._agent.problem_list.quiet_for(problem)
+            last_seen = now - quiet_for if quiet_for else None
+            self._known.setdefault(key, _Known(named, since, bool(problem.subject), last_seen))
+
+
+def digest_of(problems: Sequence[AgedProblem]) -> str:
+    """Return a hash of what identifies the problems; a reworded cause does not change it."""
+    found = [each.problem for each in problems]
+    keys = sorted((it.kind, it.subject, it.is_outage, it.may_pass) for it in found)
+    # Listeners compute the hash too, and those of 0.6.0 know no `due_to`.
+    causes = sorted(it.due_to for it in found if it.due_to)
+    # Every daemon imports this module, and hashlib would load OpenSSL: 3.7 MiB.
+    return f"{crc32(ascii([*keys, *causes]).encode()):08x}" if keys else ""

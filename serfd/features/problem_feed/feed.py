@@ -1,0 +1,194 @@
+"""`ProblemFeed`: collects the problems of all members for the plugins that follow them.
+
+Gossip says which members have problems, and a digest of them. The feed asks a member only when
+somebody reads, and only if that digest has changed. So a cluster without problems costs no packet.
+"""
+
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Annotated, NamedTuple, Protocol
+from zlib import crc32
+
+from msgspec import Meta, Struct
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred, succeed
+
+from serfd.agent.asking import NoAnswer
+from serfd.agent.listeners import Listeners
+from serfd.agent.problem_list import ProblemList
+from serfd.agent.surveys import Asker, LongTopic, SharedSurvey
+from serfd.agent.view.watches import Watch, Watches
+from serfd.events import Member, Status, Trust, health_in
+from serfd.features.problem_feed.beacon import ANNOUNCED_MAX, AgedProblem, Beacon, digest_of
+from serfd.features.problem_feed.values import MemberProblem, MemberProblems, delay_of
+from serfd.net.timer import Timer
+from serfd.problems import NodeProblem, printable
+
+if TYPE_CHECKING:  # a plugin's own process needs no core
+    from serfd.serf.problem_signs import ProblemSigns
+
+_CRITICAL = "critical"
+"""Stands for the digest of a member that announces no problem, although its health is critical."""
+_OF_AN_OLDER_MEMBER = NodeProblem(
+    "check", "its tag health is critical", "see serfctl status on it", subject="health"
+)
+_OF_A_SILENT_MEMBER = NodeProblem(
+    "silent",
+    "it announces problems, but does not answer when it is asked for them",
+    "see serfctl status on it, and run serfctl doctor",
+    subject="problems",
+)
+
+
+class _Agent(Asker, Protocol):
+    watches: Watches
+
+    @property
+    def trust(self) -> Trust: ...
+    @property
+    def problem_list(self) -> ProblemList: ...
+    def problems(self) -> list[NodeProblem]: ...
+    def report_problem(self, problem: NodeProblem) -> Callable[[], None]: ...
+    def announce_signs(self, value: str) -> None: ...
+
+
+class _Ask(Struct, frozen=True, array_like=True):
+    serial: int = 0
+    offset: Annotated[int, Meta(ge=0)] = 0
+
+
+class _Answer(Struct, frozen=True):
+    problems: list[AgedProblem] = []
+
+
+class _Heard(NamedTuple):
+    """The last answer of a member."""
+
+    digest: str
+    """The digest that the member announces with these problems; empty if it has not answered."""
+    problems: list[AgedProblem]
+    time: float
+
+
+class ProblemFeed:
+    """Answers other members from the moment it is built."""
+
+    def __init__(self, agent: _Agent, signs: "ProblemSigns") -> None:
+        self._agent = agent
+        self._signs = signs
+        self._beacon = Beacon(agent, signs)
+        self._topic = LongTopic(
+            agent, "/problems", _Ask, _Answer, lambda *_: _Answer(self._beacon.read_now()),
+            new_keys=["due_to"],
+        )  # fmt: skip
+        self._survey = SharedSurvey(self._collect)
+        self._heard: dict[str, _Heard] = {}
+        self._listeners: Listeners[[]] = Listeners()
+        self._notice = Timer(agent.reactor, self._notify)
+        self._critical = Watch(agent.watches, _is_critical, trusted=False)
+        """Members before 0.6.0 announce no problems, but their health shows a failing check."""
+        signs.on_change = self._signs_changed
+        self._beacon.signs_changed()
+
+    def follow(self, plugin: str, listener: Callable[[], object]) -> Callable[[], None]:
+        """Ask all members to announce their problems, and call `listener` after each change.
+
+        The result ends both.
+        """
+
+        def removed() -> None:
+            self._beacon.remove_listener(_hashed(plugin))
+            if not self._listeners:
+                self._critical.stop()
+                self._heard = {}
+
+        end = self._listeners.add(listener, removed)
+        if len(self._listeners) == 1:
+            self._critical.start(self._health_changed)
+        self._beacon.add_listener(_hashed(plugin))
+        return end
+
+    def followers(self, plugin: str) -> list[str]:
+        """Return the living members on which a plugin of this name follows the problems."""
+        hashed = _hashed(plugin)
+        return [name for name, hashes in self._signs.listeners.items() if hashed in hashes]
+
+    def has_problems(self) -> bool:
+        """Return whether `read` may find anything. This sends no packet."""
+        return bool(self._signs.problems or self._critical.by_name or self._beacon.announced())
+
+    def read(self) -> "Deferred[MemberProblems]":
+        """Return the problems of the living members; silent ones cost about a second."""
+        return self._survey.read()
+
+    def stop(self) -> None:
+        """End the timers, because the daemon stops."""
+        self._signs.on_change = None
+        self._beacon.stop()
+        self._notice.cancel()
+
+    def _signs_changed(self) -> None:
+        self._beacon.signs_changed()
+        if self._listeners:
+            self._notice.set_within(0)
+
+    def _health_changed(self) -> "Deferred[None]":
+        self._critical.take_due()
+        self._notice.set_within(0)
+        return succeed(None)
+
+    def _notify(self) -> None:
+        self._listeners.call()
+
+    async def _collect(self) -> MemberProblems:
+        agent = self._agent
+        digests = dict.fromkeys(self._critical.by_name, _CRITICAL) | self._signs.problems
+        heard = self._heard = {name: it for name, it in self._heard.items() if name in digests}
+        changed = [
+            name for name, it in digests.items() if name not in heard or heard[name].digest != it
+        ]
+        answers = await self._topic.survey({agent.name: None, **dict.fromkeys(changed)}, _Ask())
+        now, silent = agent.reactor.seconds(), []
+        for name, answer in answers.items():
+            if isinstance(answer, _Answer):
+                problems = [_checked(each) for each in answer.problems[:ANNOUNCED_MAX]]
+                # Its problems may change and change back before gossip has brought either digest.
+                heard[name] = _Heard(digest_of(answer.problems) or _CRITICAL, problems, now)
+            elif answer is not NoAnswer.SILENT:
+                is_older = digests[name] == _CRITICAL
+                problems = [AgedProblem(_OF_AN_OLDER_MEMBER, 0.0)] if is_older else []
+                heard[name] = _Heard(digests[name], problems, now)
+            elif digests[name] != _CRITICAL:
+                silent.append(name)
+                if name not in heard or heard[name].digest:
+                    heard[name] = _Heard("", [AgedProblem(_OF_A_SILENT_MEMBER, 0.0)], now)
+        found = [it for name in sorted(heard) for it in _problems_of(name, heard[name], now)]
+        return MemberProblems(found, sorted(silent))
+
+
+def _problems_of(member: str, heard: _Heard, now: float) -> Iterator[MemberProblem]:
+    for each in heard.problems:
+        age = each.age + now - heard.time
+        yield MemberProblem(member, each.problem, max(0.0, delay_of(each.problem) - age))
+
+
+def _checked(aged: AgedProblem) -> AgedProblem:
+    """Return another member's problem with texts that are short and printable."""
+    it = aged.problem
+    kind, cause, remedy, subject = map(printable, (it.kind, it.cause, it.remedy, it.subject))
+    problem = replace(
+        it,
+        kind=kind,
+        cause=cause,
+        remedy=remedy,
+        subject=subject or kind,
+        due_to=printable(it.due_to),
+    )
+    return AgedProblem(problem, max(0.0, aged.age))
+
+
+def _is_critical(member: Member) -> bool:
+    return member.status is Status.ALIVE and health_in(member.tags) == "critical"
+
+
+def _hashed(plugin: str) -> str:
+    return f"{crc32(plugin.encode('utf-8', 'surrogateescape')):08x}"[:4]

@@ -1,0 +1,212 @@
+"""`Downtime`: keeps the outage of a resource listed until some member has started the resource.
+
+A lease reports that nobody holds it, and a holder reports that its start keeps failing. Both do so
+only after a delay, and begin anew when the holder changes or a reload replaces the lease. Without
+this class, a resource that no candidate can start would seem well after each such change.
+"""
+
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from math import inf
+from typing import Any, NamedTuple, Protocol
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+
+from serfd.events import Member, Status
+from serfd.features.resources.questions import Ask, Survey
+from serfd.features.resources.reports import HELD, RELEASED, Report
+from serfd.net.timer import Timer
+from serfd.problem_ids import resource_subject
+from serfd.problems import NodeProblem, ProblemSet, printable
+
+INTERVAL = 1.0
+"""Seconds between two looks at the resources that are down, or have a problem."""
+RELOAD = 5.0
+"""Seconds for which a resource stays down without a lease, so that a reload ends no outage."""
+KEEPERS_MAX = 7
+"""The first voters of a resource, which keep its outage listed beside its holder."""
+
+
+class _Agent(Protocol):
+    @property
+    def name(self) -> str: ...
+    @property
+    def reactor(self) -> Any: ...
+    def member(self, name: str) -> Member | None: ...
+    def problems(self) -> Sequence[NodeProblem]: ...
+    def report_problem(self, problem: NodeProblem) -> Callable[[], None]: ...
+
+
+class Down(NamedTuple):
+    """A resource that no member has started."""
+
+    outage_at: float
+    """When the resource has been down for long enough to be an outage, on the reactor's clock."""
+    seen_at: float
+    """When this node last had a report about it."""
+    is_doubtful: bool
+    """Whether this node has lacked a quorum, and has had no other sign of the outage since. The
+    voters that it could not reach may have had a holder all the time."""
+
+
+class Facts(NamedTuple):
+    """What this node sees of one resource at one moment."""
+
+    report: Report | None = None
+    """The report of its own lease; None while it has none, as during a reload."""
+    reported: str = ""
+    """The kind of the outage that the lease or the holder reports itself; empty if none does."""
+    is_keeper: bool = False
+    """Whether this node is among the first `KEEPERS_MAX` voters."""
+    may_run_elsewhere: bool = False
+    """Whether another member has the lease, or enough voters are alive to have granted it."""
+
+
+def next_down(down: Down | None, facts: Facts, now: float) -> Down | None:
+    """Return what is known of a resource after a look at it; None if it is not down."""
+    if (report := facts.report) is None:
+        return down if down is not None and now < down.seen_at + RELOAD else None
+    if report.state == HELD or report.is_taken_out:
+        return None
+    if facts.reported and facts.is_keeper:
+        return _still_down(down, now, now, is_doubtful=facts.reported == "quorum")
+    if report.outage_at is not None:
+        return _still_down(down, report.outage_at, now)
+    return None if down is None else down._replace(seen_at=now)
+
+
+def needs_problem(down: Down | None, facts: Facts, now: float) -> bool:
+    """Whether the resource has an outage that nothing else on this node reports."""
+    if down is None or now < down.outage_at or facts.reported:
+        return False
+    return not (down.is_doubtful and facts.may_run_elsewhere)
+
+
+class Downtime:
+    """Lists the outages of resources that their leases do not; asks nobody while none is down."""
+
+    def __init__(
+        self,
+        agent: _Agent,
+        reports: Callable[[], Collection[Report]],
+        survey: Callable[[Iterable[str], Ask], Awaitable[Survey]],
+    ) -> None:
+        """`reports` returns this node's current reports, and `survey` asks living members."""
+        self._agent, self._reports, self._survey = agent, reports, survey
+        self._problems = ProblemSet(agent.report_problem)
+        """By subject, a problem for each outage in `_down` that its lease does not report."""
+        self._down: dict[str, Down] = {}
+        """By subject, the resources that are down."""
+        self._asking: set[str] = set()
+        """The subjects about which a question is under way."""
+        self._timer = Timer(agent.reactor, self._look)
+        self._is_stopped = False
+
+    def changed(self, report: Report) -> None:
+        """Take a new report of one of this node's leases."""
+        if _subject(report) in self._down or report.outage_at is not None:
+            self._plan(0.0)
+        elif report.problem:
+            self._plan(INTERVAL)
+
+    def told(self, report: Report, outage_in: float) -> None:
+        """A holder has failed to start a resource, which is an outage in `outage_in` seconds."""
+        self._note(_subject(report), self._agent.reactor.seconds() + outage_in)
+        self._plan(INTERVAL)
+
+    def stop(self) -> None:
+        """Look and ask no more."""
+        self._is_stopped = True
+        self._timer.cancel()
+
+    def _plan(self, delay: float) -> None:
+        if not self._is_stopped:
+            self._timer.set_within(delay)
+
+    def _note(self, subject: str, outage_at: float) -> None:
+        now = self._agent.reactor.seconds()
+        self._down[subject] = _still_down(self._down.get(subject), outage_at, now)
+
+    def _look(self) -> None:
+        # While a reload replaces a lease, there are two reports, or none for a moment.
+        reports = sorted(self._reports(), key=lambda each: each.state != RELEASED)
+        own, now = {_subject(it): it for it in reports if it.voters}, self._agent.reactor.seconds()
+        listed = self._problems.current
+        reported = {
+            it.subject: it.kind
+            for it in self._agent.problems()
+            if it.is_outage and it.subject in own and not _is_alike(it, listed.get(it.subject))
+        }
+        for subject in {**own, **self._down}:
+            facts = self._facts(own.get(subject), reported.get(subject, ""))
+            if (down := next_down(self._down.get(subject), facts, now)) is None:
+                self._down.pop(subject, None)
+                continue
+            self._down[subject] = down
+            if facts.report is not None and facts.report.holder and subject not in self._asking:
+                _ = Deferred.fromCoroutine(self._ask(facts.report, down.outage_at - now))
+        for subject in sorted({*map(str, listed), *self._down}):
+            facts = self._facts(own.get(subject), reported.get(subject, ""))
+            is_needed = needs_problem(self._down.get(subject), facts, now)
+            self._problems.set(subject, _problem(subject) if is_needed else None)
+        if self._down or any(it.problem for it in own.values()):
+            self._plan(INTERVAL)
+
+    def _facts(self, report: Report | None, reported: str) -> Facts:
+        if report is None:
+            return Facts()
+        is_keeper = self._agent.name in report.voters[:KEEPERS_MAX]
+        return Facts(report, reported, is_keeper, self._may_run_elsewhere(report))
+
+    def _may_run_elsewhere(self, report: Report) -> bool:
+        if report.holder:
+            return report.holder != self._agent.name
+        voters = filter(None, map(self._agent.member, report.voters))
+        return sum(it.status is Status.ALIVE for it in voters) >= report.quorum
+
+    async def _ask(self, report: Report, outage_in: float) -> None:
+        """Tell the voters that the start fails here, or ask the holder whether it has succeeded."""
+        subject, is_failing_here = _subject(report), report.outage_at is not None
+        members = report.voters[:KEEPERS_MAX] if is_failing_here else (report.holder,)
+        others = [name for name in members if name != self._agent.name]
+        self._asking.add(subject)
+        try:
+            ask = Ask(
+                report.plugin,
+                report.name,
+                outage_in=max(0.0, outage_in) if is_failing_here else None,
+            )
+            found = await self._survey(others, ask)
+        finally:
+            self._asking.discard(subject)
+        states = [
+            it.state for each in found.reports.values() for it in each if it.key == report.key
+        ]
+        # A holder of a release before 0.4.0 cannot say, so its lease must do as evidence.
+        if not is_failing_here and (HELD in states or found.older):
+            self._down.pop(subject, None)
+            self._problems.set(subject, None)
+        elif states and subject in self._down and self._down[subject].is_doubtful:
+            self._note(subject, inf)
+            self._plan(0.0)
+
+
+def _still_down(
+    down: Down | None, outage_at: float, now: float, *, is_doubtful: bool = False
+) -> Down:
+    return Down(outage_at if down is None else min(down.outage_at, outage_at), now, is_doubtful)
+
+
+def _problem(subject: str) -> NodeProblem:
+    cause = printable(f"{subject} is down: it runs nowhere until a candidate's start succeeds")
+    remedy = "run serfctl owner to see which member is starting it, and fix the error shown there"
+    return NodeProblem("owner", cause, remedy, subject=subject, is_outage=True)
+
+
+def _subject(report: Report) -> str:
+    return resource_subject(report.plugin, report.name)
+
+
+def _is_alike(listed: NodeProblem, kept: NodeProblem | None) -> bool:
+    """The node's list has copies of the problems, with its name in `nodes`."""
+    return kept is not None and replace(listed, nodes=kept.nodes) == kept

@@ -1,0 +1,79 @@
+"""What the reports about one resource mean for a drain of this node (docs/spec/draining.md)."""
+
+from collections.abc import Collection
+from typing import NamedTuple
+
+from serfd.features.resources.reports import (
+    DECIDING,
+    HANDING_OVER,
+    HELD,
+    RELEASING,
+    TAKING,
+    Report,
+    Reports,
+)
+
+
+class Obstacle(NamedTuple):
+    """A member that a drain waits for before it changes anything."""
+
+    member: str
+    why: str
+    keeps_claim: bool
+    """Whether this node still says that it is deciding, and so makes the others wait."""
+
+
+def obstacles(me: str, reports: Reports, answering: Collection[str]) -> list[Obstacle]:
+    """Return the members that may count on this node as their successor.
+
+    n1 is drained, and lets go because n2 would take over. If n2 were drained while n1 is still
+    stopping, nobody would run the resource. So n2 takes it first, and then keeps it. That also
+    holds if n2 has become unfit since n1 let go.
+    """
+    own = reports[me]
+    others = {name: report for name, report in reports.items() if name != me}
+    if any(_may_run(it) and not it.drain for it in others.values()):
+        return []
+    if not _may_run(own):
+        if not own.is_last_resort:
+            return []
+        # No holder lets go for an unfit member, so only one that has done so counts on it.
+        others = {name: it for name, it in others.items() if it.state not in (HELD, TAKING)}
+    what = f"{own.plugin} {own.name}"
+    deciding = [name for name, it in others.items() if it.drain == DECIDING and _may_run(it)]
+    if deciding:  # of two drains at the same moment, the first by name goes first
+        why = f"it is being drained too, and is a candidate for {what}"
+        return [Obstacle(name, why, keeps_claim=me < name) for name in deciding]
+    if own.state in (HELD, TAKING) or len(set(own.voters).intersection(answering)) < own.quorum:
+        return []
+    return [
+        Obstacle(name, f"it is handing {what} over to {me}", keeps_claim=False)
+        for name, it in others.items()
+        if it.drain == HANDING_OVER or (it.state == RELEASING and not it.problem)
+    ]
+
+
+def needed_vote(
+    me: str, reports: Reports, *, answering: Collection[str], in_maintenance: Collection[str]
+) -> str:
+    """Return a warning if a resource has no quorum without this node and other drained ones.
+
+    A witness without the resource's table has no report. It goes by that of another voter, and
+    the others take its maintenance for a drain.
+    """
+    own = reports.get(me) or max(reports.values(), key=lambda it: me in it.voters)
+    drained = {name for name, report in reports.items() if report.drain}
+    drained.update(name for name in in_maintenance if name not in reports)
+    others = [name for name in own.voters if name != me and name in answering]
+    staying = [name for name in others if name not in drained]
+    if own.leader or own.quorum < 2 or me not in own.voters or len(staying) >= own.quorum:
+        return ""
+    also = "".join(f" and {name}" for name in others if name in drained)
+    return (
+        f"{own.plugin} {own.name} has no holder while serfd is stopped on {me}{also}: its quorum "
+        f"is {own.quorum}, and the voters that remain are: {', '.join(staying) or 'none'}"
+    )
+
+
+def _may_run(report: Report) -> bool:
+    return not report.hindrance or report.state in (HELD, TAKING)

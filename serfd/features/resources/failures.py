@@ -1,0 +1,131 @@
+"""`Failures`: keeps a warning listed from a resource's failure until it works on some member.
+
+A holder finds out that its resource fails only after a while, and forgets that when it lets go or
+a reload replaces the resource. Without this class, a resource that fails on each candidate in turn
+would never be a warning for long enough to raise an alert (docs/spec/leases.md §11).
+"""
+
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, Protocol
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+
+from serfd.features.resources.downtime import KEEPERS_MAX
+from serfd.features.resources.questions import Ask, Survey
+from serfd.features.resources.reports import FAILS, Report
+from serfd.net.timer import Timer
+from serfd.problems import NodeProblem, ProblemSlot
+
+INTERVAL = 10.0
+"""Seconds between two questions to the voters about a resource that has failed here."""
+FAILOVER_INTERVAL = 1.0
+"""The same while the next holder may yet succeed, so that a prompt failover raises no alert."""
+
+
+class _Agent(Protocol):
+    @property
+    def name(self) -> str: ...
+    @property
+    def reactor(self) -> Any: ...
+    def report_problem(self, problem: NodeProblem) -> Callable[[], None]: ...
+
+
+class _Failure:
+    """The warning about one resource."""
+
+    def __init__(
+        self, agent: _Agent, report: Report, fault: NodeProblem, ask: Callable[[], object]
+    ) -> None:
+        self.report = report
+        """This node's latest report about the resource."""
+        self.fault = fault
+        """What this node has last found wrong while it held the resource."""
+        self.is_widespread = False
+        """Whether the resource has failed on another member too."""
+        self.timer = Timer(agent.reactor, ask)
+        self.problem = ProblemSlot(agent.report_problem)
+
+    def show(self) -> None:
+        """List the warning, in the holder's words for as long as those are true."""
+        problem = replace(self.fault, may_pass=not self.is_widespread)
+        if self.report.fault is None:
+            cause = (
+                f"{problem.subject} failed here, and has worked on no member since. "
+                f"Last warning: {problem.cause}"
+            )
+            remedy = "fix the cause, which the log shows; serfctl owner shows who holds it now"
+            problem = replace(problem, cause=cause, remedy=remedy)
+        self.problem.set(problem)
+
+
+class Failures:
+    """Lists the resources that have failed on this node; asks nobody while there are none."""
+
+    def __init__(
+        self,
+        agent: _Agent,
+        survey: Callable[[Iterable[str], Ask], Awaitable[Survey]],
+        ended: Callable[[str, str], None],
+    ) -> None:
+        """`survey` asks living members. `ended` gets the plugin and name when a warning ends."""
+        self._agent, self._survey, self._ended = agent, survey, ended
+        self._open: dict[tuple[str, str], _Failure] = {}
+        """By the plugin and the name of the resource."""
+        self._is_stopped = False
+
+    def has_failed(self, report: Report) -> bool:
+        """Whether the resource of this node's report has failed here, and has not worked since."""
+        return (report.plugin, report.name) in self._open
+
+    def changed(self, report: Report) -> None:
+        """Take a new report of one of this node's leases."""
+        key = report.plugin, report.name
+        if (failure := self._open.get(key)) is None:
+            if report.fault is None:
+                return
+            failure = self._open[key] = _Failure(
+                self._agent, report, report.fault, lambda: Deferred.fromCoroutine(self._ask(key))
+            )
+        if report.fault is None and (report.is_working or report.is_taken_out):
+            self.end(*key)
+            return
+        failure.report, failure.fault = report, report.fault or failure.fault
+        failure.show()
+        self._plan(failure, FAILOVER_INTERVAL)
+
+    def end(self, plugin: str, name: str) -> None:
+        """End the warning about a resource, if there is one."""
+        if (failure := self._open.pop((plugin, name), None)) is not None:
+            failure.timer.cancel()
+            failure.problem.set(None)
+            self._ended(plugin, name)
+
+    def stop(self) -> None:
+        """Ask no more."""
+        self._is_stopped = True
+        for failure in self._open.values():
+            failure.timer.cancel()
+
+    def _plan(self, failure: _Failure, delay: float) -> None:
+        if not self._is_stopped:
+            failure.timer.set_within(delay)
+
+    async def _ask(self, key: tuple[str, str]) -> None:
+        failure = self._open[key]
+        own = failure.report
+        others = sorted({own.holder, *own.voters[:KEEPERS_MAX]} - {self._agent.name})
+        found = await self._survey(others, Ask(*key))
+        if self._open.get(key) is not failure:
+            return
+        reports = [it for each in found.reports.values() for it in each if it.key == own.key]
+        is_failing_here = failure.report.fault is not None
+        # A holder of a release before 0.4.0 cannot say, so its lease must do as evidence.
+        works_elsewhere = any(it.is_working for it in reports) or own.holder in found.older
+        if works_elsewhere and not is_failing_here:
+            self.end(*key)
+            return
+        failure.is_widespread |= any(it.condition == FAILS for it in reports)
+        failure.show()
+        is_decided = is_failing_here or failure.is_widespread
+        self._plan(failure, INTERVAL if is_decided else FAILOVER_INTERVAL)

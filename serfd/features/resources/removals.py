@@ -1,0 +1,72 @@
+"""`Removals`: tells a resource that is gone from one whose plugin is being replaced or restarted.
+
+A plugin that stops cannot know whether it has a successor, so the daemon cleans up after it.
+"""
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any, Protocol
+
+from twisted.internet.defer import Deferred
+
+from serfd.agent.plugin_stats import PluginStats
+from serfd.errors import CommandError
+from serfd.events import UNFIT
+from serfd.features.resources.downtime import RELOAD
+from serfd.features.resources.reports import DRAINED, Report
+from serfd.net.timer import Timer
+
+
+class _Agent(Protocol):
+    def plugins(self) -> Sequence[PluginStats]: ...
+
+    @property
+    def reactor(self) -> Any: ...
+    @property
+    def tags(self) -> Mapping[str, str]: ...
+    def update_tags(
+        self, tags: Mapping[str, str], *, delete: Sequence[str], store_first: bool
+    ) -> Deferred[None]: ...
+
+
+class Removals:
+    """Deletes the tag `unfit-NAME` of each resource that this node no longer has."""
+
+    def __init__(
+        self,
+        agent: _Agent,
+        reports: Callable[[], Collection[Report]],
+        removed: Callable[[str, str], None],
+    ) -> None:
+        """`reports` returns this node's current reports; `removed` gets a plugin and a name."""
+        self._agent, self._reports, self._removed = agent, reports, removed
+        self._missing: set[tuple[str, str]] = set()
+        """The plugin and the name of each resource whose lease has ended, and may be replaced."""
+        self._timer = Timer(agent.reactor, self._look)
+        self._is_stopped = False
+
+    def lease_ended(self, report: Report) -> None:
+        """Take the last report of a lease."""
+        if not self._is_stopped:
+            self._missing.add((report.plugin, report.name))
+            self._timer.set(RELOAD)
+
+    def stop(self) -> None:
+        """Remove nothing more, because the daemon stops."""
+        self._is_stopped = True
+        self._timer.cancel()
+
+    def _look(self) -> None:
+        agent = self._agent
+        present = {(it.plugin, it.name) for it in self._reports()}
+        awaited = {it.name for it in agent.plugins() if it.state != "running"}
+        missing = self._missing - present
+        self._missing = {(plugin, name) for plugin, name in missing if plugin in awaited}
+        # The tag does not name the plugin, so resources with the same name share it.
+        in_use = {name for _, name in present | self._missing}
+        for plugin, name in sorted(missing - self._missing):
+            self._removed(plugin, name)
+            if name not in in_use and agent.tags.get(UNFIT + name) in ("1", DRAINED):
+                deleted = agent.update_tags({}, delete=[UNFIT + name], store_first=False)
+                _ = deleted.addErrback(lambda failure: failure.trap(CommandError))
+        if self._missing:
+            self._timer.set(RELOAD)

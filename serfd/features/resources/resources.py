@@ -1,0 +1,449 @@
+"""`Resources`: all that this node's plugins may hold, and the operator's commands about it.
+
+Each lease reports its state here, and gets `Order`s. Both cross the border to a plugin's own
+process, so the daemon never asks a lease and waits.
+"""
+
+import math
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import NamedTuple, Protocol
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+
+from serfd.agent.plugin_stats import PluginStats
+from serfd.agent.surveys import Asker, SharedSurvey
+from serfd.arguments import checks_arguments
+from serfd.bounded import BoundedMap
+from serfd.client.commands import MOVE_TIMEOUT
+from serfd.errors import CommandError
+from serfd.events import Member, Status
+from serfd.features.resources.downtime import Downtime
+from serfd.features.resources.drain_rules import Obstacle, needed_vote, obstacles
+from serfd.features.resources.failures import Failures
+from serfd.features.resources.questions import Ask, ResourceQuestions, Survey
+from serfd.features.resources.removals import Removals
+from serfd.features.resources.reports import (
+    DECIDING,
+    DRAINED,
+    FAILS,
+    HANDING_OVER,
+    HELD,
+    RELEASED,
+    RELEASING,
+    TAKING,
+    Report,
+    Reports,
+    Resource,
+    ResourceList,
+    by_resource,
+    conclude,
+)
+from serfd.gossip.leases.votes import Votes
+from serfd.net.wakeup import Wakeup
+from serfd.problems import NodeProblem
+from serfd.text import nearest
+
+MOVE_TIME_MAX = 3600.0
+"""Seconds for which a move is waited for."""
+MOVES_MAX = 64
+"""Moves to this node that it remembers, so that each makes it take a resource only once."""
+CHOICE = 3.0
+"""Seconds for which a move goes on after its last question, if the operator's node is gone."""
+POLL_INTERVAL = 0.05
+"""Seconds between two questions while a resource is being handed over."""
+IDLE_QUESTIONS_MAX = 100
+"""Questions per second that repeated listings send to members without resources, on average."""
+
+
+class Order(NamedTuple):
+    """What the operator wants of one lease, and what the daemon has learned for it."""
+
+    is_drained: bool
+    chosen_for: float = 0.0
+    """For so many seconds, this node is to try and get the resource."""
+    has_recovered: bool = False
+    """Whether the resource's failure on this node is over, as when it works on another member."""
+
+
+class _Agent(Asker, Protocol):
+    def plugins(self) -> Sequence[PluginStats]: ...
+
+    @property
+    def tags(self) -> Mapping[str, str]: ...
+    @property
+    def votes(self) -> Votes: ...
+    def members(self) -> Sequence[Member]: ...
+    def member(self, name: str) -> Member | None: ...
+    def wall_clock(self) -> float: ...
+    def problems(self) -> Sequence[NodeProblem]: ...
+    def report_problem(self, problem: NodeProblem) -> Callable[[], None]: ...
+    def update_tags(
+        self, tags: Mapping[str, str], *, delete: Sequence[str], store_first: bool
+    ) -> Deferred[None]: ...
+
+
+@checks_arguments
+class Resources:
+    """Lists and moves the resources of the whole cluster: `agent.resources`."""
+
+    def __init__(self, agent: _Agent) -> None:
+        self._agent = agent
+        self._listeners: dict[int, Callable[[Order], None]] = {}
+        self._reports: dict[int, Report] = {}
+        self._changes = Wakeup(agent.reactor)
+        """Is woken when `_reports` or `_given_up` has changed."""
+        self._is_drained = False
+        self._is_stopping = False
+        self._given_up: set[int] = set()
+        """The sessions that have held since this node was drained, and have no successor yet."""
+        self.deciding: set[int] = set()
+        """The drains that are about to give up this node's resources: no other may count on it."""
+        self._moves: BoundedMap[tuple[int, int], bool] = BoundedMap(MOVES_MAX)
+        """By session and move, whether the move has made this node the holder."""
+        self._idle: dict[str, bool] = {}
+        """The members that had no resources at the last listing; true if they are older."""
+        self._idle_until = -math.inf
+        self._surveys = SharedSurvey(self._survey)
+        self._questions = ResourceQuestions(agent, self._reply)
+        self._downtime = Downtime(agent, self._reports.values, self._ask_living)
+        self._failures = Failures(agent, self._ask_living, self._failure_ended)
+        self._removals = Removals(agent, self._reports.values, self._failures.end)
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the whole daemon is stopping, and not only a plugin."""
+        return self._is_stopping
+
+    @is_stopping.setter
+    def is_stopping(self, is_stopping: bool) -> None:
+        self._is_stopping = is_stopping
+        if is_stopping:
+            self._downtime.stop()
+            self._failures.stop()
+            self._removals.stop()
+
+    def survey(self) -> "Deferred[ResourceList]":
+        """Ask the living members for their resources; a silent one costs about a second."""
+        return self._surveys.read()
+
+    def move(self, name: str, to: str, *, timeout: float = MOVE_TIMEOUT) -> "Deferred[Resource]":
+        """Hand a resource over to a member; return it when that member has started it.
+
+        `name` may be `PLUGIN:NAME`. It stays there until that member gives it up. Fails with
+        CommandError, which names the cause.
+        """
+        return Deferred.fromCoroutine(self._move(name, to, timeout))
+
+    # For the daemon's maintenance.
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether this node takes nothing, and gives up what another candidate can take."""
+        return self._is_drained
+
+    def set_drained(self, *, is_drained: bool) -> None:
+        """Start or stop handing this node's resources to other candidates."""
+        if is_drained is not self._is_drained:
+            self._is_drained = is_drained
+            running = {each for each, report in self._reports.items() if report.state != RELEASED}
+            self._given_up = running if is_drained else set()
+            self._changes.wake()
+            for listener in tuple(self._listeners.values()):
+                listener(Order(is_drained))
+
+    def handed_over(self, timeout: float) -> "Deferred[list[str]]":
+        """Wait until others have started what this drained node held.
+
+        Returns a sentence about each resource for which that has not happened: after `timeout`
+        seconds, or as soon as only those are left that no other member can take.
+        """
+        return Deferred.fromCoroutine(self._handed_over(timeout))
+
+    async def drain_obstacles(self) -> list[Obstacle]:
+        """Return the members that a drain of this node must wait for, because they count on it."""
+        me = self._agent.name
+        found, answering = await self._look_at_all(self._own_voters())
+        own = [it for it in found if me in it and not it[me].leader]
+        return [it for reports in own for it in obstacles(me, reports, answering)]
+
+    async def needed_votes(self, in_maintenance: Collection[str]) -> list[str]:
+        """Return a warning for each resource that loses its quorum if this daemon stops."""
+        agent = self._agent
+        # A witness may have no lease, and then knows the candidates only by their ballots.
+        found, answering = await self._look_at_all(self._own_voters() | agent.votes.voter.askers)
+        warnings = (
+            needed_vote(agent.name, it, answering=answering, in_maintenance=in_maintenance)
+            for it in found
+        )
+        return list(filter(None, warnings))
+
+    def kept_in_maintenance(self) -> list[str]:
+        """Return a sentence for each resource that maintenance without a drain leaves here."""
+        return sorted(
+            f"{it.plugin} {it.name} stays on {self._agent.name}: only a drain hands it over"
+            for it in self._reports.values()
+            if it.state in (HELD, TAKING) and not (it.minds_maintenance or self._is_drained)
+        )
+
+    # For the leases.
+
+    def follow(self, session: int, listener: Callable[[Order], None]) -> Callable[[], None]:
+        """Call `listener` with the orders for a lease. The result ends that, and its report."""
+        self._listeners[session] = listener
+
+        def end() -> None:
+            self._listeners.pop(session, None)
+            last = self._reports.pop(session, None)
+            if last is not None and (last.voters or self._failures.has_failed(last)):
+                # A plugin's process may have crashed while the resource was failing.
+                self._failures.changed(self._current(replace(last, state=RELEASED, fault=None)))
+                self._removals.lease_ended(last)
+            self._given_up.discard(session)
+            self._changes.wake()
+
+        return end
+
+    def report(self, session: int, report: Report) -> None:
+        """Replace the report of a lease that follows the orders."""
+        self._reports[session] = report
+        self._downtime.changed(report)
+        self._failures.changed(self._current(report))
+        self._changes.wake()
+        if self._is_drained and report.state != RELEASED:
+            self._given_up.add(session)
+        for move in self._moves if report.is_moved else ():
+            self._moves[move] |= move[0] == session
+
+    def _current(self, report: Report) -> Report:
+        """Return the report of the resource's newest lease, unless `report` is that of a holder.
+
+        A reload moves a resource from n1 to n2 by its `tags`. On n1, the old lease goes on
+        reporting beside its successor for a while, and still names n1 as the only voter.
+        """
+        if report.state in (HELD, TAKING):
+            return report
+        resource, newest_first = (report.plugin, report.name), reversed(self._reports.values())
+        return next((it for it in newest_first if (it.plugin, it.name) == resource), report)
+
+    def _reply(self, ask: Ask) -> list[Report]:
+        now = self._agent.reactor.seconds()
+        sessions = [
+            session
+            for session, report in self._reports.items()
+            if ask.name in ("", report.leader)
+            or (report.plugin, report.name) == (ask.plugin, ask.name)
+        ]
+        for report in (self._reports[it] for it in sessions):
+            if ask.outage_in is not None and report.name == ask.name:
+                self._downtime.told(report, ask.outage_in)
+        is_move = bool(ask.name and ask.chosen_for)
+        found = {it: self._choose(it, ask) if is_move else self._reports[it] for it in sessions}
+        return [self._as_answer(session, it, now) for session, it in found.items() if it]
+
+    def _as_answer(self, session: int, report: Report, now: float) -> Report:
+        return replace(
+            report,
+            since=None if report.since is None else now - report.since,
+            drain=self._drain_of(session),
+            condition=FAILS if self._failures.has_failed(report) else report.condition,
+            fault=None,
+        )
+
+    def _failure_ended(self, plugin: str, name: str) -> None:
+        for session, report in list(self._reports.items()):
+            if (report.plugin, report.name) == (plugin, name) and session in self._listeners:
+                self._listeners[session](Order(self._is_drained, has_recovered=True))
+
+    def _drain_of(self, session: int) -> str:
+        if self._is_drained:
+            return HANDING_OVER if session in self._given_up else DRAINED
+        return DECIDING if self.deciding else ""
+
+    def _choose(self, session: int, ask: Ask) -> Report | None:
+        """Pass a move on to a lease, and return its report.
+
+        One operator moves a resource to n2 and another to n3. n2 gets it, and gives way to n3 while
+        it is still starting. If the first move went on, the two would take turns without end.
+        """
+        report, move = self._reports.get(session), (session, ask.move)
+        if report is None or report.hindrance:  # as every follower has
+            return report
+        has_held = self._moves.get(move, False)
+        if has_held and not report.is_moved:
+            why = "had it and has let go, because of another move or a lost lease"
+            return replace(report, hindrance=f"{self._agent.name} {why}")
+        self._moves.renew(move, has_held or report.is_moved)
+        self._listeners[session](Order(self._is_drained, ask.chosen_for))
+        return self._reports.get(session)
+
+    # Listing.
+
+    async def _survey(self) -> ResourceList:
+        agent, now = self._agent, self._agent.reactor.seconds()
+        living = self._living()
+        # A dashboard asks again and again, and in a large cluster few members have resources.
+        skipped = self._idle if now < self._idle_until else {}
+        found = await self._questions.survey((it for it in living if it not in skipped), Ask())
+        if not skipped:
+            idle = [name for name, reports in found.reports.items() if not reports]
+            self._idle = dict.fromkeys(idle, False) | dict.fromkeys(found.older, True)
+            self._idle_until = now + len(self._idle) // IDLE_QUESTIONS_MAX
+        older = [*found.older, *(name for name in living if skipped.get(name))]
+        resources = [conclude(each, agent.wall_clock()) for each in by_resource(found.reports)]
+        return ResourceList(resources, sorted(found.silent), sorted(older))
+
+    def _living(self) -> list[str]:
+        present = (Status.ALIVE, Status.LEAVING)
+        return [member.name for member in self._agent.members() if member.status in present]
+
+    async def _look(self, report: Report, members: Iterable[str]) -> Reports:
+        """Return what some members report now about the resource of an earlier report."""
+        found = await self._ask_living(members, Ask(report.plugin, report.name))
+        groups = by_resource(found.reports)
+        return {name: each for it in groups for name, each in it.items() if each.key == report.key}
+
+    async def _ask_living(self, members: Iterable[str], ask: Ask) -> Survey:
+        known = filter(None, map(self._agent.member, members))
+        living = [member.name for member in known if member.status is Status.ALIVE]
+        return await self._questions.survey(living, ask)
+
+    # Moving.
+
+    async def _move(self, name: str, to: str, timeout: float) -> Resource:
+        agent = self._agent
+        if not 0 < timeout <= MOVE_TIME_MAX:
+            raise CommandError(
+                f"the timeout is {timeout:g} s, expected more than 0 and at most 1 h"
+            )
+        deadline = agent.reactor.seconds() + timeout
+        report = await self._find(name, to)
+        ask = Ask(report.plugin, report.name, CHOICE, move=agent.random.getrandbits(48))
+        failed = f"{report.name} has not moved to {to}"
+        awaited: Report | None = report
+        while awaited is not None:
+            if report.hindrance and report.state != HELD:
+                raise CommandError(f"{failed}: {report.hindrance}")
+            if agent.reactor.seconds() >= deadline:
+                why = _delay(await self._look(awaited, {to, *report.voters}), to)
+                why = why if awaited is report else f"its follower {awaited.name}: {why}"
+                raise CommandError(f"{failed} within {timeout:g} s: {why}")
+            await self._changes.wait(POLL_INTERVAL)
+            found = await self._questions.survey([to], ask)
+            if found.silent and to in self._living():
+                continue
+            if to not in found.reports:
+                raise CommandError(f"{failed}: it no longer answers")
+            if not (own := [it for it in found.reports[to] if it.key == report.key]):
+                raise CommandError(f"{failed}: it is no longer configured for it")
+            report = max(own, key=lambda each: each.state != RELEASED)
+            awaited = _unfinished(report, found.reports[to])
+            # The member has now been told of the move, so it keeps the resource while it retries.
+            if awaited is not None and awaited.state == TAKING and awaited.problem:
+                what = "it" if awaited is report else awaited.name
+                why = awaited.problem
+                raise CommandError(f"{to} has {report.name}, but cannot start {what}: {why}")
+        return conclude({to: report}, agent.wall_clock())
+
+    async def _find(self, name: str, to: str) -> Report:
+        """Return what the member `to` reports about the resource that the operator has named."""
+        if (member := self._agent.member(to)) is None:
+            raise CommandError(f"there is no member {to!r}{_hint(to, self._living())}")
+        if member.status is not Status.ALIVE:
+            raise CommandError(f"{to} is not alive: its status is {member.status.name.lower()}")
+        if (found := await self._questions.reach(to)).silent:
+            raise CommandError(f"{to} does not answer over UDP: run serfctl doctor")
+        if found.older:
+            raise CommandError(
+                f"{to} runs a release before 0.4.0, which cannot take part in a move"
+            )
+        own = [each[to] for each in by_resource(found.reports)]
+        named = [report for report in own if name in _spellings(report)]
+        if len(named) > 1:
+            names = " or ".join(f"{each.plugin}:{each.name}" for each in named)
+            raise CommandError(f"several resources have the name {name!r}: say {names}")
+        if not named:
+            hint = _hint(name, [report.name for report in own])
+            raise CommandError(f"{to} is not configured for a resource {name!r}{hint}")
+        return named[0]
+
+    # Draining.
+
+    def _own_voters(self) -> set[str]:
+        return {name for it in self._reports.values() for name in it.voters}
+
+    async def _look_at_all(self, members: set[str]) -> tuple[list[Reports], set[str]]:
+        """Ask members and this node; return their reports, and the living that were not silent."""
+        if not members:
+            return [], set()
+        living = set(self._living())
+        found = await self._questions.survey(sorted({self._agent.name, *members} & living), Ask())
+        return by_resource(found.reports), living.difference(found.silent)
+
+    async def _handed_over(self, timeout: float) -> list[str]:
+        deadline = self._agent.reactor.seconds() + timeout
+        while True:
+            causes, may_change, asks_others = [], False, False
+            for session in sorted(self._given_up):
+                if (report := self._reports.get(session)) is None:
+                    continue
+                asks_others |= report.state == RELEASED
+                if report.kept_because:
+                    cause = f"stays on {self._agent.name}: {report.kept_because}"
+                elif why := await self._awaited(report):
+                    cause, may_change = f"is not handed over: {why}", True
+                else:
+                    self._given_up.discard(session)
+                    continue
+                causes.append(f"{report.plugin} {report.name} {cause}")
+            if not may_change or self._agent.reactor.seconds() >= deadline:
+                return sorted(causes)
+            left = deadline - self._agent.reactor.seconds()
+            await self._changes.wait(min(left, POLL_INTERVAL) if asks_others else left)
+
+    async def _awaited(self, report: Report) -> str:
+        """Return what is still missing until another member runs a resource; empty if nothing."""
+        me = self._agent.name
+        reports = {me: report}
+        if report.state == RELEASED:
+            reports |= await self._look(report, [report.holder] if report.holder else report.voters)
+        resource = conclude(reports, 0.0)
+        return "" if resource.state == HELD and resource.holder != me else _delay(reports, me)
+
+
+def _unfinished(moved: Report, reports: Iterable[Report]) -> Report | None:
+    """Return what the target of a move has yet to start: the resource, or a follower of it."""
+    if moved.state != HELD or not (moved.is_moved or moved.hindrance):
+        return moved
+    followers = [
+        each
+        for each in reports
+        if (each.leader, each.voters) == (moved.name, moved.voters) and each.state != HELD
+    ]
+    return max(followers, key=lambda each: each.state == TAKING, default=None)
+
+
+def _spellings(report: Report) -> list[str]:
+    """An address may be named without the length of its prefix."""
+    names = {report.name, report.name.rpartition("/")[0] or report.name}
+    return [*names, *(f"{report.plugin}:{name}" for name in names)]
+
+
+def _hint(name: str, known: Iterable[str]) -> str:
+    return f"; did you mean {near!r}?" if (near := nearest(name, known)) else ""
+
+
+def _delay(reports: Reports, member: str) -> str:
+    """Return why a handover to or from a member has not ended."""
+    if member not in reports:
+        return f"{member} does not answer"
+    resource, own = conclude(reports, 0.0), reports[member]
+    if resource.state in (TAKING, RELEASING):
+        why = f"{resource.holder} is still {resource.state} it"
+    elif len(own.answering) < own.quorum:
+        why = f"its quorum is {own.quorum}, and {member} reaches only {', '.join(own.answering)}"
+    elif resource.holder:
+        why = f"{resource.holder} still holds it"
+    else:
+        why = "nobody has taken it"
+    return f"{why}: {resource.problem}" if resource.problem else why

@@ -1,0 +1,75 @@
+"""`NodeCheckOwner`: the running node as checks use it, with a logger and names for metrics."""
+
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from twisted.internet.defer import Deferred
+
+from serfd.agent.running_node import RunningNode
+from serfd.config.durations import Seconds
+from serfd.subprocesses.process import ProcessResult, inherited_environment
+
+if TYPE_CHECKING:
+    from serfd.features.checks.rounds import Rounds
+
+Record: TypeAlias = Callable[[str, str], None]
+"""Adds an entry to the history: its kind and its text."""
+
+
+class NodeCheckOwner:
+    """A `CheckOwner` for the checks of all services, or for those of one plugin."""
+
+    def __init__(
+        self,
+        node: RunningNode,
+        record: Record,
+        logger: logging.Logger,
+        metric_name: Callable[[str], str],
+    ) -> None:
+        """`metric_name` returns the full name of a metric such as `checks` or `failed`."""
+        self._node = node
+        self._metric_name = metric_name
+        self.reactor, self.random = node.reactor, node.random
+        self.wall_clock, self.in_thread = node.wall_clock, node.in_thread
+        self.report_problem, self.record = node.report_problem, record
+        self.logger = logger
+        self.metrics = self
+
+    def rounds(self, changed: Callable[[str], None], *, rate: float, file: Path | None) -> "Rounds":
+        """Return new `Rounds` of this owner."""
+        # Only now: with the HTTP client, checks add 0.15 MiB and a tenth to the time of a start.
+        from serfd.features.checks.rounds import Rounds
+
+        return Rounds(self, changed, rate=rate, file=file)
+
+    def count(self, name: str, by: float = 1) -> None:
+        """Add to a counter."""
+        self._node.metrics.count(self._metric_name(name), by)
+
+    def gauge(self, name: str, value: float) -> None:
+        """Set a gauge."""
+        self._node.metrics.gauge(self._metric_name(name), value)
+
+    def sample(self, name: str, value: float) -> None:
+        """Record a duration in seconds."""
+        self._node.metrics.sample(self._metric_name(name), value)
+
+    def later(self, delay: float, function: Callable[..., None], *args: Any) -> Callable[[], None]:
+        """Call a function after `delay` seconds; the result cancels that."""
+        call = self.reactor.callLater(delay, function, *args)
+        return lambda: call.cancel() if call.active() else None
+
+    def run(
+        self, argv: Sequence[str], *, timeout: float, output_max: int
+    ) -> Deferred[ProcessResult]:
+        """Run the program of a check."""
+        return self._node.run(
+            argv, env=self._environment, timeout=Seconds(timeout), output_max=output_max
+        )
+
+    @cached_property
+    def _environment(self) -> Mapping[str, str]:
+        return inherited_environment()

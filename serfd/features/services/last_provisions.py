@@ -1,0 +1,67 @@
+"""`LastProvisions`: what plugins had provided before a restart of serfd, until they do again.
+
+A plugin may need many seconds to learn its instances, and other members must not miss them
+meanwhile. They are trusted by the same rule as the checks' last results.
+"""
+
+from collections.abc import Callable
+from pathlib import Path
+
+from twisted.internet.defer import Deferred, succeed
+
+from serfd.agent.running_node import RunningNode
+from serfd.features.services.last_health import STOP_TIME_MAX, LastResults
+from serfd.features.services.provisions import ProvidedInstance, Provisions
+from serfd.net.timer import Timer
+
+FILE = "last-instances.json"
+
+
+class LastProvisions:
+    """Stores the instances with `outlasts_restart`, by plugin and id."""
+
+    def __init__(
+        self,
+        node: RunningNode,
+        path: Path | None,
+        provisions: Provisions,
+        admit: Callable[[], None],
+        member_ip: Callable[[], str],
+    ) -> None:
+        """Give `provisions` the earlier instances. `admit` is called when they have expired."""
+        self._provisions = provisions
+        self._member_ip = member_ip
+        self._admit = admit
+        self._results = LastResults(node, path, dict[str, ProvidedInstance])
+        earlier = self._results.earlier()
+        self._unconfirmed = set(earlier)
+        """The plugins that have not provided anything since the restart."""
+        self._is_used = bool(earlier)
+        self._expiry = Timer(node.reactor, self._expire)
+        if earlier:
+            self._expiry.set(STOP_TIME_MAX)
+        for plugin, instances in earlier.items():
+            provisions.presume(plugin, instances)
+        self._results.keep(earlier)
+
+    def provided(self, plugin: str) -> None:
+        """Note that a plugin has provided its instances, and store those that were admitted."""
+        self._unconfirmed.discard(plugin)
+        self.store()
+
+    def store(self) -> None:
+        """Store the admitted instances, with the node's current address in their checks' URLs."""
+        lasting = self._provisions.outlasting_restart(self._member_ip())
+        self._is_used |= bool(lasting)
+        self._results.keep(lasting)
+
+    def stop(self) -> Deferred[str]:
+        """Store the time of the stop, if there ever were instances; fires when that is done."""
+        self._expiry.cancel()
+        return self._results.stop() if self._is_used else succeed("")
+
+    def _expire(self) -> None:
+        for plugin in sorted(self._unconfirmed):
+            self._provisions.presume(plugin, {})
+            self._admit()
+            self.provided(plugin)

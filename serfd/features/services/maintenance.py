@@ -1,0 +1,217 @@
+"""`Maintenance`: puts instances or the node into maintenance and back, and sets health=maint."""
+
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from pathlib import Path
+
+from msgspec.structs import replace
+from twisted.python.failure import Failure
+
+from serfd.agent.running_node import RunningNode
+from serfd.events import Unattended
+from serfd.features.checks.verdict import one_line
+from serfd.features.services.check_owner import Record
+from serfd.features.services.definitions import NODE, Definitions
+from serfd.features.services.node_health import NodeHealth
+from serfd.features.services.provisions import Provisions
+from serfd.features.services.services_file import StoredMaintenance
+from serfd.features.services.withdrawals import WHOLE_NODE, Scope, Withdrawal, WithdrawalSet
+
+_log = logging.getLogger("serfd.services")
+
+
+class Maintenance:
+    """Begins and ends this node's withdrawals, the records of what is in maintenance and why.
+
+    The registry announces and stores them.
+
+    The node is in maintenance while it has the tag health=maint, which people can also set and
+    delete by hand. A tag set by hand becomes an operator's withdrawal, and so outlasts a restart,
+    only while a plugin checks the node. Without one, it is a tag like any other.
+    """
+
+    def __init__(
+        self,
+        node: RunningNode,
+        health: NodeHealth,
+        record: Record,
+        changed_by_hand: Callable[[], None],
+    ) -> None:
+        """`changed_by_hand` is called when a person's edit of the tag `health` has taken effect."""
+        self._node = node
+        self._health = health
+        self._record = record
+        self._changed_by_hand = changed_by_hand
+        self.withdrawals = WithdrawalSet()
+        self.is_drained = False
+        """Whether the node has been drained, so that it may hold no resources, such as a virtual
+        IP, until its maintenance ends."""
+        self.drained_changed: Callable[[], None] = lambda: None
+        self._is_overdue = False
+        self._old_files: set[Path] = set()
+        """The empty marker files by which the health plugin of 0.2.0 and 0.3.0 remembered
+        health=maint."""
+
+    def current(self) -> Mapping[str, str]:
+        """Return the reason, maybe empty, for each instance in maintenance, by id or `NODE`."""
+        by_hand = {NODE: ""} if self._health.is_in_maintenance else {}
+        return by_hand | {k: it.reason for k, it in self.withdrawals.by_instance().items()}
+
+    def authors(self, instance: str) -> set[str]:
+        """Return who has withdrawn an instance or `NODE`, ignoring withdrawals that are ending."""
+        covering = self.withdrawals.covering(instance)
+        if not covering and instance == NODE and self._health.is_in_maintenance:
+            return {"operator"}
+        return {each.author for each in covering if not each.is_ending}
+
+    def ending(self) -> list[Withdrawal]:
+        """Return the withdrawals that end as soon as the checks pass; the node's come last."""
+        return [each for each in self.withdrawals if each.is_ending][::-1]
+
+    def stored(self) -> StoredMaintenance:
+        """Return the part of the maintenance state that is stored to outlast a restart of serfd."""
+        withdrawals = self.withdrawals
+        services = withdrawals.services_of_covered()
+        return StoredMaintenance(tuple(withdrawals), services, is_drained=self.is_drained)
+
+    def resume(self, stored: StoredMaintenance) -> None:
+        """Restore the stored withdrawals at serfd's start.
+
+        Those that a shutdown has made are marked to end as soon as the checks pass.
+        """
+        resumed = [replace(each, is_ending=not each.is_lasting) for each in stored.withdrawals]
+        self.withdrawals = WithdrawalSet(resumed, stored.services)
+        if self.withdrawals.of(WHOLE_NODE):
+            self._write_tag()
+            self.set_drained(is_drained=stored.is_drained)
+
+    def begin(self, withdrawal: Withdrawal) -> None:
+        """Add a withdrawal, replacing any with the same author and scope. Raises CommandError."""
+        scope = withdrawal.scope
+        if scope == WHOLE_NODE and withdrawal.author != "operator" and self._is_only_a_tag:
+            # The end of this withdrawal must not delete a tag that somebody has set by hand.
+            if not withdrawal.is_lasting:
+                return
+            self.withdrawals.add(Withdrawal(author="operator"))
+        withdrawal = replace(withdrawal, reason=one_line(withdrawal.reason))
+        before = [it.reason for it in self.withdrawals.of(scope) if it.author == withdrawal.author]
+        self.withdrawals.add(withdrawal)
+        if withdrawal.author != "deploy" or before != [withdrawal.reason]:
+            begins = "begins, until the restart" if withdrawal.author == "shutdown" else "begins"
+            self._log(scope, f"{begins}: {withdrawal.reason or 'no reason given'}")
+        if scope == WHOLE_NODE:
+            self._write_tag()
+
+    def end(self, withdrawal: Withdrawal) -> None:
+        """End the withdrawal that has the same author and scope as this one, if there is one."""
+        if self.withdrawals.remove(withdrawal):
+            self._ended(withdrawal.scope)
+
+    def hand_down(self, shutdown: Withdrawal, instances: Iterable[str]) -> None:
+        """Replace the whole node's `shutdown` withdrawal with one for each of `instances`."""
+        for instance in instances:
+            self.begin(replace(shutdown, instance=instance, is_from_node=True))
+        self.end(shutdown)
+
+    def end_all(self, scope: Scope) -> None:
+        """End the withdrawals of all authors within a scope, whatever the checks say."""
+        self.withdrawals.exempt(scope.instance)
+        for each in self.withdrawals.within(scope):
+            self.withdrawals.remove(each)
+        self._ended(scope)
+
+    def end_all_when_passing(self, scope: Scope) -> None:
+        """Mark all withdrawals within `scope` to end as soon as the checks pass."""
+        ending = self.withdrawals.within(scope)
+        if scope == WHOLE_NODE and self._is_only_a_tag:
+            ending.append(Withdrawal(author="operator"))
+        for each in self.withdrawals.exempt(scope.instance):
+            ending.append(replace(each, instance=scope.instance, service="", returned=()))
+        for each in ending:
+            self.withdrawals.add(replace(each, is_ending=True))
+        if scope == WHOLE_NODE and self.withdrawals.of(scope):
+            self._write_tag()
+
+    def set_drained(self, *, is_drained: bool) -> None:
+        """Set whether the node must give up its resources; a change calls `drained_changed`."""
+        if is_drained != self.is_drained:
+            self.is_drained = is_drained
+            self.drained_changed()
+
+    def set_overdue(self, *, is_overdue: bool) -> None:
+        """Tell the other members whether the node's maintenance has outlasted `return_timeout`."""
+        if is_overdue != self._is_overdue:
+            self._is_overdue = is_overdue
+            if self.withdrawals.of(WHOLE_NODE):
+                self._write_tag()
+
+    def follow_instances(self, defined: Definitions, provisions: Provisions) -> None:
+        """Record which instances exist now, and end the withdrawals of instances that are gone."""
+        ended = self.withdrawals.follow(
+            {instance: each.name for instance, each in defined.instances.items()},
+            awaited=provisions.awaited,
+            returning=provisions.returning(),
+            identities=provisions.identities(),
+        )
+        for each in ended:
+            if each.until_gone:
+                self._log(each.scope, "ends with the instance")
+
+    def follow_tag(self, *, remember: bool) -> None:
+        """End the node's withdrawals if somebody has deleted the tag health=maint.
+
+        With `remember`, also begin an operator's withdrawal if somebody has set the tag.
+        """
+        is_withdrawn = bool(self.withdrawals.of(WHOLE_NODE)) or self.is_drained
+        if is_withdrawn and not self._health.is_in_maintenance:
+            self.end_all(WHOLE_NODE)
+            self._changed_by_hand()
+        elif remember and self._is_only_a_tag:
+            self.begin(Withdrawal(author="operator"))
+            self._changed_by_hand()
+
+    def take_over(self, old_file: Path) -> None:
+        """Delete `old_file`, an older release's marker of maintenance, once maintenance ends."""
+        self._old_files.add(old_file)
+        if not self._health.is_in_maintenance:
+            self._remove_old_files()
+
+    @property
+    def _is_only_a_tag(self) -> bool:
+        return self._health.is_in_maintenance and not self.withdrawals.of(WHOLE_NODE)
+
+    def _write_tag(self) -> None:
+        withdrawals = self.withdrawals.covering(NODE)
+        unattended: Unattended = ""
+        if all(each.is_unattended for each in withdrawals):
+            unattended = "overdue" if self._is_overdue else "expected"
+        is_lasting = any(each.is_lasting for each in withdrawals)
+        self._health.begin_maintenance(is_lasting=is_lasting, unattended=unattended)
+
+    def _ended(self, scope: Scope) -> None:
+        if others := self.withdrawals.of(scope):
+            self._log(scope, f"goes on: {others[0].reason or 'no reason given'}")
+            if scope == WHOLE_NODE:
+                self._write_tag()
+            return
+        self._log(scope, "ends")
+        if scope == WHOLE_NODE:
+            self.set_drained(is_drained=False)  # first: `follow_tag` gets the change of the tag
+            self._health.end_maintenance()
+            self._remove_old_files()
+
+    def _log(self, scope: Scope, what: str) -> None:
+        kind = "the service " if scope.service else ""
+        _log.info(
+            "maintenance of %s%s %s", kind, repr(scope.name) if scope.name else "this node", what
+        )
+        self._record("maint", f"maintenance of {kind}{scope.name or 'the node'} {what}")
+
+    def _remove_old_files(self) -> None:
+        while self._old_files:
+            removed = self._node.in_thread(self._old_files.pop().unlink, missing_ok=True)
+            _ = removed.addErrback(_not_removed)
+
+
+def _not_removed(failure: Failure) -> None:
+    _log.error("A restart will begin maintenance again: %s", failure.getErrorMessage())

@@ -1,0 +1,251 @@
+"""`NodeHealth`: nothing else in serfd writes the tags `health` and `health-NAME`."""
+
+import logging
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
+
+from twisted.python.failure import Failure
+
+from serfd.agent.listeners import Listeners
+from serfd.agent.running_node import RunningNode
+from serfd.errors import CommandError, NodeStopped, NotStored
+from serfd.events import HEALTH_TAG, Unattended, health_in
+from serfd.features.checks.verdict import Health
+from serfd.features.services.check_owner import NodeCheckOwner
+from serfd.net.timer import Timer
+from serfd.problems import NodeProblem, ProblemSlot
+
+MAINTENANCE: Final = "maint"
+
+_CHECK_PREFIX = f"{HEALTH_TAG}-"
+_UNWELL = (Health.WARNING.text, Health.CRITICAL.text)
+
+_log = logging.getLogger("serfd.services")
+
+
+class PluginResults(NamedTuple):
+    """What the checks of one plugin have found, and how the plugin wants it announced."""
+
+    worst: Health
+    """The worst status among the checks that have had a result."""
+    is_complete: bool
+    """Whether each check that the plugin started with has had a result."""
+    tagged: Mapping[str, Health]
+    """The status of each check that is to be announced in a tag of its own, by the check's name."""
+    hold: float
+    """The least seconds between two changes of the health tags, unless a status becomes
+    critical."""
+    owner: NodeCheckOwner
+    """The plugin that runs the checks, whose logger and metrics record each announcement."""
+    failed: Callable[[str], object]
+    """Is called with the reason when the health tags cannot be set, to tell the plugin."""
+
+
+class NodeHealth:
+    """Sets the tag `health` to the worst status of the node's checks, from plugins or registered.
+
+    The tag is left alone during maintenance, and on a node without such checks.
+    """
+
+    def __init__(self, node: RunningNode) -> None:
+        self._node = node
+        self._registered: Health | None = None
+        """The worst status of the checks that programs have registered; None without any."""
+        self._plugins: dict[str, PluginResults] = {}
+        self._listeners: Listeners[[str]] = Listeners()
+        self._was_in_maintenance = False
+        self._announced: Mapping[str, str] = {}
+        self._announced_at: float | None = None
+        self._held = Timer(node.reactor, self._review)
+        """Runs while a change of the health tags waits for the end of `PluginResults.hold`."""
+        self._lacks_room = False
+        """Whether a health tag did not fit into the node's tags at the last announcement. If so,
+        the next change of the node's tags triggers another attempt."""
+        self._problem = ProblemSlot(node.report_problem)
+
+    @property
+    def is_in_maintenance(self) -> bool:
+        """Whether anybody has set health=maint."""
+        return health_in(self._node.tags) == MAINTENANCE
+
+    @property
+    def status(self) -> Health | None:
+        """The worst status of the node's checks, or None; critical while a result is missing."""
+        if all(each.is_complete for each in self._plugins.values()):
+            return self._worst_known()
+        return Health.CRITICAL
+
+    def set_registered(self, status: Health | None) -> None:
+        """Record the worst status of the node's registered checks, and update the tag `health`."""
+        before, self._registered = self._registered, status
+        if status is not before:
+            self._listeners.call(self._registered_text)
+        if status is not None or before is not None:
+            self._review()
+
+    def set_results(self, plugin: str, results: PluginResults) -> None:
+        """Record the latest results of a plugin's checks, and update the health tags."""
+        self._plugins[plugin] = results
+        self._was_in_maintenance |= self.is_in_maintenance
+        self._review()
+
+    def forget_results(self, plugin: str) -> None:
+        """Forget a stopped plugin's results. The tags stay, as a reload or restart may follow."""
+        self._plugins.pop(plugin, None)
+        if not self._plugins:
+            self._held.cancel()
+            self._announced_at = None
+
+    def begin_maintenance(self, *, is_lasting: bool = True, unattended: Unattended = "") -> None:
+        """Set the tag health=maint, which is written to the tags file only if `is_lasting`.
+
+        Other members see `unattended` as `Member.unattended`.
+        """
+        self._was_in_maintenance = True
+        was_lasting = HEALTH_TAG not in self._node.unstored_tags
+        self._node.unstored_tags = set() if is_lasting else {HEALTH_TAG}
+        self._node.mark_maintenance(unattended)  # first, so that one rumour carries both
+        if not self.is_in_maintenance or is_lasting != was_lasting:
+            self._write({HEALTH_TAG: MAINTENANCE}, {})
+
+    def end_maintenance(self) -> None:
+        """Replace health=maint at once with the status of the node's checks."""
+        self._node.unstored_tags = set()
+        was_in_maintenance, self._was_in_maintenance = self._was_in_maintenance, False
+        if self.is_in_maintenance or (was_in_maintenance and self.status is not None):
+            self._announced_at = None
+            self._announce()
+        self._node.mark_maintenance("")
+
+    def tags_changed(self) -> None:
+        """React to a change of this node's tags, which a person may have made.
+
+        Maintenance ends if health=maint is gone, and a tag that is missing is set again.
+        """
+        if self.is_in_maintenance:
+            self._was_in_maintenance = True
+        elif self._was_in_maintenance:
+            self.end_maintenance()
+        elif self.status is not None and (HEALTH_TAG not in self._node.tags or self._lacks_room):
+            self._announce()
+
+    def leave_tag_to(self, listener: Callable[[str], object]) -> Callable[[], None]:
+        """Let a plugin write the tag `health` itself; see `Registry.follow_node_checks`."""
+        remove = self._listeners.add(listener)
+        listener(self._registered_text)
+        return remove
+
+    # Steps.
+
+    @property
+    def _registered_text(self) -> str:
+        return "" if self._registered is None else self._registered.text
+
+    def _worst_known(self) -> Health | None:
+        statuses = [each.worst for each in self._plugins.values()]
+        if self._registered is not None:
+            statuses.append(self._registered)
+        return max(statuses, default=None)
+
+    def _review(self) -> None:
+        if (status := self.status) is not None:
+            for each in self._plugins.values():
+                each.owner.gauge("status", status)
+        if not self.is_in_maintenance:
+            self._announce()
+
+    def _announce(self) -> None:
+        """Update the health tags, but no sooner than `hold` seconds after the last update.
+
+        A status that has become critical is announced at once.
+        """
+        self._held.cancel()
+        before = {tag: value for tag, value in self._node.tags.items() if self._is_own(tag, value)}
+        self._lacks_room = False
+        tags = self._wanted(before)
+        if tags == before:
+            self._problem.set(None)
+            return
+        now = self._node.reactor.seconds()
+        # Tags that were changed by hand come back too, but not immediately: somebody else may be
+        # changing them all the time.
+        is_urgent = tags != self._announced and any(
+            value == Health.CRITICAL.text != before.get(tag) for tag, value in tags.items()
+        )
+        if not is_urgent and self._announced_at is not None:
+            hold = max((each.hold for each in self._plugins.values()), default=0.0)
+            if (wait := self._announced_at + hold - now) > 0:
+                self._held.set(wait)
+                return
+        self._announced, self._announced_at = tags, now
+        for each in self._plugins.values():
+            each.owner.logger.info("this node is %s", tags[HEALTH_TAG])
+            each.owner.count("announced")
+        self._write(tags, before)
+
+    def _is_own(self, tag: str, value: str) -> bool:
+        is_of_a_check = tag.startswith(_CHECK_PREFIX) and value in _UNWELL
+        return tag == HEALTH_TAG or (is_of_a_check and bool(self._plugins))
+
+    def _wanted(self, before: Mapping[str, str]) -> Mapping[str, str]:
+        """Return the health tags that the node should have, given its current ones in `before`."""
+        if self._listeners and not self._plugins:
+            # After maintenance the listener sets the tag; without one the node would seem healthy.
+            return {HEALTH_TAG: Health.CRITICAL.text} if self.is_in_maintenance else before
+        if (status := self.status) is None:
+            return {}
+        if all(each.is_complete for each in self._plugins.values()):
+            return self._with_tags_of_checks(status, before)
+        # A reload has replaced the plugin, and its checks have not all run yet: the node keeps its
+        # status until they have, unless one of them fails. After a start the tag is critical.
+        has_status = before.get(HEALTH_TAG) not in (None, MAINTENANCE)
+        if has_status and self._worst_known() is not Health.CRITICAL:
+            return before
+        return {**before, HEALTH_TAG: Health.CRITICAL.text}
+
+    def _with_tags_of_checks(self, status: Health, before: Mapping[str, str]) -> dict[str, str]:
+        """Return the tag `health`, and a tag `health-NAME` for as many failing checks as fit.
+
+        The checks with the worst status come first.
+        """
+        unwell = {
+            name: health for each in self._plugins.values() for name, health in each.tagged.items()
+        }
+        tags: dict[str, str] = {HEALTH_TAG: status.text}
+        for name in sorted(unwell, key=lambda name: (-unwell[name], name)):
+            more = {**tags, _CHECK_PREFIX + name: unwell[name].text}
+            if self._node.tags_room(more, delete=[*before]) < 0:
+                self._lacks_room = True
+                break
+            tags = more
+        return tags
+
+    def _write(self, tags: Mapping[str, str], before: Mapping[str, str]) -> None:
+        self._problem.set(self._why_no_room(tags, before))
+        self._lacks_room |= self._problem.current is not None
+        written = self._node.update_tags(tags, delete=[*before], store_first=False)
+        _ = written.addErrback(self._not_written)
+
+    def _why_no_room(
+        self, tags: Mapping[str, str], before: Mapping[str, str]
+    ) -> NodeProblem | None:
+        try:
+            self._node.check_tags(tags, delete=[*before])
+        except CommandError as error:
+            cause = (
+                f"the other members do not learn that this one is {tags.get(HEALTH_TAG)}: {error}"
+            )
+            return NodeProblem(
+                "tags", cause, "shorten its tags", subject=HEALTH_TAG, may_pass=False
+            )
+        return None
+
+    def _not_written(self, failure: Failure) -> None:
+        if failure.check(NotStored):
+            return  # the tags are announced, and the file reports its own problem
+        if failure.check(NodeStopped):
+            return  # the stop has cut the gossip short
+        why = failure.getErrorMessage()
+        _log.error("cannot set the tag health: %s", why)
+        for each in self._plugins.values():
+            each.failed(why)

@@ -1,0 +1,72 @@
+"""`OwnInstances`: this node's instances as the catalog has them."""
+
+from collections.abc import Iterable, Mapping
+
+from msgspec.structs import replace
+
+from serfd.config.instance_fields import declared_fields
+from serfd.events import Service
+from serfd.features.checks.verdict import Health
+from serfd.features.services.definitions import Definitions, changed_keys
+from serfd.features.services.node_health import MAINTENANCE
+
+
+class OwnInstances:
+    """Immutable. An instance that has not changed stays the same object, which compares fast."""
+
+    def __init__(self) -> None:
+        self.defined = Definitions()
+        self.checks: dict[str, list[str]] = {}
+        """The ids of each instance's checks, and of those of `NODE`."""
+        self.passing: dict[str, Service] = {}
+        """The instances as if they passed, sorted by id so that equal hosts are equal."""
+
+    def changed_to(self, defined: Definitions) -> "OwnInstances":
+        """Return those of `defined`, building only the instances that differ."""
+        after = OwnInstances()
+        after.defined, after.checks, passing = defined, self.checks.copy(), self.passing.copy()
+        changed = changed_keys(self.defined.checks, defined.checks)
+        owners = {
+            each.checks[check].instance
+            for each in (self.defined, defined)
+            for check in changed
+            if check in each.checks
+        }
+        for instance in owners:
+            after.checks.pop(instance, None)
+        for check, (instance, _, _) in defined.checks.items():
+            if instance in owners:
+                after.checks.setdefault(instance, []).append(check)
+        for instance in owners.union(changed_keys(self.defined.instances, defined.instances)):
+            if instance in defined.instances:
+                passing[instance] = after._service(instance)
+            else:
+                passing.pop(instance, None)
+        after.passing = {instance: passing[instance] for instance in sorted(passing)}
+        return after
+
+    def with_health(
+        self,
+        statuses: Mapping[str, Health],
+        in_maintenance: Iterable[str],
+        ended: Iterable[str] = (),
+    ) -> list[Service]:
+        """Return the instances with the worst status of their checks, or in maintenance.
+
+        Those with an id in `ended` are critical and marked as ended, except in maintenance.
+        """
+        unwell = [(status, check) for check, status in statuses.items() if status]
+        healths = {self.defined.checks[check].instance: it.text for it, check in sorted(unwell)}
+        services = self.passing.copy()
+        for instance, health in (healths | dict.fromkeys(in_maintenance, MAINTENANCE)).items():
+            if instance in services:
+                services[instance] = replace(services[instance], health=health)
+        for instance in ended:
+            if instance in services and services[instance].health != MAINTENANCE:
+                services[instance] = replace(services[instance], health="critical", has_ended=True)
+        return list(services.values())
+
+    def _service(self, instance: str) -> Service:
+        it = self.defined.instances[instance]
+        checks = tuple(sorted(self.checks.get(instance, ())))
+        return Service(id=instance, name=it.name, checks=checks, **declared_fields(it))

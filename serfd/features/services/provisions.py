@@ -1,0 +1,249 @@
+"""`Provisions`: the instances that plugins provide, and which of them the node has room for.
+
+They mirror something else, such as the containers of a host, so after a restart their plugin
+provides them again. `LastProvisions` bridges the time until then.
+"""
+
+from bisect import bisect_left
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from math import inf
+from typing import Any, Literal, NamedTuple, TypeAlias
+
+import msgspec
+
+from serfd.config.checks import has_only_path
+from serfd.config.durations import Seconds
+from serfd.config.load import convert
+from serfd.config.services import ServiceCheck, ServiceSettings
+from serfd.errors import CommandError
+from serfd.features.checks.verdict import Finding, Health, one_line
+from serfd.features.services.definitions import Definitions, duration_text
+
+
+class ProvidedInstance(msgspec.Struct, frozen=True):
+    """An instance that a plugin passes to `registry.provide`."""
+
+    table: Mapping[str, Any]
+    """The keys of [services.ID], as a program may register them."""
+    status: Literal["passing", "warning", "critical"] | None = None
+    """The plugin's own verdict, which counts as one more check, `PLUGIN:ID`."""
+    note: str = ""
+    """That check's output."""
+    keeps_maintenance: bool = False
+    """Whether its maintenance stays while it is gone, as for a container that is restarted."""
+    outlasts_restart: bool = False
+    """Whether it is announced right after a quick restart of serfd, until its plugin calls
+    `provide` again or a minute has passed. Its table is then stored, and must be JSON."""
+    identity: str = ""
+    """Tells it from an earlier or a later instance with the same id, as a container's id does.
+    Maintenance with `until_gone` ends when this changes, even while serfd is down."""
+    has_ended: bool = False
+    """Whether its program should run and does not. `status` must then be `critical`, and no member
+    serves the instance, even with `serve_when_all_fail`."""
+
+
+_Key: TypeAlias = tuple[str, str]
+"""The name of a plugin and the id of one of its instances."""
+
+
+class _Entry(NamedTuple):
+    provided: ProvidedInstance
+    definitions: Definitions
+    """The instance with its checks; empty if it is invalid."""
+    fault: str = ""
+
+
+class Provisions:
+    """Decides which provided instances join those of the configuration and of programs."""
+
+    def __init__(self, check_room: Callable[[Definitions], None]) -> None:
+        """`check_room` raises CommandError if the node cannot announce these instances."""
+        self._check_room = check_room
+        self._entries: dict[_Key, _Entry] = {}
+        self._admitted: dict[_Key, Definitions] = {}
+        self._refused: dict[_Key, str] = {}
+        self.definitions = Definitions()
+        """All that were admitted."""
+        self.awaited: dict[str, str] = {}
+        """Instances that were in maintenance before a restart, each with its plugin, until that
+        has provided its instances again."""
+
+    def replace(self, plugin: str, instances: Mapping[str, ProvidedInstance]) -> bool:
+        """Take all instances of a plugin; if the result is true, call `admit` next."""
+        entries = {key: each for key, each in self._entries.items() if key[0] != plugin}
+        for instance, provided in instances.items():
+            entry = self._entries.get((plugin, instance))
+            if entry is None or entry.provided != provided:
+                entry = self._validated(plugin, instance, provided)
+            entries[plugin, instance] = entry
+        awaited = {instance: owner for instance, owner in self.awaited.items() if owner != plugin}
+        has_changed = (entries, awaited) != (self._entries, self.awaited)
+        self._entries, self.awaited = entries, awaited
+        return has_changed
+
+    def presume(self, plugin: str, instances: Mapping[str, ProvidedInstance]) -> None:
+        """Like `replace`, but not on the plugin's word: what is awaited of it stays so."""
+        awaited = self.awaited
+        self.replace(plugin, instances)
+        self.awaited = awaited
+
+    def admit(self, others: Definitions) -> Definitions:
+        """Return `others` together with the provided instances that fit beside them.
+
+        If room is short, those that were admitted before come first, and then the smallest: a new
+        instance with huge tags displaces no other. Instances that have ended come last.
+        """
+        if not (self._entries or self._admitted or self._refused):
+            return others
+        self._refused = {key: each.fault for key, each in self._entries.items() if each.fault}
+        valid = {key: each.definitions for key, each in self._entries.items() if not each.fault}
+        keys = sorted(valid, key=lambda key: self._priority(key, valid[key]))
+        keys = self._without_taken_ids(keys, others)
+
+        def lack_of_room(count: int) -> str:
+            try:
+                self._check_room(_united(valid[key] for key in keys[:count]).together_with(others))
+            except CommandError as error:
+                return str(error)
+            return ""
+
+        if lack_of_room(len(keys)):
+            counts = range(1, len(keys) + 1)
+            fitting = bisect_left(counts, x=True, key=lambda count: bool(lack_of_room(count)))
+            self._refused |= dict.fromkeys(keys[fitting:], lack_of_room(fitting + 1))
+            del keys[fitting:]
+        self._admitted = {key: valid[key] for key in keys}
+        self.definitions = _united(self._admitted.values())
+        return self.definitions.together_with(others)
+
+    def refusals(self, plugin: str) -> dict[str, str]:
+        """Return why instances of a plugin were not admitted, by their ids."""
+        return {
+            instance: why for (owner, instance), why in self._refused.items() if owner == plugin
+        }
+
+    def findings(self) -> dict[str, Finding]:
+        """Return the plugins' own verdicts, by the ids of the checks that stand for them."""
+        found = {}
+        for key in self._admitted:
+            provided = self._entries[key].provided
+            if provided.status is not None:
+                health = next(each for each in Health if each == provided.status)
+                found[_verdict_id(*key)] = Finding(health, one_line(provided.note))
+        return found
+
+    def ended(self) -> list[str]:
+        """Return the ids of the admitted instances whose programs have ended."""
+        return [key[1] for key in self._admitted if self._entries[key].provided.has_ended]
+
+    def returning(self) -> set[str]:
+        """Return the admitted instances whose maintenance stays while they are gone."""
+        return {key[1] for key in self._admitted if self._entries[key].provided.keeps_maintenance}
+
+    def identities(self) -> dict[str, str]:
+        """Return the `identity` of each admitted instance that has one, by the instance's id."""
+        found = {key[1]: self._entries[key].provided.identity for key in self._admitted}
+        return {instance: identity for instance, identity in found.items() if identity}
+
+    def outlasting_restart(self, member_ip: str) -> dict[str, dict[str, ProvidedInstance]]:
+        """Return the admitted instances that outlast a restart, by plugin and id.
+
+        A check that has only a path gets its full URL, which releases up to 0.8.0 need.
+        """
+        found: dict[str, dict[str, ProvidedInstance]] = {}
+        for (plugin, instance), definitions in self._admitted.items():
+            if (provided := self._entries[plugin, instance].provided).outlasts_restart:
+                found.setdefault(plugin, {})[instance] = _with_urls(
+                    provided, definitions.with_urls(member_ip)
+                )
+        return found
+
+    def plugins(self) -> set[str]:
+        """Return the plugins that provide instances, or are expected to."""
+        return {plugin for plugin, _ in self._entries} | {*self.awaited.values()}
+
+    def owners(self, instances: Container[str]) -> dict[str, str]:
+        """Return the plugin of each of these instances that is provided or awaited."""
+        owners = self.awaited | {instance: plugin for plugin, instance in self._admitted}
+        return {instance: plugin for instance, plugin in owners.items() if instance in instances}
+
+    def refuse_change(self, instances: Iterable[str], checks: Iterable[str]) -> None:
+        """Raise CommandError if one of these ids is a plugin's."""
+        provided = self.definitions
+        checked = {provided.checks[check].instance for check in provided.checks.keys() & checks}
+        if taken := (provided.instances.keys() & instances) | (provided.instances.keys() & checked):
+            instance = min(taken)
+            plugin = self.owners(taken)[instance]
+            raise CommandError(f"the instance {instance!r} belongs to the plugin {plugin!r}")
+
+    def _validated(self, plugin: str, instance: str, provided: ProvidedInstance) -> _Entry:
+        try:
+            found = Definitions().with_instance(instance, convert(provided.table, ServiceSettings))
+            if any(each.settings.deregister_after for each in found.checks.values()):
+                raise ValueError(
+                    "deregister_after is only for an instance that a program registers"
+                )
+            if provided.status not in (None, *(each.text for each in Health)):
+                raise ValueError(f"status is {provided.status!r}, expected that of a check")
+            if provided.has_ended and provided.status != "critical":
+                raise ValueError(f"status is {provided.status!r}, but has_ended needs 'critical'")
+            if provided.status is not None:
+                verdict = ServiceCheck(ttl=Seconds(inf))
+                found = found.with_checks([(_verdict_id(plugin, instance), instance, verdict)])
+            self._check_room(found)
+        except (ValueError, CommandError) as error:
+            return _Entry(provided, Definitions(), str(error))
+        return _Entry(provided, found)
+
+    def _priority(self, key: _Key, definitions: Definitions) -> tuple[float, _Key]:
+        """The lowest comes first."""
+        if self._entries[key].provided.has_ended:
+            return inf, key
+        before = self._admitted.get(key)
+        if before is not None and before.instances == definitions.instances:
+            return (0 if before.checks == definitions.checks else 1), key
+        return len(msgspec.json.encode(definitions.instances, enc_hook=duration_text)), key
+
+    def _without_taken_ids(self, keys: Sequence[_Key], others: Definitions) -> list[_Key]:
+        instances, checks, free = {*others.instances}, {*others.checks}, []
+        for key in keys:
+            own = self._entries[key].definitions
+            if taken := (own.instances.keys() & instances) or (own.checks.keys() & checks):
+                self._refused[key] = f"the id {min(taken)!r} is already in use on this node"
+            else:
+                instances.update(own.instances)
+                checks.update(own.checks)
+                free.append(key)
+        return free
+
+
+def _verdict_id(plugin: str, instance: str) -> str:
+    return f"{plugin}:{instance}"
+
+
+def _with_urls(provided: ProvidedInstance, definitions: Definitions) -> ProvidedInstance:
+    """Return `provided` with the URLs that its checks request according to `definitions`."""
+    checks = [each for each in definitions.checks.values() if has_only_path(each.settings)]
+    if not (urls := {each.settings.http: each.plan.check.http for each in checks}):
+        return provided
+
+    def with_url(check: Any) -> Any:
+        has_path = isinstance(check, Mapping) and check.get("http") in urls
+        return {**check, "http": urls[check["http"]]} if has_path else check
+
+    table = dict(provided.table)
+    if "check" in table:
+        table["check"] = with_url(table["check"])
+    if isinstance(several := table.get("checks"), Mapping):
+        table["checks"] = {name: with_url(check) for name, check in several.items()}
+    elif several:
+        table["checks"] = [with_url(check) for check in several]
+    return msgspec.structs.replace(provided, table=table)
+
+
+def _united(parts: Iterable[Definitions]) -> Definitions:
+    parts = list(parts)
+    return Definitions(
+        {instance: each for part in parts for instance, each in part.instances.items()},
+        {check: each for part in parts for check, each in part.checks.items()},
+    )

@@ -1,0 +1,509 @@
+"""`Registry`: this node's instances of services, its checks and its maintenance, as one interface.
+
+`Registrations` knows what is defined, `Checks` runs the checks, `Maintenance` knows what is
+withdrawn on purpose, `Returns` ends withdrawals when checks pass, and `ReturnLimit` notices those
+that last too long. The registry connects these parts, and announces and stores their state. Every
+change is announced first and stored afterwards, so a disk that is full or hangs never holds back a
+withdrawal.
+"""
+
+from collections.abc import Callable, Container, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from msgspec import to_builtins
+from twisted.internet.defer import Deferred, gatherResults
+
+from serfd.agent.listeners import Listeners
+from serfd.agent.running_node import RunningNode
+from serfd.arguments import checks_arguments
+from serfd.config.load import convert
+from serfd.config.services import ServiceCheck, ServiceSettings
+from serfd.errors import CommandError
+from serfd.events import HEALTH_TAG, Event, MemberEvent, MemberEventKind, Service
+from serfd.features.checks.verdict import Health, one_line
+from serfd.features.services import services_file
+from serfd.features.services.batched_call import BatchedCall
+from serfd.features.services.check_owner import Record
+from serfd.features.services.checks import Checks, CheckStatus
+from serfd.features.services.definitions import NODE, Definitions
+from serfd.features.services.maintenance import Maintenance
+from serfd.features.services.node_checks import NodeChecks
+from serfd.features.services.node_health import NodeHealth
+from serfd.features.services.provisions import ProvidedInstance
+from serfd.features.services.registrations import Registrations
+from serfd.features.services.return_limit import ReturnLimit
+from serfd.features.services.returns import PROVIDERS_WAIT, Returns
+from serfd.features.services.withdrawals import WHOLE_NODE, Scope, Withdrawal, requested
+from serfd.net.timer import Timer
+from serfd.storage.state_file import StateFile, load_with_unknowns
+
+
+@checks_arguments
+class Registry:
+    """The instances that the configuration declares, programs register and plugins provide.
+
+    A method that changes something raises ValueError for invalid arguments, LookupError for an
+    unknown id, and CommandError past a limit or for what the configuration declares; then nothing
+    has changed. Otherwise the change holds at once, and the Deferred fires when it is stored. It
+    fails with CommandError if the disk is full or hangs; the change holds all the same.
+    """
+
+    def __init__(self, node: RunningNode, record: Record) -> None:
+        self._node = node
+        self._health = NodeHealth(node)
+        self._registrations = Registrations(node, self._follow_definitions)
+        self._maintenance = Maintenance(node, self._health, record, self._changed_by_hand)
+        self._announcement = BatchedCall(node.reactor, self._publish)
+        self._checks = Checks(
+            node, record, self._registrations, self._health, self._maintenance,
+            announce=self._announcement.request, node_checked=self._node_checked,
+            deregister=self._remove,
+        )  # fmt: skip
+        self._returns = Returns(
+            self._registrations, self._checks, self._maintenance, lambda: self._file.save_soon()
+        )
+        self._limit = ReturnLimit(node, self._maintenance, self._returns, self._publish)
+        self._first_review = Timer(node.reactor, self._publish)
+        """Is set at serfd's start until plugins have declared their checks. While it is set, no
+        stored maintenance ends on the grounds that all checks pass."""
+        self._providers_wait = Timer(node.reactor, self._expect_no_providers)
+        self._is_past_start = False
+        self._converted = services_file.Converted()
+        self._file = StateFile(None, dict, node.in_thread, node.reactor)
+        self._published: Sequence[Service] = []
+        self._published_withdrawals: Sequence[Withdrawal] = []
+        self._listeners: Listeners[[]] = Listeners()
+        self._check_listeners: Listeners[[]] = Listeners()
+
+    # For programs.
+
+    def register(
+        self,
+        instance: str,
+        table: Mapping[str, Any],
+        *,
+        keep_checks: bool = False,
+        take_ids: bool = False,
+    ) -> Deferred[None]:
+        """Add or replace an instance; `table` has the keys of [services.ID].
+
+        Its maintenance stays, and so does the status of each check that keeps its id. With
+        `keep_checks`, so do the checks that `table` lacks. With `take_ids`, a check's id may be
+        that of another registered instance's check, which it then replaces.
+        """
+        settings = convert(table, ServiceSettings)
+        self._registrations.register(instance, settings, keep_checks=keep_checks, take_ids=take_ids)
+        return self._file.commit()
+
+    def deregister(self, instance: str) -> Deferred[None]:
+        """Remove an instance and its checks, if it exists."""
+        self._registrations.deregister(instance)
+        self._converted.drop_unknown(instance)
+        return self._file.commit()
+
+    def register_check(
+        self, instance: str, table: Mapping[str, Any], *, take_ids: bool = False
+    ) -> Deferred[None]:
+        """Add or replace a check, which needs an `id`; without `instance`, of the whole node.
+
+        `take_ids` is as in `register`.
+        """
+        self.check_exists(instance)
+        check = convert(table, ServiceCheck)
+        self._registrations.register_check(instance, check, take_ids=take_ids)
+        return self._file.commit()
+
+    def deregister_check(self, check: str) -> Deferred[None]:
+        """Remove a check, if it exists."""
+        self._registrations.deregister_check(check)
+        return self._file.commit()
+
+    def report(self, check: str, status: str = "passing", note: str = "") -> None:
+        """Report the status of a check with a `ttl`; an instance's id stands for its only check."""
+        self._checks.report(check, status, note)
+        self._announcement.flush()
+
+    def set_maintenance(
+        self, instance: str, *, enable: bool, reason: str = "", until_restart: bool = False,
+        until_gone: bool = False, by: str = "",
+    ) -> Deferred[None]:  # fmt: skip
+        """Withdraw an instance or a service, or bring it back; without `instance`, the whole node.
+
+        Bringing it back ends the withdrawals of all authors. With `until_restart`, maintenance ends
+        when serfd has next started and the checks pass. With `until_gone`, which needs the id of
+        an instance, it ends when that goes or is replaced, as by a container of the same name.
+        `by` says who has asked, such as `ada on n1`; `serfctl status` shows it.
+        """
+        scope = self.scope_of(instance)
+        if enable:
+            asked = requested(
+                scope, reason, until_restart=until_restart, until_gone=until_gone, by=by
+            )
+            return self.withdraw(asked)
+        self._maintenance.end_all(scope)
+        return self._publish_and_store()
+
+    def maintenance(self) -> Mapping[str, str]:
+        """Return the reason for each instance in maintenance; the node's id is empty."""
+        known = {NODE, *self._all.instances, *self._registrations.provisions.awaited}
+        return {k: reason for k, reason in self._maintenance.current().items() if k in known}
+
+    def withdrawals(self) -> list[Withdrawal]:
+        """Return all withdrawals on this node, including those whose instances do not exist now."""
+        return list(self._maintenance.withdrawals)
+
+    def withdraw(self, withdrawal: Withdrawal) -> Deferred[None]:
+        """Put something into maintenance, replacing any withdrawal with the same author and scope.
+
+        A service may be withdrawn while it has no instance.
+        """
+        self.check_withdrawal(withdrawal)
+        self._maintenance.begin(withdrawal)
+        self._returns.note_withdrawal(withdrawal)
+        return self._publish_and_store()
+
+    def release(self, withdrawal: Withdrawal) -> Deferred[None]:
+        """End the withdrawal with the same author and scope, if any; other authors' stay."""
+        self._maintenance.end(withdrawal)
+        return self._publish_and_store()
+
+    def follow_withdrawals(self, listener: Callable[[], object]) -> Callable[[], None]:
+        """Call `listener` after each change of `withdrawals()`, until the result is called."""
+        return self._listeners.add(listener)
+
+    def checks(self) -> list[CheckStatus]:
+        """Return all checks with their latest output, sorted by id."""
+        return self._checks.listed()
+
+    def provide(self, plugin: str, instances: Mapping[str, ProvidedInstance]) -> dict[str, str]:
+        """Replace all instances of a plugin, given by id; pass `agent.plugin`.
+
+        An instance that is invalid, has the id of another or finds no room is left out, and
+        affects no other; the result has the reason for each. Programs cannot change the
+        instances. They stay until the plugin is removed from the configuration or serfd restarts;
+        see `ProvidedInstance.outlasts_restart`.
+        """
+        refused = self._registrations.provide(plugin, instances)
+        if plugin in self._returns.expected_providers:
+            self._returns.expected_providers.remove(plugin)
+            self._review_ending()
+        return refused
+
+    def node_checks(self, plugin: str) -> NodeChecks:
+        """Return the checks by which a plugin sets the tag `health`; pass `agent.plugin`.
+
+        They log and count under the plugin's name, and keep their reports in its `state_dir`.
+        """
+        return self._checks.of_plugin(plugin)
+
+    # For the drains.
+
+    def check_exists(self, instance: str) -> None:
+        """Raise LookupError if this node has no such instance.
+
+        For `NODE`, raise CommandError if the node's tags have no room for the tag `health`.
+        """
+        if instance == NODE:
+            self._node.check_tags({HEALTH_TAG: Health.CRITICAL.text})
+        elif instance not in self._all.instances:
+            raise LookupError(f"this node has no instance {one_line(instance)!r}")
+
+    def check_withdrawal(self, withdrawal: Withdrawal) -> None:
+        """Raise the error that `withdraw` would raise for a withdrawal, but change nothing."""
+        convert(to_builtins(withdrawal), Withdrawal)
+        if withdrawal.instance and withdrawal.service:
+            raise ValueError("a withdrawal is of an instance or of a service, not of both")
+        if withdrawal.until_gone and not withdrawal.instance:
+            ids = self.instances_in(withdrawal.scope) if withdrawal.service else []
+            hint = f", such as {ids[0]!r}" if ids else ""
+            raise ValueError(f"maintenance that ends with an instance needs its id{hint}")
+        is_known = withdrawal.instance and self._maintenance.withdrawals.of(withdrawal.scope)
+        if withdrawal.until_gone or not (withdrawal.service or is_known):
+            self.check_exists(withdrawal.instance)
+
+    def scope_of(self, name: str) -> Scope:
+        """Return the `Scope` that an instance's id or a service's name denotes; empty is the node.
+
+        Raises the errors of `check_exists`.
+        """
+        scope = self._maintenance.withdrawals.scope_named(name)
+        if scope is None or scope == WHOLE_NODE:
+            self.check_exists(name)
+        return scope or WHOLE_NODE
+
+    def instances_in(self, scope: Scope) -> list[str]:
+        """Return the ids of the instances that exist in a scope; for the node, its empty id."""
+        return self._maintenance.withdrawals.instances_in(scope)
+
+    def awaited_in(self, scope: Scope, *, is_deploy: bool) -> list[str]:
+        """Like `instances_in`, but without ended instances for which a return does not wait."""
+        return self._returns.awaited(scope, is_deploy=is_deploy)
+
+    def authors(self, instance: str) -> set[str]:
+        """Return who has withdrawn an instance or the node, ignoring ending withdrawals."""
+        return self._maintenance.authors(instance)
+
+    def end_maintenance_when_passing(self, instance: str) -> Deferred[None]:
+        """Rerun the checks of an instance, service or node; end maintenance when they pass."""
+        scope = self.scope_of(instance)
+        for each in self.instances_in(scope):
+            self.recheck(each)
+        self._maintenance.end_all_when_passing(scope)
+        return self._publish_and_store()
+
+    def is_ending(self, instance: str) -> bool:
+        """Whether `instance` is in maintenance that will end as soon as its checks pass."""
+        return bool(self._maintenance.withdrawals.covering(instance)) and not self.authors(instance)
+
+    def recheck(self, instance: str) -> None:
+        """Run the checks of an instance or of the whole node now; earlier results do not count."""
+        self._checks.recheck(self._returns.deciding(instance))
+
+    def hurry_checks(self, instance: str) -> None:
+        """Run the failing checks of an instance or of the whole node now, ahead of schedule."""
+        self._checks.hurry(self._returns.deciding(instance))
+
+    def is_rechecking(self, instance: str) -> bool:
+        """Whether a check of an instance or of the whole node has had no result since `recheck`."""
+        return self._checks.is_rechecking(self._returns.deciding(instance))
+
+    def check_fault(self, instance: str) -> str:
+        """Return why the checks of an instance or of the node do not pass; empty if they do."""
+        return self._returns.fault(instance)
+
+    def give_up_resources(self) -> None:
+        """Make this node give up its resources until maintenance ends, even across a restart."""
+        self._maintenance.set_drained(is_drained=True)
+        self._file.save_soon()
+
+    def follow_drained(self, listener: Callable[[bool], None]) -> None:
+        """Tell `listener` when the node must give up its resources, and when it may have them."""
+        self._maintenance.drained_changed = lambda: listener(self._maintenance.is_drained)
+
+    # For those who own resources.
+
+    @property
+    def is_booting(self) -> bool:
+        """Whether the node has started after a shutdown, and not all its checks have passed yet."""
+        return self._maintenance.withdrawals.is_booting()
+
+    def passes(self, name: str) -> bool | None:
+        """Whether the check, instance or service called `name` is passing or has only a warning.
+
+        None while that depends on a check without a result. Raises LookupError for an unknown name.
+        """
+        return self._checks.passes(name, [it for it in self._published if name in (it.id, it.name)])
+
+    def silent_warning(self, name: str) -> str:
+        """Return the id of a check that lets `name` pass with a `SilentWarning`; else empty."""
+        instances = [it for it in self._published if name in (it.id, it.name)]
+        return self._checks.silent_warning(name, instances)
+
+    def follow_checks(self, listener: Callable[[], object]) -> Callable[[], None]:
+        """Call `listener` whenever `passes` or `silent_warning` may have changed.
+
+        Calling the result ends that.
+        """
+        return self._check_listeners.add(listener)
+
+    def need_health_tag(self) -> Callable[[], None]:
+        """Record that health=maint keeps this node from holding a resource.
+
+        Call the result when that is no longer so.
+        """
+        self._returns.health_tag_users.append(user := object())
+        self._review_ending()
+        return lambda: self._returns.health_tag_users.remove(user)
+
+    def note_resource(self) -> None:
+        """Record that this node may hold a resource, so some checks may pass only while it does."""
+        self._returns.may_hold_resources = True
+        self._review_ending()
+
+    # For the plugin `containers`.
+
+    def expect_instances(self, plugin: str) -> None:
+        """Keep the node from returning until `plugin` has called `provide`; for its `__init__`.
+
+        This has an effect only while serfd starts, and for no more than `PROVIDERS_WAIT`.
+        """
+        if not self._is_past_start:
+            self._returns.expected_providers.add(plugin)
+
+    # For the doctor.
+
+    def passing_targets(self) -> list[tuple[str, str, int]]:
+        """Return the instance's id, the host and the port of each passing check that connects."""
+        return self._checks.passing_targets()
+
+    # For the daemon, and for plugins written for 0.3.0.
+
+    def follow_node_checks(self, listener: Callable[[str], object]) -> Callable[[], None]:
+        """Leave the tag `health` to a plugin that writes it itself, until the result is called.
+
+        `listener` gets the worst status of the node's registered checks; empty without any.
+        """
+        return self._health.leave_tag_to(listener)
+
+    @property
+    def return_timeout(self) -> float:
+        """Seconds that maintenance for a reboot or a deploy may last before it counts as overdue.
+
+        The daemon copies the setting `return_timeout` here at its start and at each reload.
+        """
+        return self._limit.timeout
+
+    @return_timeout.setter
+    def return_timeout(self, seconds: float) -> None:
+        self._limit.timeout = seconds
+        if self.withdrawals():
+            self._announcement.request()
+
+    def keep_providers(self, plugins: Container[str]) -> None:
+        """Remove the provided instances and node checks of every plugin not in `plugins`."""
+        self._registrations.keep_providers(plugins)
+        self._checks.keep_plugins(plugins)
+
+    def start(self, tables: Mapping[str, ServiceSettings], state_dir: str) -> None:
+        """Publish the configured instances in `tables`, and those stored in `state_dir`.
+
+        Raises ConfigError.
+        """
+        registrations, node = self._registrations, self._node
+        folder = self._checks.state_dir = Path(state_dir) if state_dir else None
+        path = None if folder is None else folder / services_file.FILE
+        self._file = StateFile(path, self._stored, node.in_thread, node.reactor)
+        self._file.problem.connect(node.report_problem)
+        parse = partial(services_file.from_json, converted=self._converted)
+        if (stored := load_with_unknowns(self._file, parse)) is not None:
+            registrations.registered, maintenance, registrations.provisions.awaited = stored
+            self._limit.resume(maintenance.since)
+            self._maintenance.resume(maintenance)
+        registrations.resume(folder)
+        if self._maintenance.ending():
+            self._first_review.set(0)
+        self._is_past_start = True
+        if self._returns.expected_providers:
+            self._providers_wait.set(PROVIDERS_WAIT)
+        self.prepare(tables)()
+        if stored is not None and stored[1].since != self._limit.dates():
+            self._file.save_soon()  # an earlier release has stored no dates
+        _ = node.subscribe(self._happened)
+        node.built_in_queries.add("_checks", self._checks.answer)
+
+    def prepare(self, tables: Mapping[str, ServiceSettings]) -> Callable[[], None]:
+        """Validate the configured instances in `tables`; return a function that applies them.
+
+        Raises ConfigError.
+        """
+        return partial(self._declare, self._registrations.checked(tables))
+
+    def stop(self) -> Deferred[Any]:
+        """Stop all health checks; fires when the registry's state files are written."""
+        self._announcement.flush()
+        self._first_review.cancel()
+        self._providers_wait.cancel()
+        self._limit.stop()
+        return gatherResults([self._checks.stop(), self._file.stop(), self._registrations.stop()])
+
+    # Steps.
+
+    @property
+    def _all(self) -> Definitions:
+        return self._registrations.defined
+
+    def _stored(self) -> Any:
+        registrations = self._registrations
+        plugins = registrations.provisions.owners(self._maintenance.withdrawals.by_instance())
+        maintenance = self._maintenance.stored()._replace(since=self._limit.dates())
+        return services_file.as_json(
+            registrations.registered, maintenance, plugins, self._converted
+        )
+
+    def _declare(self, configured: Definitions) -> None:
+        self._checks.reread_authorities()
+        before = self._registrations.registered
+        self._registrations.declare(configured)
+        if before != self._registrations.registered:
+            self._file.save_soon()
+
+    def _follow_definitions(self) -> None:
+        before = self._maintenance.stored()
+        self._maintenance.follow_instances(self._all, self._registrations.provisions)
+        self._checks.follow_definitions()
+        self._publish()
+        if before != self._maintenance.stored():
+            self._file.save_soon()
+
+    def _node_checked(self) -> None:
+        self._review_ending()
+        self._tell_of_checks()
+
+    def _tell_of_checks(self) -> None:
+        self._check_listeners.call()
+
+    def _review_ending(self) -> None:
+        if self._maintenance.ending():
+            self._announcement.request()
+
+    def _expect_no_providers(self) -> None:
+        self._returns.expected_providers.clear()
+        self._review_ending()
+
+    def _remove(self, instance: str) -> None:
+        _ = self.deregister(instance).addErrback(_logged_already)
+
+    def _changed_by_hand(self) -> None:
+        self._announcement.request()
+        self._file.save_soon()
+
+    def _publish_and_store(self) -> Deferred[None]:
+        self._publish()
+        return self._file.commit()
+
+    def _announced_as_withdrawn(self) -> list[str]:
+        return [
+            instance
+            for instance in self._maintenance.withdrawals.by_instance()
+            if not (self._limit.is_given_up(instance) and self._checks.is_critical(instance))
+        ]
+
+    def _publish(self) -> None:
+        self._checks.update_statuses()
+        if not self._first_review.is_set:
+            self._returns.review()
+        self._limit.review()
+        services = self._registrations.instances.with_health(
+            self._checks.statuses,
+            self._announced_as_withdrawn(),
+            self._registrations.provisions.ended(),
+        )
+        self._limit.report(services)
+        if services != self._published:
+            self._published = services
+            self._node.publish_services(services)
+        if (withdrawals := self.withdrawals()) != self._published_withdrawals:
+            self._published_withdrawals = withdrawals
+            self._listeners.call()
+        self._tell_of_checks()
+
+    def _happened(self, event: Event) -> None:
+        """Follow changes of this node's address, and of its tags, which people can edit."""
+        if (
+            isinstance(event, MemberEvent)
+            and event.kind is MemberEventKind.UPDATE
+            and any(member.name == self._node.name for member in event.members)
+        ):
+            self._maintenance.follow_tag(remember=self._checks.is_plugin_running)
+            self._health.tags_changed()
+            self._checks.review_outages()
+            before = self._registrations.registered
+            self._registrations.follow_address()
+            if before != self._registrations.registered:
+                self._file.save_soon()
+
+
+def _logged_already(failure: Any) -> None:
+    failure.trap(CommandError)

@@ -1,0 +1,169 @@
+"""`ReturnLimit`: notices maintenance that should have ended by itself, and has not.
+
+A withdrawal for a shutdown or a deploy is *unattended*: no person has decided that the instance may
+stay away. So is an operator's, once the operator has asked for its end. When an unattended
+withdrawal has lasted for `return_timeout`, it is *overdue*, and what it covers counts as down. The
+withdrawal itself stays, so that readers get no instance that has not passed its checks.
+"""
+
+import shlex
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from math import inf
+from typing import NamedTuple
+
+from serfd.agent.running_node import RunningNode
+from serfd.events import Service
+from serfd.features.services.definitions import NODE
+from serfd.features.services.maintenance import Maintenance
+from serfd.features.services.returns import Returns
+from serfd.features.services.withdrawals import WHOLE_NODE, Scope, Withdrawal
+from serfd.net.timer import Timer
+from serfd.problem_ids import problem_id
+from serfd.problems import NodeProblem, ProblemSet
+
+
+class _Beginning(NamedTuple):
+    """When a withdrawal became unattended."""
+
+    date: float
+    """Seconds since 1970, which are stored because they outlast a reboot."""
+    at: float
+    """The same moment on the reactor's clock, which no correction of the date affects."""
+
+
+class ReturnLimit:
+    """Times the unattended withdrawals, and reports those that are overdue as outages."""
+
+    def __init__(
+        self,
+        node: RunningNode,
+        maintenance: Maintenance,
+        returns: Returns,
+        expired: Callable[[], None],
+    ) -> None:
+        """`expired` is called when a withdrawal becomes overdue, and must lead to `review`."""
+        self._node = node
+        self._maintenance = maintenance
+        self._returns = returns
+        self.timeout = inf
+        """The setting `return_timeout` in seconds; infinite until the daemon has set it."""
+        self._beginnings: dict[str, _Beginning] = {}
+        """The beginning of each unattended withdrawal, under the key that `_key` returns."""
+        self._overdue: set[str] = set()
+        self._timer = Timer(node.reactor, expired)
+        self._problems = ProblemSet(node.report_problem)
+
+    def resume(self, dates: Mapping[str, float]) -> None:
+        """Continue with what `dates` returned before a restart. A future date counts as now."""
+        date, now = self._node.wall_clock(), self._node.reactor.seconds()
+        self._beginnings = {k: _Beginning(it, now - max(0, date - it)) for k, it in dates.items()}
+
+    def dates(self) -> dict[str, float]:
+        """Return when each unattended withdrawal began, in seconds since 1970, for storing."""
+        self._note_beginnings()
+        return {key: each.date for key, each in self._beginnings.items()}
+
+    def review(self) -> None:
+        """Find the withdrawals that are overdue now, and set the timer for the next one."""
+        self._note_beginnings()
+        now = self._node.reactor.seconds()
+        deadlines = {key: each.at + self.timeout for key, each in self._beginnings.items()}
+        self._overdue = {key for key, deadline in deadlines.items() if deadline <= now}
+        self._timer.set_at(min((each for each in deadlines.values() if each > now), default=inf))
+        of_node = self._maintenance.withdrawals.of(WHOLE_NODE)
+        self._maintenance.set_overdue(is_overdue=any(_key(it) in self._overdue for it in of_node))
+
+    def is_given_up(self, instance: str) -> bool:
+        """Whether an instance is withdrawn only until its checks pass, and that is overdue.
+
+        While such an instance fails a check, it is announced as critical like any other.
+        """
+        covering = self._maintenance.withdrawals.covering(instance) if self._overdue else ()
+        return bool(covering) and all(it.is_ending and _key(it) in self._overdue for it in covering)
+
+    def report(self, announced: Iterable[Service]) -> None:
+        """List a problem for each overdue withdrawal, given this node's announced instances.
+
+        An instance that is announced as critical needs none, because all members see its outage.
+        They also see that of a standby's instances, whose checks may pass only on the holder. Those
+        were critical before the reboot too, so the standby itself does not count as down.
+        """
+        self._problems.replace(self._overdue_problems(announced) if self._overdue else ())
+
+    def stop(self) -> None:
+        """Cancel the timer, because the daemon is stopping."""
+        self._timer.cancel()
+
+    # Steps.
+
+    def _note_beginnings(self) -> None:
+        """Note the time for each new unattended withdrawal, and forget those that have ended.
+
+        A withdrawal keeps its beginning when it is replaced, as by the next step of a deploy, and
+        when the node's withdrawal for a reboot is handed down to an instance.
+        """
+        before = self._beginnings
+        now = _Beginning(self._node.wall_clock(), self._node.reactor.seconds())
+        of_reboot = before.get(_key(Withdrawal(author="shutdown")), now)
+        self._beginnings = {
+            _key(each): before.get(_key(each), of_reboot if each.is_from_node else now)
+            for each in self._maintenance.withdrawals
+            if each.is_unattended
+        }
+
+    def _overdue_problems(self, announced: Iterable[Service]) -> Iterator[NodeProblem]:
+        critical = {each.id for each in announced if each.health == "critical"}
+        withdrawals = self._maintenance.withdrawals
+        if self._is_held_by_person(NODE):
+            return
+        for each in withdrawals:
+            if _key(each) not in self._overdue or self._has_attended_withdrawal(each.scope):
+                continue
+            if self._returns.may_wait_as_standby(each):
+                continue
+            instances = withdrawals.instances_in(each.scope)
+            away = [
+                instance
+                for instance in instances
+                if instance not in critical
+                and instance not in each.returned
+                and not self._is_held_by_person(instance)
+            ]
+            # A deploy may have lost all instances of its service. A single instance that is gone
+            # has been stopped or deregistered on purpose.
+            if away or (each.service and not instances):
+                yield self._problem(each, away)
+
+    def _is_held_by_person(self, instance: str) -> bool:
+        return "operator" in self._maintenance.authors(instance)
+
+    def _has_attended_withdrawal(self, scope: Scope) -> bool:
+        return not all(each.is_unattended for each in self._maintenance.withdrawals.of(scope))
+
+    def _problem(self, withdrawal: Withdrawal, away: list[str]) -> NodeProblem:
+        name = withdrawal.scope.name
+        if withdrawal.is_ending:
+            fault = next(filter(None, map(self._returns.fault, away)), "it has no instance")
+            why, action = fault, "repair it"
+        elif withdrawal.author == "shutdown":
+            why, action = "serfd has not been restarted", "restart serfd or the host"
+        else:
+            why, action = withdrawal.reason or "a deploy has withdrawn it", "complete the deploy"
+        option = f" -service {shlex.quote(name)}" if name else ""
+        return NodeProblem(
+            "return",
+            f"{name or 'this member'} has not returned from maintenance within "
+            f"{self.timeout:g} s (return_timeout): {why}",
+            f"{action}; serfctl maint -disable{option} ends the maintenance, and -enable keeps it",
+            subject=name or "member",
+            is_outage=True,
+            may_pass=False,
+            due_to=problem_id("deploy", withdrawal.job) if withdrawal.job else "",
+        )
+
+
+def _key(withdrawal: Withdrawal) -> str:
+    """Return the text that identifies a withdrawal in the stored file: `deploy service web`."""
+    scope = withdrawal.scope
+    what = f"service {scope.service}" if scope.service else f"instance {scope.instance}"
+    return f"{withdrawal.author} {'node' if scope == WHOLE_NODE else what}"

@@ -1,0 +1,151 @@
+"""`Returns`: ends maintenance as soon as the checks for which it waits pass.
+
+A *withdrawal* puts a scope into maintenance: an instance, a service or the whole node. It is
+*ending* if it only waits for checks. An instance has *exited* if the plugin that provides it says
+that its program has ended, as for a container that has crashed.
+"""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from serfd.features.services.checks import Checks
+from serfd.features.services.definitions import NODE
+from serfd.features.services.maintenance import Maintenance
+from serfd.features.services.registrations import Registrations
+from serfd.features.services.withdrawals import VERSION_UNKNOWN, WHOLE_NODE, Scope, Withdrawal
+
+PROVIDERS_WAIT = 120.0
+"""Seconds after serfd's start for which the node's return waits for a plugin's first instances.
+After that, a container engine that is broken no longer keeps the node's other services away."""
+
+
+class _Deploy(NamedTuple):
+    """The latest deploy of a scope."""
+
+    run: str
+    exited_before: set[str]
+    """The instances that had exited before the deploy began, and have not been started since."""
+
+
+class Returns:
+    """Decides when an instance, a service or the whole node comes back from maintenance."""
+
+    def __init__(
+        self,
+        registrations: Registrations,
+        checks: Checks,
+        maintenance: Maintenance,
+        store: Callable[[], None],
+    ) -> None:
+        """`store` is called after each change of `maintenance`."""
+        self._registrations = registrations
+        self._checks = checks
+        self._maintenance = maintenance
+        self._store = store
+        self.health_tag_users: list[object] = []
+        """One entry for each resource that this node cannot take while it has health=maint."""
+        self.may_hold_resources = False
+        """Whether a plugin has had a resource, such as a unit or an address, since the start."""
+        self.expected_providers: set[str] = set()
+        """The plugins whose first instances the node's return waits for."""
+        self._deploys: dict[Scope, _Deploy] = {}
+
+    def note_withdrawal(self, withdrawal: Withdrawal) -> None:
+        """Remember which instances have exited already, if this withdrawal begins a deploy."""
+        latest = self._deploys.get(withdrawal.scope)
+        is_new_run = latest is None or latest.run != withdrawal.run
+        if withdrawal.author == "deploy" and withdrawal.service and is_new_run:
+            self._deploys[withdrawal.scope] = _Deploy(withdrawal.run, self._exited())
+
+    def awaited(self, scope: Scope, *, is_deploy: bool) -> list[str]:
+        """Return the instances in a scope that must pass for it to come back, or `NODE`.
+
+        An instance that has exited is left out, so that it does not keep the others in maintenance.
+        There are two exceptions: it has exited during the deploy that asks (`is_deploy`), or all
+        instances in the scope have exited.
+        """
+        instances, excused = self._maintenance.withdrawals.instances_in(scope), self._exited()
+        if is_deploy:
+            excused &= self._deploys[scope].exited_before if scope in self._deploys else set()
+        return [each for each in instances if each not in excused] or instances
+
+    def deciding(self, instance: str) -> list[str]:
+        """Return the ids whose checks must pass for an instance, or `NODE`, to come back.
+
+        The node needs its own checks and those of all instances that do not stay in maintenance,
+        and have not exited.
+        """
+        if instance != NODE:
+            return [instance]
+        exited = self._exited()
+        return [NODE, *(each for each in self._instances_in_service() if each not in exited)]
+
+    def fault(self, instance: str) -> str:
+        """Return why an instance, or `NODE`, cannot come back yet; empty if it can."""
+        if instance == NODE and self.expected_providers:
+            return f"plugin {min(self.expected_providers)} has not provided its instances yet"
+        return next(filter(None, map(self._checks.fault, self.deciding(instance))), "")
+
+    def may_wait_as_standby(self, withdrawal: Withdrawal) -> bool:
+        """Whether the node is back from a reboot, and its instances may only lack a resource."""
+        is_back = withdrawal.author == "shutdown" and withdrawal.is_ending
+        is_node_well = withdrawal.scope == WHOLE_NODE and not self._checks.fault(NODE)
+        return self.may_hold_resources and is_back and is_node_well
+
+    def review(self) -> None:
+        """End each withdrawal that waits for checks which pass now."""
+        for deploy in self._deploys.values():
+            if deploy.exited_before:  # a container that the job restarts is judged like a new one
+                deploy.exited_before.intersection_update(self._exited())
+        for withdrawal in self._maintenance.ending():
+            instances = self.awaited(withdrawal.scope, is_deploy=False)
+            if withdrawal.author == "shutdown" and withdrawal.scope == WHOLE_NODE:
+                self._review_shutdown(withdrawal)
+            elif instances and not any(map(self.fault, instances)):
+                self._maintenance.end(withdrawal)
+                self._store()
+
+    def _exited(self) -> set[str]:
+        """Return the ids of the instances whose programs have ended."""
+        return set(self._registrations.provisions.ended())
+
+    def _only_awaits_version(self, instance: str) -> bool:
+        """Whether an instance stays withdrawn only until the node knows the wanted version."""
+        covering = self._maintenance.withdrawals.covering(instance)
+        return {each.step for each in covering if not each.is_ending} == {VERSION_UNKNOWN}
+
+    def _instances_in_service(self) -> list[str]:
+        """Return the ids of all instances but those that stay in maintenance."""
+        authors = self._maintenance.authors
+        return [each for each in self._registrations.defined.instances if not authors(each)]
+
+    def _review_shutdown(self, shutdown: Withdrawal) -> None:
+        """After a reboot, end the whole node's maintenance once the node's own checks pass.
+
+        Each instance that still fails gets a withdrawal of its own, and returns when it passes.
+
+        The node keeps the tag health=maint until a passing instance shows that the host works,
+        because some readers select members by that tag. It does not wait for that if the tag would
+        keep it from taking a resource: the check of a database may pass only on the member that
+        holds it. For the same reason, a node that keeps the tag no longer counts as drained.
+        """
+        maintenance = self._maintenance
+        if self._checks.fault(NODE) or self.expected_providers:
+            return
+        unversioned = filter(self._only_awaits_version, self._registrations.defined.instances)
+        instances = [*self._instances_in_service(), *unversioned]
+        failing = [each for each in instances if self._checks.fault(each)]
+        passing = set(instances).difference(failing)
+        # An instance that has exited does not delay those that pass. It may yet be started, so it
+        # gets a withdrawal of its own too.
+        is_ready = self._exited().issuperset(failing) if passing else not failing
+        # An instance without a check says nothing about the host. But the standby of a resource may
+        # never pass its other checks, and would then keep that instance withdrawn for good.
+        if not self.may_hold_resources:
+            passing &= self._registrations.instances.checks.keys()
+        if is_ready or passing or self.health_tag_users:
+            maintenance.hand_down(shutdown, failing)
+            self._store()
+        elif maintenance.is_drained and not maintenance.authors(NODE):
+            maintenance.set_drained(is_drained=False)
+            self._store()

@@ -1,0 +1,56 @@
+"""Keeps modules importable by the paths that they had in earlier releases.
+
+A pickle names the module of its class, and users' plugins store pickles. A former path gives the
+very module that today's path gives. Nothing is imported until somebody asks for a former path.
+"""
+
+import sys
+
+TYPE_CHECKING = False  # every start of serfctl imports this module
+if TYPE_CHECKING:
+    from importlib.machinery import ModuleSpec
+    from types import ModuleType
+
+MOVED = {
+    "serfd.agent.drain": "serfd.features.drain",
+    "serfd.agent.embedding": "serfd.features.embedding",
+    "serfd.agent.overview": "serfd.features.overview",
+    "serfd.agent.problem_feed": "serfd.features.problem_feed",
+    "serfd.agent.resources": "serfd.features.resources",
+    "serfd.agent.services": "serfd.features.services",
+    "serfd.checks": "serfd.features.checks",
+    "serfd.doctor": "serfd.features.doctor",
+}
+"""Today's path of each module or package that has moved, by its former path."""
+
+_PREFIXES = tuple(f"{former}." for former in MOVED)
+
+
+class FormerPaths:
+    """The finder and loader of former paths.
+
+    It must precede Python's own finders in `sys.meta_path`. They would find the files of a moved
+    package, and run them a second time under their former names.
+    """
+
+    def find_spec(self, name: str, path: object, target: object = None) -> "ModuleSpec | None":
+        """Return a spec if `name` is the former path of a module that exists."""
+        if not f"{name}.".startswith(_PREFIXES):
+            return None
+        from importlib.util import find_spec, spec_from_loader
+
+        return find_spec(_todays_path(name)) and spec_from_loader(name, self)  # type: ignore[arg-type]
+
+    def create_module(self, spec: "ModuleSpec") -> None:
+        """Let Python create an empty module."""
+
+    def exec_module(self, module: "ModuleType") -> None:
+        """Replace the empty module with today's; an import returns what `sys.modules` has."""
+        from importlib import import_module
+
+        sys.modules[module.__name__] = import_module(_todays_path(module.__name__))
+
+
+def _todays_path(name: str) -> str:
+    former = next(each for each in MOVED if f"{name}.".startswith(f"{each}."))
+    return MOVED[former] + name.removeprefix(former)

@@ -1,0 +1,53 @@
+"""Text in registered instances: what is accepted, and how it is stored."""
+
+import json
+
+import msgspec
+import pytest
+
+from serfd.config.durations import Seconds
+from serfd.config.services import ServiceCheck, ServiceSettings
+from serfd.features.services.definitions import Definitions
+from serfd.features.services.services_file import StoredMaintenance, as_json, from_json
+from serfd.features.services.withdrawals import Withdrawal
+
+TEXT = "10\xa0GB 👩\u200d💻 \U000efffd"
+
+
+def test_spaces_and_joiners_are_stored_in_a_form_that_0_3_0_accepts():
+    settings = ServiceSettings(
+        tags=(TEXT,), meta={TEXT: TEXT}, check=ServiceCheck(ttl=Seconds(5.0))
+    )
+    withdrawals = (
+        Withdrawal(author="operator", instance=TEXT, reason="why"),
+        Withdrawal(author="shutdown", service=TEXT, reason="reboot", returned=(TEXT,)),
+    )
+    maintenance = StoredMaintenance(withdrawals, {TEXT: TEXT}, is_drained=True)
+    registered = Definitions().with_instance(TEXT, settings), maintenance, {TEXT: "containers"}
+    stored = msgspec.json.encode(as_json(*registered)).decode()
+    assert stored.isprintable()
+    assert from_json(json.loads(stored)) == registered
+
+
+def test_a_name_must_fit_with_its_escapes():
+    with pytest.raises(ValueError, match="too long: its special spaces"):
+        Definitions().with_instance("\xa0" * 100, ServiceSettings())
+
+
+@pytest.mark.parametrize(
+    ("check", "older"),
+    [
+        ({"http": "http://db/", "complete_body": False}, {"http": "http://db/"}),
+        ({"http": "http://db/", "show_body": True}, {"http": "http://db/"}),
+        ({"grpc": "db:1/a.B", "tls": True, "server_name": "db"}, {"tcp": "db:1"}),
+        ({"tcp": "db:1", "tls": True}, {"tcp": "db:1"}),
+    ],
+)
+def test_keys_that_0_3_0_lacks_are_stored_where_it_ignores_them(check, older):
+    instances = {"a": ServiceSettings(name="a", warning_weight=0)}
+    checks = [("c", "a", ServiceCheck(**check))]
+    registered = Definitions(instances).with_checks(checks, are_stored=True)
+    stored = json.loads(msgspec.json.encode(as_json(registered, StoredMaintenance())))
+    assert stored["instances"]["a"].keys() == {"name", "meta"}
+    assert stored["checks"]["c"]["check"] == older
+    assert from_json(stored)[0] == registered
