@@ -8,7 +8,7 @@ from typing import Any, Self
 from twisted.internet.defer import Deferred
 
 from serfd.agent.answers import Answers
-from serfd.agent.cluster_view import ClusterAgent, ClusterView
+from serfd.agent.cluster_view import ClusterView
 from serfd.agent.mailbox import Lost
 from serfd.agent.view.selection import Selection
 from serfd.agent.view.watches import Watch
@@ -23,6 +23,7 @@ from serfd.events import (
     Trust,
     UserEvent,
 )
+from serfd.features.cluster_agent import FullClusterAgent
 from serfd.features.embedding import ClusterEvent, EmbeddedNode, Events
 from serfd.net.asyncio_reactor import AsyncioReactor
 from serfd.serf.keys import KeyResult
@@ -87,7 +88,7 @@ class Cluster(ClusterView):
         self._node = EmbeddedNode(
             self._reactor, name, bind=bind, tags=tags, key=key, settings=settings
         )
-        self._commands = ClusterAgent(self._node.agent)
+        self._commands = FullClusterAgent(self._node.agent)
         super().__init__(self._node.agent, self._arrival)
 
     async def __aenter__(self) -> Self:

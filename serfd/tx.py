@@ -7,7 +7,6 @@ from typing import Any, Self
 from twisted.internet.defer import Deferred
 
 from serfd.agent.answers import Answers, as_deferred
-from serfd.agent.cluster_view import ClusterAgent
 from serfd.agent.mailbox import Lost
 from serfd.agent.view.selection import Selection
 from serfd.agent.view.watches import Watch
@@ -22,6 +21,7 @@ from serfd.events import (
     Trust,
     UserEvent,
 )
+from serfd.features.cluster_agent import FullClusterAgent
 from serfd.features.embedding import ClusterEvent, EmbeddedNode, Events
 from serfd.serf.keys import KeyResult
 
@@ -49,7 +49,7 @@ __all__ = [
 ]
 
 
-class Cluster(ClusterAgent):
+class Cluster(FullClusterAgent):
     """The cluster, of which this application is a member, on the application's own reactor.
 
     `async with Cluster(reactor, "app1") as cluster:` leaves the cluster at the end. Elsewhere, call

@@ -1,55 +1,44 @@
-"""`Agent`: everything that RPC clients and plugins can do with the running node."""
+"""`Agent`: the running node with its members, events, queries and keys, for RPC and plugins.
+
+It works alone. The daemon runs its subclass `serfd.features.agent.FullAgent`.
+"""
 
 import logging
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, gatherResults
 
 from serfd import __version__
-from serfd.agent import asking
 from serfd.agent.history import History
 from serfd.agent.plugin_problems import problems_of
 from serfd.agent.plugin_stats import PluginStats as PluginStats
 from serfd.agent.running_node import NodeDriver, RunningNode
-from serfd.agent.surveys import LongTopic
 from serfd.agent.view.watches import Watches
 from serfd.config.settings import Config
 from serfd.effects import Address
-from serfd.errors import CommandError, JoinFailed
+from serfd.errors import JoinFailed
 from serfd.events import (
     QueryAnswer,
     QueryDone,
 )
-from serfd.features.drain import order_messages
-from serfd.features.drain.topic import DRAINS
-from serfd.features.overview.overview import Overview
-from serfd.features.problem_feed.feed import ProblemFeed
-from serfd.features.services.check_output import CHECK_OUTPUT, output_of
-from serfd.features.services.registry import Registry
-from serfd.gossip.leases.votes import Ballot, Vote, Votes
+from serfd.gossip.leases.votes import Votes
 from serfd.gossip.questions import Answered, Question, Questioner
 from serfd.logs.ring import LogRing
 from serfd.logs.secret_handlers import SecretHandlers
 from serfd.net.resolve import resolve
-from serfd.problems import Diagnosis, NodeProblem
+from serfd.problems import NodeProblem
 from serfd.serf.keys import KeyResult
 from serfd.serf.query_values import EVERYBODY, QueryParams
 from serfd.telemetry.process_figures import runtime_stats
 
-if TYPE_CHECKING:  # a plugin's own process needs no core
+if TYPE_CHECKING:
     from serfd.agent.outages.expectations import Expectations
     from serfd.agent.outages.members_file import MembersFile
     from serfd.agent.outages.outages import Outages
     from serfd.agent.view.service_changes import ServiceChanges
-    from serfd.features.drain.drains import Drains
-    from serfd.features.drain.orders import Orders
-    from serfd.features.drain.readers import Readers
-    from serfd.features.drain.values import DrainState, ShowProgress
-    from serfd.features.resources.resources import Resources
-    from serfd.gossip.examiner import Listener, TestPing
     from serfd.gossip.member_table import MemberTable
     from serfd.serf.joins import Joined
     from serfd.serf.node import Node
@@ -87,7 +76,6 @@ class Agent(RunningNode):
         self.started_at = reactor.seconds()
         """When the daemon started, in seconds on the reactor's clock."""
         self._started = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
-        self._sessions: dict[int, Callable[[Vote], None]] = {}
         self._handed_over: dict[str, object] = {}
         self.shared_by_plugins: dict[type, Any] = {}
         """The objects that the plugins of this process share, each under its class. A plugin that
@@ -97,13 +85,7 @@ class Agent(RunningNode):
         self.reload: Callable[[], None] = lambda: None
         """Reads the configuration again, as SIGHUP does. The daemon sets this function."""
         self.watches = Watches(node, lambda: node.trust)
-        self.examine: Callable[[str, Callable[[str], None]], Deferred[Diagnosis]]
-        """Diagnoses this node's network for `serfctl doctor`. The daemon sets it to
-        `Doctor.examine`."""
         self.history = History(self)
-        self.registry = Registry(self, self.history.add)
-        self.overview = Overview(self)
-        self.problem_feed = ProblemFeed(self, node.layer.signs)
         self._state_dir = ""
         self._members_file: MembersFile | None = None
         node.follow_missing(self._missing_changed)
@@ -112,50 +94,11 @@ class Agent(RunningNode):
         self._may_leave: Deferred[None] | None = None
         """Fires when the plugins have prepared for this node to leave the cluster, or when a second
         call of `leave` ends the wait for them. None until `leave` is first called."""
-        self.registry.follow_drained(lambda it: self.resources.set_drained(is_drained=it))
-        asking.answer(self, DRAINS, lambda *question: self.drains.reply(*question))
-        asking.answer(self, CHECK_OUTPUT, lambda _, id_: output_of(self.registry, id_, self.tags))
-        self.allows_remote_maint = config.remote_maint
-        """Whether other members may change this node's maintenance: the setting `remote_maint`."""
-        self.maintenance_topic = LongTopic(
-            self, order_messages.TOPIC, order_messages.Ask, order_messages.Reply,
-            lambda *question: self.orders.reply(*question),
-        )  # fmt: skip
 
     @cached_property
     def secret_handlers(self) -> SecretHandlers:
         """The event handlers whose arguments in the log are only for the right `admin`."""
         return SecretHandlers()
-
-    @cached_property
-    def drains(self) -> "Drains":
-        """The part that drains this node's instances, and answers other members' drains."""
-        from serfd.features.drain.context import DrainContext
-        from serfd.features.drain.drains import Drains
-
-        return Drains(DrainContext(self, self.registry, self))
-
-    @cached_property
-    def orders(self) -> "Orders":
-        """The part that changes this node's maintenance when an operator on another member asks."""
-        from serfd.features.drain.orders import Orders
-
-        return Orders(self)
-
-    def change_maintenance(
-        self, member: str, order: order_messages.MaintenanceOrder, progress: "ShowProgress | None"
-    ) -> "Deferred[DrainState]":
-        """Have `member` begin or end maintenance; see `ClusterAgent.change_maintenance`."""
-        from serfd.features.drain.remote import give_order
-
-        return give_order(self, member, order, progress)
-
-    @cached_property
-    def readers(self) -> "Readers":
-        """The part that tells draining members whether this node's plugins have applied a drain."""
-        from serfd.features.drain.readers import Readers
-
-        return Readers(self, self.watches, lambda: self.plugins())
 
     @cached_property
     def service_changes(self) -> "ServiceChanges":
@@ -174,7 +117,7 @@ class Agent(RunningNode):
 
         return Outages(
             self._node, self.watches, self.reactor,
-            started_at=self.started_at, return_timeout=lambda: self.registry.return_timeout,
+            started_at=self.started_at, return_timeout=self._return_timeout,
         )  # fmt: skip
 
     @cached_property
@@ -201,11 +144,6 @@ class Agent(RunningNode):
             from serfd.agent.outages.members_file import MembersFile
 
             self._members_file = MembersFile(self, self._node, self.watches, state_dir)
-
-    def declare_readers(self, reads: Mapping[str, Sequence[str]]) -> None:
-        """Record the names of the services that each plugin reads; see `Readers.declare`."""
-        if any(reads.values()) or "readers" in vars(self):
-            self.readers.declare(reads)
 
     @property
     def table(self) -> "MemberTable":
@@ -285,29 +223,6 @@ class Agent(RunningNode):
         """This node as a voter on leases."""
         return self._node.memberlist.votes
 
-    @cached_property
-    def resources(self) -> "Resources":
-        """The resources, such as a virtual IP, that this node's plugins may hold.
-
-        Their code is imported only at the first use.
-        """
-        from serfd.features.resources.resources import Resources
-
-        return Resources(self)
-
-    def ask_votes(self, voters: Sequence[str], ballot: Ballot) -> None:
-        """Send a ballot about a lease to members, unless the daemon is ending."""
-        self._driver.tell(self._node.ask_votes, voters, ballot, self._voted)
-
-    def follow_votes(self, session: int, listener: Callable[[Vote], None]) -> Callable[[], None]:
-        """Pass the votes on a lease session's ballots to `listener`, until the result is called."""
-        self._sessions[session] = listener
-
-        def end() -> None:
-            self._sessions.pop(session, None)
-
-        return end
-
     def ask_member(
         self, plugin: str, question: Question,
         answered: Answered | None = None, timeout: float | None = None, *, is_paced: bool = False,
@@ -358,11 +273,6 @@ class Agent(RunningNode):
         """Return and forget the value that `hand_over` has kept for `plugin`, or None."""
         return self._handed_over.pop(plugin, None)
 
-    def send_test_ping(self, test_ping: "TestPing", listener: "Listener") -> None:
-        """Send a ping by which `serfctl doctor` tests the network, unless the daemon is ending."""
-        sent = self._driver.run(self._node.send_test_ping, test_ping, listener)
-        _ = sent.addErrback(lambda failure: failure.trap(CommandError))
-
     def plugins(self) -> Sequence[PluginStats]:
         """Return each plugin's state and counts of calls."""
         return self.plugin_host.stats()
@@ -409,24 +319,38 @@ class Agent(RunningNode):
         }
 
     def stop(self) -> Deferred[Any]:
-        """Stop the agent's checks, drains and timers; fires when its state files are written.
+        """Stop the agent's timers; fires when its state files are written.
 
         The daemon calls this after the plugins have stopped.
         """
-        self.problem_feed.stop()
-        for part in ("drains", "readers", "outages"):
-            if part in vars(self):
-                vars(self)[part].stop()
-        stopped = [self.registry.stop(), self._stored_tags.file.stop()]
-        if "expectations" in vars(self):
-            stopped.append(self.expectations.stop())
-        if self._members_file is not None:
-            stopped.append(self._members_file.stop())
-        return gatherResults(stopped)
+        if "outages" in vars(self):
+            self.outages.stop()
+        return gatherResults(self._stop_storing())
 
     def shut_down(self) -> None:
         """Stop the daemon; called after an RPC client's leave."""
         self._shut_down()
+
+    # What `FullAgent` overrides, besides `stop`.
+
+    def declare_readers(self, reads: Mapping[str, Sequence[str]]) -> None:
+        """Take note of the services that each plugin reads. The core has no use for them."""
+
+    def keep_providers(self, plugins: Container[str]) -> None:
+        """Drop what other plugins than these have provided. The core keeps nothing of the kind."""
+
+    def _return_timeout(self) -> float:
+        """Return the seconds for which a member that reboots is expected back."""
+        return self._config.return_timeout
+
+    def _stop_storing(self) -> list[Deferred[Any]]:
+        """Stop the parts that have state files; each result fires when its files are written."""
+        stopped = [self._stored_tags.file.stop()]
+        if "expectations" in vars(self):
+            stopped.append(self.expectations.stop())
+        if self._members_file is not None:
+            stopped.append(self._members_file.stop())
+        return stopped
 
     # Steps.
 
@@ -435,10 +359,6 @@ class Agent(RunningNode):
             self._members_file.review()
         if "outages" in vars(self):
             self.outages.review()
-
-    def _voted(self, vote: Vote) -> None:
-        if listener := self._sessions.get(vote.ballot.session):
-            listener(vote)
 
     def _end_preparation(self) -> None:
         if self._may_leave is not None and not self._may_leave.called:

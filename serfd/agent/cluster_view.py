@@ -15,9 +15,6 @@ from serfd.agent.view.watches import Watch
 from serfd.arguments import checks_arguments
 from serfd.config.durations import Seconds
 from serfd.events import Instance, Member, Query, Status, Trust
-from serfd.features import services
-from serfd.features.drain.order_messages import MaintenanceOrder
-from serfd.features.overview.values import ClusterStatus
 from serfd.serf.coordinates import distance
 from serfd.serf.keys import INSTALL, LIST, REMOVE, USE, KeyResult
 from serfd.serf.node_view import NodeView
@@ -25,8 +22,6 @@ from serfd.serf.query_values import QueryParams
 
 if TYPE_CHECKING:
     from serfd.agent.agent import Agent
-    from serfd.features.drain.values import DrainState
-    from serfd.features.services.withdrawals import Withdrawal
 
 _log = logging.getLogger("serfd.agent")
 
@@ -187,92 +182,6 @@ class ClusterView(NodeView):
 @checks_arguments
 class ClusterAgent(ClusterView):
     """The methods by which a plugin reads and changes the cluster."""
-
-    @property
-    def registry(self) -> "services.Registry":
-        """The `Registry` of this node's service instances, checks and maintenance."""
-        return self._agent.registry
-
-    def cluster_status(self) -> "Deferred[ClusterStatus]":
-        """Ask all living members for their problems and maintenance: `serfctl status -all`.
-
-        Each call costs every member a packet, so call it only while somebody is looking. Silent
-        members delay the result by about a second.
-        """
-        return self._agent.overview.read()
-
-    def drain(
-        self, instance: "str | Withdrawal" = "", *, reason: str = "", keep: int = 1,
-        force: bool = False, until_restart: bool = False, timeout: float = 60.0, delay: float = 2.0,
-        progress: "Callable[[DrainState], object] | None" = None, until_gone: bool = False,
-        by: str = "",
-    ) -> "Deferred[DrainState]":  # fmt: skip
-        """Withdraw an instance or this node; fires `delay` seconds after all readers drop it.
-
-        Fails with LastInstance, and changes nothing, if too few instances would be left. Fails
-        with DrainIncomplete after `timeout`. Then maintenance stays on, as it does if the Deferred
-        is cancelled. Raises LookupError for an unknown id.
-
-        Args:
-            instance: the id of an instance of this node, or the name of a service; empty: the whole
-                node, which also hands over the resources that it holds. A `Withdrawal` also names
-                its author, and stands for `reason`, `until_restart` and `until_gone`.
-            reason: why, for people.
-            keep: how many other healthy instances of each service must stay.
-            force: ignore `keep`, and do not wait for readers that keep a last instance.
-            until_restart: end maintenance when serfd has next started and the checks pass.
-            timeout: seconds to wait, without `delay`.
-            delay: seconds for requests in flight.
-            progress: is called with the state when that has changed, at most every 0.25 s.
-            until_gone: end maintenance when the instance goes or is replaced, so that a new
-                container of the same name does not inherit it. `instance` must be an id.
-            by: who has asked, such as `ada on n1`; `serfctl status` shows it.
-        """
-        return self._agent.drains.drain(
-            instance, reason=reason, keep=keep, force=force, until_restart=until_restart,
-            until_gone=until_gone, by=by, timeout=timeout, delay=delay, progress=progress,
-        )  # fmt: skip
-
-    def undrain(
-        self, instance: "str | Withdrawal" = "", *, healthy_for: float | None = None,
-        timeout: float = 60.0, delay: float = 0.0,
-        progress: "Callable[[DrainState], object] | None" = None,
-    ) -> "Deferred[DrainState]":  # fmt: skip
-        """Run the checks afresh, end maintenance when they pass, and wait for the readers.
-
-        If the wait ends early, maintenance still ends as soon as the checks pass. With
-        `healthy_for`, they must pass for that many seconds, and if the wait ends before that,
-        maintenance stays on. A name ends the withdrawals of all authors. A `Withdrawal` ends only
-        itself, and `healthy_for` is then at least 0. The rest is as in `drain`.
-        """
-        return self._agent.drains.undrain(
-            instance, healthy_for=healthy_for, timeout=timeout, delay=delay, progress=progress
-        )
-
-    def change_maintenance(
-        self, member: str, instance: str = "", *, enable: bool, wait: bool = True, reason: str = "",
-        by: str = "", keep: int = 1, force: bool = False, until_restart: bool = False,
-        timeout: float = 60.0, delay: float | None = None, until_gone: bool = False,
-        progress: "Callable[[DrainState], object] | None" = None,
-    ) -> "Deferred[DrainState]":  # fmt: skip
-        """Run `drain` on any member, or `undrain` if `enable` is false: `serfctl maint -node`.
-
-        Another member obeys only if it has `remote_maint = true`. Without `wait`, its maintenance
-        begins or ends at once, whatever peers and checks say. `by` names who asks, for the member's
-        history and for `cluster_status`. `delay` is by default 2 s for a drain and 0 for a return.
-
-        Fails as `drain` and `undrain` do, and with CommandError for any other refusal, also of an
-        unknown `instance`. Cancelling ends the member's wait. Raises ValueError if the texts
-        together have more than about 900 bytes.
-        """
-        if delay is None:
-            delay = 2.0 if enable else 0.0
-        order = MaintenanceOrder(
-            enable=enable, wait=wait, instance=instance, reason=reason, by=by, keep=keep,
-            force=force, until_restart=until_restart, until_gone=until_gone, timeout=timeout,
-            delay=delay,
-        )  # fmt: skip
-        return self._agent.change_maintenance(member, order, progress)
 
     def join(self, addresses: str | Sequence[str], *, replay: bool = False) -> "Deferred[int]":
         """Join a cluster through any of `addresses`; return the number that answered."""

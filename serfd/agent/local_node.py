@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from random import Random
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, gatherResults, maybeDeferred, succeed
@@ -38,12 +38,15 @@ from serfd.wire.sealing import Keyring
 
 _log = logging.getLogger("serfd.agent")
 
+A = TypeVar("A", bound=Agent)
 
-class LocalNode:
+
+class LocalNode(Generic[A]):
     """A node with its sockets, its files, its driver and its agent."""
 
     def __init__(
         self,
+        agent_class: type[A],
         config: Config,
         reactor: Any,
         metrics: Metrics,
@@ -58,6 +61,7 @@ class LocalNode:
         files that are written, so that a start that fails has changed nothing. Raises ConfigError.
 
         Args:
+            agent_class: `Agent`, or its subclass with the optional features.
             config: the configuration.
             reactor: Twisted's.
             metrics: where the node counts.
@@ -104,7 +108,7 @@ class LocalNode:
             snapshot=snapshot,
             packet_size_max=self._tcp_packet_max,
         )
-        self.agent = Agent(
+        self.agent = agent_class(
             config, self.core, self.driver, reactor, port=bound.port, shut_down=shut_down
         )
         self._address_problem = ProblemSlot(self.agent.report_problem)

@@ -1,4 +1,4 @@
-"""`RunningNode`: what `Agent` shares with its components, such as registry and history."""
+"""`RunningNode`: what `Agent` shares with its components, such as the history."""
 
 import logging
 import time

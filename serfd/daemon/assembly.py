@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, Protocol
 from msgspec import Struct
 from twisted.internet.defer import Deferred
 
-from serfd.agent.agent import Agent
 from serfd.config.redaction import remember_secrets
 from serfd.config.settings import Config
 from serfd.daemon.effective_config import hidden_values
@@ -22,6 +21,7 @@ from serfd.daemon.misplaced_keys import keyring_as_tag, refuse_unprotected_start
 from serfd.daemon.refused_drop_ins import RefusedDropIns
 from serfd.daemon.voter_file import VoterFile
 from serfd.errors import CommandError
+from serfd.features.agent import FullAgent
 from serfd.host.loading.drop_ins import Refusal, concerns_plugins
 from serfd.problems import ProblemSet, ProblemSlot
 from serfd.storage.writer import eagerly
@@ -77,7 +77,7 @@ class Daemon:
     def __init__(
         self,
         config: Config,
-        agent: Agent,
+        agent: FullAgent,
         joining: Joining,
         surroundings: Surroundings = REAL,
         *,
@@ -218,8 +218,7 @@ class Daemon:
         what they change must still be stored.
         """
         self._joining.stop()
-        if "resources" in vars(self.agent):  # a daemon that has none does not load them to stop
-            self.agent.resources.is_stopping = True
+        self.agent.prepare_stop()
         if self.has_host:
             await self.host.stop()
         await self._voter_file.see_off()
@@ -267,13 +266,12 @@ class Daemon:
             await self.host.reload(self.plugins)
         else:
             self.agent.watches.reloaded(())
-            self.agent.registry.keep_providers(())  # those of an earlier daemon
+            self.agent.keep_providers(())  # those of an earlier daemon
 
     def _note_refusals(self, refusals: list[Refusal], *, is_start: bool) -> None:
         """List the dropped files that were refused as problems, and let drains name them."""
         self.refused_drop_ins.loaded(self.plugins, refusals)
-        if (unloaded := self.refused_drop_ins.unloaded) or "readers" in vars(self.agent):
-            self.agent.readers.declare_unloaded(sorted(unloaded), is_start=is_start)
+        self.agent.declare_unloaded(sorted(self.refused_drop_ins.unloaded), is_start=is_start)
 
     def _open_journal(self, plugin: "LoadedPlugin") -> "Journal":
         """Open the journal of a durable plugin's mailbox. Raises ConfigError."""

@@ -45,6 +45,7 @@ from serfd.daemon.signals import STOPPED_BY_MANAGER, Signals, end_with_stacks_on
 from serfd.daemon.state_directories import StateDirectories, foreign_directories, minding_owners
 from serfd.daemon.stop_deadline import EXIT_TIME, STOP_MARGIN_MAX, end_within
 from serfd.errors import EXIT_CANNOT, EXIT_DONE, EXIT_NOT_LEFT, DropInsRefused, SerfdError
+from serfd.features.agent import FullAgent
 from serfd.features.doctor.doctor import Doctor
 from serfd.host.loading.drop_ins import Refusal, files_without_table
 from serfd.logs import setup as logs
@@ -111,7 +112,7 @@ class Service:
         self._metrics = Metrics()
         self._telemetry: Telemetry | None = None
         self._freed_memory = FreedMemory(self._reactor)
-        self._node: LocalNode
+        self._node: LocalNode[FullAgent]
         self._daemon: Daemon
         self._joining: ClusterJoin
         self._pending_restart: PendingRestart
@@ -188,7 +189,12 @@ class Service:
         for warning in (*foreign_directories(config), *files_without_table(config, self._files)):
             _log.warning("%s", warning)
         agent = LocalNode(
-            config, self._reactor, self._metrics, stop=lambda reason: None, only_check=True
+            FullAgent,
+            config,
+            self._reactor,
+            self._metrics,
+            stop=lambda reason: None,
+            only_check=True,
         ).agent
         ClusterJoin(agent, config, self._reactor, rng=Random())
         agent.registry.prepare(config.services)
@@ -235,6 +241,7 @@ class Service:
         config, reactor = self._config, self._reactor
         self._tls = server_tls(config)
         self._node = node = LocalNode(
+            FullAgent,
             config,
             reactor,
             self._metrics,

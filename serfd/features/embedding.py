@@ -20,6 +20,7 @@ from serfd.config.load import check
 from serfd.config.settings import Config
 from serfd.errors import CommandError, ConfigError, SerfdError
 from serfd.events import Event, MemberEvent, Query, ServiceEvent, UserEvent
+from serfd.features.agent import FullAgent
 from serfd.metrics import Metrics
 from serfd.net.reactor import BorrowedReactor
 
@@ -115,7 +116,7 @@ class EmbeddedNode:
         self._reactor: Any = reactor
         self._ended: Exception | None = None
         self._streams: WeakSet[Events] = WeakSet()
-        self._node = LocalNode(config, reactor, Metrics(), stop=self._give_up)
+        self._node = LocalNode(FullAgent, config, reactor, Metrics(), stop=self._give_up)
         self.agent = self._node.agent
         _ = self.agent.subscribe(self._publish)
         try:

@@ -438,7 +438,7 @@ class PluginHost:
                 {old.plugin.name: old.plugin.plugin for old in leaving if old.plugin.built},
                 {each.name: (each.imported, each.built) for each in loaded},
             )
-        self._agent.registry.keep_providers(
+        self._agent.keep_providers(
             {
                 name
                 for name, new in after.items()

@@ -9,10 +9,11 @@ from tempfile import TemporaryDirectory
 from types import ModuleType, TracebackType
 from typing import Any
 
-from serfd.agent.agent import Agent, PluginStats
-from serfd.agent.cluster_view import ClusterAgent
+from serfd.agent.agent import PluginStats
 from serfd.config.load import load
 from serfd.events import HEALTHS, Event, HealthText, Member, Query, Status, UserEvent
+from serfd.features.agent import FullAgent
+from serfd.features.cluster_agent import FullClusterAgent
 from serfd.features.drain.values import DrainState
 from serfd.metrics import Metrics
 from serfd.problems import NodeProblem
@@ -366,7 +367,7 @@ class SerfCluster:
         LastInstance if fewer than `keep` healthy instances would be left, unless `force` is set.
         `set_service` returns a drained instance to service.
         """
-        process, agent = self._nodes.running(name), ClusterAgent(self._agent_of(name))
+        process, agent = self._nodes.running(name), FullClusterAgent(self._agent_of(name))
         try:
             drained = agent.drain(instance, keep=keep, force=force, timeout=timeout, delay=0.0)
         except LookupError as error:
@@ -479,7 +480,7 @@ class SerfCluster:
 
     # Other nodes.
 
-    def _agent_of(self, name: str) -> Agent:
+    def _agent_of(self, name: str) -> FullAgent:
         """Return a node's agent; a bare node gets a daemon. Raises ValueError if it is down."""
         return (self._hosts.node(name) or self._hosts[name]).daemon.agent
 

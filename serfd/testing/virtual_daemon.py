@@ -8,11 +8,11 @@ from collections.abc import Callable, Sequence
 
 from twisted.internet.defer import Deferred
 
-from serfd.agent.agent import Agent
 from serfd.agent.mailbox import Journal
 from serfd.config.settings import Config
 from serfd.daemon.assembly import Daemon, Joining, Surroundings
 from serfd.errors import SerfdError
+from serfd.features.agent import FullAgent
 from serfd.host.child.process import Ended
 from serfd.host.loader import LoadedPlugin
 from serfd.testing.guest_loop import VirtualLoop
@@ -26,7 +26,7 @@ _log = logging.getLogger("serfd.agent")
 class JoinOnce:
     """Joins the nodes with these names at the start, whatever the configuration says."""
 
-    def __init__(self, agent: Agent, names: Sequence[str] = ()) -> None:
+    def __init__(self, agent: FullAgent, names: Sequence[str] = ()) -> None:
         self._agent = agent
         self._names = names
 
@@ -51,7 +51,7 @@ class VirtualDaemon(Daemon):
         self,
         machine: VirtualMachine,
         config: Config,
-        joining: Callable[[Agent], Joining] = JoinOnce,
+        joining: Callable[[FullAgent], Joining] = JoinOnce,
     ) -> None:
         """Build the agent and its plugins, whose mailboxes fill from now on. Raises ConfigError."""
         self.machine = machine

@@ -14,8 +14,8 @@ from twisted.internet.defer import Deferred, execute
 from twisted.internet.process import reapAllProcesses
 
 from serfd.address import GOSSIP_PORT
-from serfd.agent.agent import Agent
 from serfd.config.settings import Config
+from serfd.features.agent import FullAgent
 from serfd.net.reactor import MonotonicReactor
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import Process
@@ -114,7 +114,7 @@ class VirtualMachine:
         self.threads.end()
 
 
-class VirtualAgent(Agent):
+class VirtualAgent(FullAgent):
     """The daemon's agent on a `VirtualMachine`."""
 
     def __init__(

@@ -24,6 +24,8 @@ PORT = 7946
 class Network(Clock):
     """A reactor that all agents share, with the addresses of names and the agents that listen."""
 
+    agent_class = Agent
+
     def __init__(self) -> None:
         super().__init__()
         self.drivers: dict[str, Driver] = {}
@@ -44,7 +46,7 @@ class Network(Clock):
             now=self.seconds(), rng=Random(host), nonce=lambda: bytes(12),
         )  # fmt: skip
         driver = Driver(node, self)
-        agent = Agent(config, node, driver, self, port=PORT, shut_down=lambda: None)
+        agent = self.agent_class(config, node, driver, self, port=PORT, shut_down=lambda: None)
         driver.start(Udp(self, host), agent.publish, is_ipv6=False)  # type: ignore[arg-type]
         self.drivers[host] = driver
         return agent, ClusterJoin(agent, config, self, rng=Random(1))

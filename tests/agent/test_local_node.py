@@ -1,5 +1,6 @@
 """What a running node looks after by itself."""
 
+from serfd.agent.agent import Agent
 from serfd.agent.local_node import LocalNode
 from serfd.config.settings import Config
 from serfd.metrics import Metrics
@@ -13,7 +14,7 @@ __all__ = ["hand_turned"]
 def test_a_deleted_snapshot_comes_back_while_nothing_happens(hand_turned, tmp_path):
     path = tmp_path / "snapshot"
     config = Config(node_name="n1", bind="127.0.0.1:0", snapshot_path=str(path))
-    node = LocalNode(config, hand_turned, Metrics(), stop=print)
+    node = LocalNode(Agent, config, hand_turned, Metrics(), stop=print)
     node.start()
 
     def wait_for(condition):  # a thread writes the file

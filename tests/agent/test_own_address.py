@@ -5,6 +5,7 @@ from random import Random
 import pytest
 from twisted.internet.defer import Deferred
 
+from serfd.agent.agent import Agent
 from serfd.agent.joining import ClusterJoin
 from serfd.agent.local_node import LocalNode
 from serfd.agent.own_address import CHECK_INTERVAL
@@ -24,7 +25,7 @@ def start(own_network, hand_turned):
 
     def start(**settings):
         config = load([], flags={"node_name": f"n{len(nodes)}", **settings})
-        nodes.append(node := LocalNode(config, hand_turned, Metrics(), stop=pytest.fail))
+        nodes.append(node := LocalNode(Agent, config, hand_turned, Metrics(), stop=pytest.fail))
         node.start()
         return node
 

@@ -5,6 +5,7 @@ from random import Random
 import pytest
 from twisted.internet.defer import Deferred
 
+from serfd.agent.agent import Agent
 from serfd.agent.joining import ClusterJoin
 from serfd.agent.local_node import LocalNode
 from serfd.config.settings import Config
@@ -18,7 +19,7 @@ __all__ = ["reactor", "run_until"]
 @pytest.fixture
 def nodes(reactor):
     configs = [Config(node_name=name, bind="127.0.0.1:0") for name in "abc"]
-    nodes = [LocalNode(config, reactor, Metrics(), stop=pytest.fail) for config in configs]
+    nodes = [LocalNode(Agent, config, reactor, Metrics(), stop=pytest.fail) for config in configs]
     for node in nodes:
         node.start()
     yield nodes

@@ -1,7 +1,6 @@
 """The plugin `script` with a fake agent, on virtual time."""
 
 from dataclasses import dataclass
-from types import SimpleNamespace
 from typing import Any
 
 from twisted.internet.defer import Deferred, fail, succeed
@@ -101,7 +100,6 @@ class Running:
 
     def __init__(self, *handlers: str, **settings: Any) -> None:
         self.agent = FakeAgent()
-        self.agent.registry = SimpleNamespace(keep_providers=lambda plugins: None)
         self.agent.reactor = self.clock = Clock()
         self.host = PluginHost(self.agent, self.clock, hook_timeout=Seconds(30))
         plugins = {"script": settings} if settings else {}

@@ -15,13 +15,13 @@ from twisted.internet.defer import CancelledError, Deferred, FirstError, Timeout
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from serfd.agent.agent import Agent
 from serfd.agent.joining import ClusterJoin
 from serfd.agent.problem_list import loopback_problem, stream_problem
 from serfd.config.settings import GossipConfig
 from serfd.effects import Address
 from serfd.errors import CommandError, UnavailableError
 from serfd.events import Member, Status, Trust
+from serfd.features.agent import FullAgent
 from serfd.features.doctor.findings import Here, findings, unaccepted_address, untested
 from serfd.features.doctor.listening import checked_at_loopback, try_announced_address
 from serfd.features.doctor.visit import Visit
@@ -60,7 +60,9 @@ _log = logging.getLogger("serfd.agent")
 class Doctor:
     """Tests this node's network with other members, and lists what it finds as problems."""
 
-    def __init__(self, agent: Agent, gossip: GossipConfig, join: ClusterJoin, rng: Random) -> None:
+    def __init__(
+        self, agent: FullAgent, gossip: GossipConfig, join: ClusterJoin, rng: Random
+    ) -> None:
         self._agent = agent
         self._gossip = gossip
         self._join = join

@@ -7,8 +7,8 @@ from twisted.internet.defer import Deferred, TimeoutError
 from twisted.internet.error import ConnectError, ConnectionRefusedError
 
 from serfd.address import unmap_host
-from serfd.agent.agent import Agent
 from serfd.events import Instance
+from serfd.features.agent import FullAgent
 from serfd.net.dial import dial
 from serfd.problems import NodeProblem
 
@@ -16,7 +16,7 @@ CONNECT_TIMEOUT = 3.0
 """Seconds after which a connection to an instance's announced address is given up."""
 
 
-def checked_at_loopback(agent: Agent) -> list[Instance]:
+def checked_at_loopback(agent: FullAgent) -> list[Instance]:
     """Return the instances that are announced elsewhere than at the loopback port that passes."""
     member = agent.member(agent.name)
     assert member is not None

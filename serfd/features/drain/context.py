@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class AgentParts(Carrier, Protocol):
-    """The members of `Agent` that drains need besides those of `RunningNode`."""
+    """The members of `FullAgent` that drains need besides those of `RunningNode`."""
 
     @property
     def readers(self) -> Readers: ...

@@ -42,7 +42,7 @@ _log = logging.getLogger("serfd.agent")
 
 
 class _Agent(Asker, Protocol):
-    """What is needed of the `Agent`."""
+    """What is needed of the `FullAgent`."""
 
     registry: Registry
     allows_remote_maint: bool

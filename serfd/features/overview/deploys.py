@@ -3,25 +3,22 @@
 docs/spec/deploys.md has the messages. Plugins keep the records; this only passes them on.
 """
 
-from collections.abc import Callable, Sequence
-from typing import Annotated, Protocol
+from collections.abc import Callable
+from typing import Annotated
 
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
+from serfd.agent.agent import Agent
 from serfd.agent.asking import NoAnswer
-from serfd.agent.surveys import Asker, LongTopic, SharedSurvey
+from serfd.agent.surveys import LongTopic, SharedSurvey
 from serfd.bounded import BoundedMap
-from serfd.events import Member, Status
+from serfd.events import Status
 from serfd.features.overview.deploy_values import ClusterDeploys, DeployRecord, ServiceDeploys
 from serfd.problems import Retraction
 
 SERVICES_MAX = 256
 """Services whose deploys plugins may report at a time; one more pushes out the oldest."""
-
-
-class _Agent(Asker, Protocol):
-    def members(self) -> Sequence[Member]: ...
 
 
 class _Ask(Struct, frozen=True, array_like=True):
@@ -34,7 +31,7 @@ class _Ask(Struct, frozen=True, array_like=True):
 class DeploySurvey:
     """Collects the versions and deploys of the cluster, and answers those who do so elsewhere."""
 
-    def __init__(self, agent: _Agent) -> None:
+    def __init__(self, agent: Agent) -> None:
         self._agent = agent
         self._reported: BoundedMap[Retraction, ServiceDeploys] = BoundedMap(SERVICES_MAX)
         self._topic = LongTopic(agent, "/deploys", _Ask, list[ServiceDeploys], self._reply)

@@ -3,36 +3,25 @@
 docs/spec/questions.md has the messages. Nothing is sent or kept while nobody asks.
 """
 
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Annotated, Protocol
+from collections.abc import Callable
+from typing import Annotated
 
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
+from serfd.agent.agent import Agent
 from serfd.agent.outages.values import UNMET
-from serfd.agent.surveys import Asker, LongTopic, SharedSurvey
+from serfd.agent.surveys import LongTopic, SharedSurvey
 from serfd.bounded import BoundedMap
-from serfd.events import Member, Status
+from serfd.events import Status
 from serfd.features.overview.deploys import DeploySurvey
 from serfd.features.overview.reports import DeployStep, MemberReport, conclude, own_report
 from serfd.features.overview.values import ClusterProblem, ClusterStatus
 from serfd.features.services.registry import Registry
 from serfd.problems import Causes, NodeProblem, Retraction
 
-if TYPE_CHECKING:
-    from serfd.agent.outages.outages import Outages
-
 DEPLOYS_MAX = 1024
 """Steps of deploys that plugins may report at a time; one more pushes out the oldest."""
-
-
-class _Agent(Asker, Protocol):
-    registry: Registry
-
-    @property
-    def outages(self) -> "Outages": ...
-    def members(self) -> Sequence[Member]: ...
-    def problems(self) -> list[NodeProblem]: ...
 
 
 class _Ask(Struct, frozen=True, array_like=True):
@@ -43,8 +32,9 @@ class _Ask(Struct, frozen=True, array_like=True):
 class Overview:
     """Collects the status of the cluster, and answers the members that collect it elsewhere."""
 
-    def __init__(self, agent: _Agent) -> None:
+    def __init__(self, agent: Agent, registry: Registry) -> None:
         self._agent = agent
+        self._registry = registry
         self._deploys: BoundedMap[Retraction, DeployStep] = BoundedMap(DEPLOYS_MAX)
         self._topic = LongTopic(
             agent, "/status", _Ask, MemberReport, self._reply, new_keys=["due_to"]
@@ -63,7 +53,7 @@ class Overview:
 
     def _reply(self, member: str, ask: _Ask) -> MemberReport:
         agent, deploys = self._agent, [*self._deploys.values()]
-        return own_report(agent.problems(), agent.registry, deploys, agent.outages.expected)
+        return own_report(agent.problems(), self._registry, deploys, agent.outages.expected)
 
     async def _survey(self) -> ClusterStatus:
         agent, present = self._agent, (Status.ALIVE, Status.LEAVING)

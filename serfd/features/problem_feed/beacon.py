@@ -6,14 +6,14 @@ node has no problem.
 """
 
 from collections import Counter
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, NamedTuple
 from zlib import crc32
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from serfd.agent.problem_list import ProblemList
+from serfd.agent.agent import Agent
 from serfd.agent.view.may_act import may_be_cut_off
 from serfd.events import Trust
 from serfd.features.problem_feed.values import PASSING_TIME, delay_of
@@ -67,24 +67,10 @@ class _Known(NamedTuple):
         return max(0.0, self.last_seen - self.since) >= delay_of(self.problem)
 
 
-class _Agent(Protocol):
-    @property
-    def reactor(self) -> Any: ...
-    @property
-    def name(self) -> str: ...
-    @property
-    def trust(self) -> Trust: ...
-    @property
-    def problem_list(self) -> ProblemList: ...
-    def problems(self) -> list[NodeProblem]: ...
-    def report_problem(self, problem: NodeProblem) -> Callable[[], None]: ...
-    def announce_signs(self, value: str) -> None: ...
-
-
 class Beacon:
     """Keeps this node's `Signs` up to date."""
 
-    def __init__(self, agent: _Agent, signs: "ProblemSigns") -> None:
+    def __init__(self, agent: Agent, signs: "ProblemSigns") -> None:
         self._agent = agent
         self._signs = signs
         self._known: dict[tuple[str, str], _Known] = {}

@@ -5,19 +5,19 @@ somebody reads, and only if that digest has changed. So a cluster without proble
 """
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Annotated, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Annotated, NamedTuple
 from zlib import crc32
 
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, succeed
 
+from serfd.agent.agent import Agent
 from serfd.agent.asking import NoAnswer
 from serfd.agent.listeners import Listeners
-from serfd.agent.problem_list import ProblemList
-from serfd.agent.surveys import Asker, LongTopic, SharedSurvey
-from serfd.agent.view.watches import Watch, Watches
-from serfd.events import Member, Status, Trust, health_in
+from serfd.agent.surveys import LongTopic, SharedSurvey
+from serfd.agent.view.watches import Watch
+from serfd.events import Member, Status, health_in
 from serfd.features.problem_feed.beacon import ANNOUNCED_MAX, AgedProblem, Beacon, digest_of
 from serfd.features.problem_feed.values import MemberProblem, MemberProblems, delay_of
 from serfd.net.timer import Timer
@@ -37,18 +37,6 @@ _OF_A_SILENT_MEMBER = NodeProblem(
     "see serfctl status on it, and run serfctl doctor",
     subject="problems",
 )
-
-
-class _Agent(Asker, Protocol):
-    watches: Watches
-
-    @property
-    def trust(self) -> Trust: ...
-    @property
-    def problem_list(self) -> ProblemList: ...
-    def problems(self) -> list[NodeProblem]: ...
-    def report_problem(self, problem: NodeProblem) -> Callable[[], None]: ...
-    def announce_signs(self, value: str) -> None: ...
 
 
 class _Ask(Struct, frozen=True, array_like=True):
@@ -72,7 +60,7 @@ class _Heard(NamedTuple):
 class ProblemFeed:
     """Answers other members from the moment it is built."""
 
-    def __init__(self, agent: _Agent, signs: "ProblemSigns") -> None:
+    def __init__(self, agent: Agent, signs: "ProblemSigns") -> None:
         self._agent = agent
         self._signs = signs
         self._beacon = Beacon(agent, signs)

@@ -5,19 +5,22 @@ only after a delay, and begin anew when the holder changes or a reload replaces 
 this class, a resource that no candidate can start would seem well after each such change.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from math import inf
-from typing import Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from serfd.events import Member, Status
+from serfd.events import Status
 from serfd.features.resources.questions import Ask, Survey
 from serfd.features.resources.reports import HELD, RELEASED, Report
 from serfd.net.timer import Timer
 from serfd.problem_ids import resource_subject
 from serfd.problems import NodeProblem, ProblemSet, printable
+
+if TYPE_CHECKING:  # a plugin's own process runs no node
+    from serfd.agent.agent import Agent
 
 INTERVAL = 1.0
 """Seconds between two looks at the resources that are down, or have a problem."""
@@ -25,16 +28,6 @@ RELOAD = 5.0
 """Seconds for which a resource stays down without a lease, so that a reload ends no outage."""
 KEEPERS_MAX = 7
 """The first voters of a resource, which keep its outage listed beside its holder."""
-
-
-class _Agent(Protocol):
-    @property
-    def name(self) -> str: ...
-    @property
-    def reactor(self) -> Any: ...
-    def member(self, name: str) -> Member | None: ...
-    def problems(self) -> Sequence[NodeProblem]: ...
-    def report_problem(self, problem: NodeProblem) -> Callable[[], None]: ...
 
 
 class Down(NamedTuple):
@@ -87,7 +80,7 @@ class Downtime:
 
     def __init__(
         self,
-        agent: _Agent,
+        agent: "Agent",
         reports: Callable[[], Collection[Report]],
         survey: Callable[[Iterable[str], Ask], Awaitable[Survey]],
     ) -> None:

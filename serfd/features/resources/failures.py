@@ -6,7 +6,7 @@ would never be a warning for long enough to raise an alert (docs/spec/leases.md 
 """
 
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, Protocol
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
@@ -17,25 +17,20 @@ from serfd.features.resources.reports import FAILS, Report
 from serfd.net.timer import Timer
 from serfd.problems import NodeProblem, ProblemSlot
 
+if TYPE_CHECKING:  # a plugin's own process runs no node
+    from serfd.agent.agent import Agent
+
 INTERVAL = 10.0
 """Seconds between two questions to the voters about a resource that has failed here."""
 FAILOVER_INTERVAL = 1.0
 """The same while the next holder may yet succeed, so that a prompt failover raises no alert."""
 
 
-class _Agent(Protocol):
-    @property
-    def name(self) -> str: ...
-    @property
-    def reactor(self) -> Any: ...
-    def report_problem(self, problem: NodeProblem) -> Callable[[], None]: ...
-
-
 class _Failure:
     """The warning about one resource."""
 
     def __init__(
-        self, agent: _Agent, report: Report, fault: NodeProblem, ask: Callable[[], object]
+        self, agent: "Agent", report: Report, fault: NodeProblem, ask: Callable[[], object]
     ) -> None:
         self.report = report
         """This node's latest report about the resource."""
@@ -64,7 +59,7 @@ class Failures:
 
     def __init__(
         self,
-        agent: _Agent,
+        agent: "Agent",
         survey: Callable[[Iterable[str], Ask], Awaitable[Survey]],
         ended: Callable[[str, str], None],
     ) -> None:

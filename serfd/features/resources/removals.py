@@ -3,29 +3,17 @@
 A plugin that stops cannot know whether it has a successor, so the daemon cleans up after it.
 """
 
-from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Any, Protocol
+from collections.abc import Callable, Collection
+from typing import TYPE_CHECKING
 
-from twisted.internet.defer import Deferred
-
-from serfd.agent.plugin_stats import PluginStats
 from serfd.errors import CommandError
 from serfd.events import UNFIT
 from serfd.features.resources.downtime import RELOAD
 from serfd.features.resources.reports import DRAINED, Report
 from serfd.net.timer import Timer
 
-
-class _Agent(Protocol):
-    def plugins(self) -> Sequence[PluginStats]: ...
-
-    @property
-    def reactor(self) -> Any: ...
-    @property
-    def tags(self) -> Mapping[str, str]: ...
-    def update_tags(
-        self, tags: Mapping[str, str], *, delete: Sequence[str], store_first: bool
-    ) -> Deferred[None]: ...
+if TYPE_CHECKING:  # a plugin's own process runs no node
+    from serfd.agent.agent import Agent
 
 
 class Removals:
@@ -33,7 +21,7 @@ class Removals:
 
     def __init__(
         self,
-        agent: _Agent,
+        agent: "Agent",
         reports: Callable[[], Collection[Report]],
         removed: Callable[[str, str], None],
     ) -> None:

@@ -5,19 +5,18 @@ process, so the daemon never asks a lease and waits.
 """
 
 import math
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import NamedTuple, Protocol
+from collections.abc import Callable, Collection, Iterable
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from serfd.agent.plugin_stats import PluginStats
-from serfd.agent.surveys import Asker, SharedSurvey
+from serfd.agent.surveys import SharedSurvey
 from serfd.arguments import checks_arguments
 from serfd.bounded import BoundedMap
 from serfd.client.commands import MOVE_TIMEOUT
 from serfd.errors import CommandError
-from serfd.events import Member, Status
+from serfd.events import Status
 from serfd.features.resources.downtime import Downtime
 from serfd.features.resources.drain_rules import Obstacle, needed_vote, obstacles
 from serfd.features.resources.failures import Failures
@@ -39,10 +38,11 @@ from serfd.features.resources.reports import (
     by_resource,
     conclude,
 )
-from serfd.gossip.leases.votes import Votes
 from serfd.net.wakeup import Wakeup
-from serfd.problems import NodeProblem
 from serfd.text import nearest
+
+if TYPE_CHECKING:  # a plugin's own process runs no node
+    from serfd.agent.agent import Agent
 
 MOVE_TIME_MAX = 3600.0
 """Seconds for which a move is waited for."""
@@ -66,28 +66,11 @@ class Order(NamedTuple):
     """Whether the resource's failure on this node is over, as when it works on another member."""
 
 
-class _Agent(Asker, Protocol):
-    def plugins(self) -> Sequence[PluginStats]: ...
-
-    @property
-    def tags(self) -> Mapping[str, str]: ...
-    @property
-    def votes(self) -> Votes: ...
-    def members(self) -> Sequence[Member]: ...
-    def member(self, name: str) -> Member | None: ...
-    def wall_clock(self) -> float: ...
-    def problems(self) -> Sequence[NodeProblem]: ...
-    def report_problem(self, problem: NodeProblem) -> Callable[[], None]: ...
-    def update_tags(
-        self, tags: Mapping[str, str], *, delete: Sequence[str], store_first: bool
-    ) -> Deferred[None]: ...
-
-
 @checks_arguments
 class Resources:
     """Lists and moves the resources of the whole cluster: `agent.resources`."""
 
-    def __init__(self, agent: _Agent) -> None:
+    def __init__(self, agent: "Agent") -> None:
         self._agent = agent
         self._listeners: dict[int, Callable[[Order], None]] = {}
         self._reports: dict[int, Report] = {}

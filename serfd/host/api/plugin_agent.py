@@ -13,7 +13,6 @@ from twisted.internet.task import deferLater
 
 from serfd import __version__
 from serfd.agent.asking import INTERVAL, TIMEOUT, A, NoAnswer, Q, Topic, ask
-from serfd.agent.cluster_view import ClusterAgent
 from serfd.agent.history import READ_DEFAULT
 from serfd.agent.outages.values import Outage
 from serfd.agent.plugin_stats import PluginStats
@@ -24,6 +23,7 @@ from serfd.config.settings import TlsFiles
 from serfd.denials import permission_hint
 from serfd.errors import ConfigError
 from serfd.events import Event, Instance, Member, ServiceEvent, Status
+from serfd.features.cluster_agent import FullClusterAgent
 from serfd.features.overview.deploy_values import ClusterDeploys, ServiceDeploys
 from serfd.features.problem_feed.values import MemberProblems
 from serfd.features.services.check_output import CHECK_OUTPUT
@@ -63,7 +63,7 @@ THREADS_MAX = 4
 
 @logs_unawaited_failures
 @checks_arguments
-class PluginAgent(ClusterAgent):
+class PluginAgent(FullClusterAgent):
     """The node as one plugin sees it; `serfd.hooks.Agent`.
 
     All results are plain values or Deferreds, which a coroutine awaits. A command that

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from serfd.effects import Address
+from serfd.features.agent import FullAgent
 from serfd.features.doctor.doctor import Doctor
 from serfd.net.wall_clock import WallClock
 from tests.agent import network as joining
@@ -15,6 +16,8 @@ from tests.agent.network import Udp, Wire
 
 class Network(joining.Network):
     """n1, n2 … at 10.0.0.1, 10.0.0.2 …"""
+
+    agent_class = FullAgent
 
     def __init__(self):
         super().__init__()

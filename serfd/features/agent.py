@@ -1,0 +1,156 @@
+"""`FullAgent`: the one place where the optional features attach to the core's `Agent`."""
+
+from collections.abc import Callable, Container, Mapping, Sequence
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.defer import Deferred
+
+from serfd.agent import asking
+from serfd.agent.agent import Agent
+from serfd.agent.surveys import LongTopic
+from serfd.config.settings import Config
+from serfd.errors import CommandError
+from serfd.features.drain import order_messages
+from serfd.features.drain.topic import DRAINS
+from serfd.features.overview.overview import Overview
+from serfd.features.problem_feed.feed import ProblemFeed
+from serfd.features.services.check_output import CHECK_OUTPUT, output_of
+from serfd.features.services.registry import Registry
+from serfd.gossip.leases.votes import Ballot, Vote
+from serfd.problems import Diagnosis
+
+if TYPE_CHECKING:
+    from serfd.features.drain.drains import Drains
+    from serfd.features.drain.orders import Orders
+    from serfd.features.drain.readers import Readers
+    from serfd.features.drain.values import DrainState, ShowProgress
+    from serfd.features.resources.resources import Resources
+    from serfd.gossip.examiner import Listener, TestPing
+    from serfd.serf.node import Node
+
+
+class FullAgent(Agent):
+    """The agent of the daemon and of embedded nodes.
+
+    A part that is a cached property is imported and built at its first use.
+    """
+
+    def __init__(self, config: Config, node: "Node", *args: Any, **kwargs: Any) -> None:
+        """The arguments are those of `Agent`."""
+        super().__init__(config, node, *args, **kwargs)
+        self._sessions: dict[int, Callable[[Vote], None]] = {}
+        self.examine: Callable[[str, Callable[[str], None]], Deferred[Diagnosis]]
+        """Diagnoses this node's network for `serfctl doctor`. The daemon sets it to
+        `Doctor.examine`."""
+        self.registry = Registry(self, self.history.add)
+        self.overview = Overview(self, self.registry)
+        self.problem_feed = ProblemFeed(self, node.layer.signs)
+        self.registry.follow_drained(lambda it: self.resources.set_drained(is_drained=it))
+        asking.answer(self, DRAINS, lambda *question: self.drains.reply(*question))
+        asking.answer(self, CHECK_OUTPUT, lambda _, id_: output_of(self.registry, id_, self.tags))
+        self.allows_remote_maint = config.remote_maint
+        """Whether other members may change this node's maintenance: the setting `remote_maint`."""
+        self.maintenance_topic = LongTopic(
+            self, order_messages.TOPIC, order_messages.Ask, order_messages.Reply,
+            lambda *question: self.orders.reply(*question),
+        )  # fmt: skip
+
+    @cached_property
+    def drains(self) -> "Drains":
+        """The part that drains this node's instances, and answers other members' drains."""
+        from serfd.features.drain.context import DrainContext
+        from serfd.features.drain.drains import Drains
+
+        return Drains(DrainContext(self, self.registry, self))
+
+    @cached_property
+    def orders(self) -> "Orders":
+        """The part that changes this node's maintenance when an operator on another member asks."""
+        from serfd.features.drain.orders import Orders
+
+        return Orders(self)
+
+    def change_maintenance(
+        self, member: str, order: order_messages.MaintenanceOrder, progress: "ShowProgress | None"
+    ) -> "Deferred[DrainState]":
+        """Have `member` begin or end maintenance; see `FullClusterAgent.change_maintenance`."""
+        from serfd.features.drain.remote import give_order
+
+        return give_order(self, member, order, progress)
+
+    @cached_property
+    def readers(self) -> "Readers":
+        """The part that tells draining members whether this node's plugins have applied a drain."""
+        from serfd.features.drain.readers import Readers
+
+        return Readers(self, self.watches, lambda: self.plugins())
+
+    @cached_property
+    def resources(self) -> "Resources":
+        """The resources, such as a virtual IP, that this node's plugins may hold.
+
+        Their code is imported only at the first use.
+        """
+        from serfd.features.resources.resources import Resources
+
+        return Resources(self)
+
+    def ask_votes(self, voters: Sequence[str], ballot: Ballot) -> None:
+        """Send a ballot about a lease to members, unless the daemon is ending."""
+        self._driver.tell(self._node.ask_votes, voters, ballot, self._voted)
+
+    def follow_votes(self, session: int, listener: Callable[[Vote], None]) -> Callable[[], None]:
+        """Pass the votes on a lease session's ballots to `listener`, until the result is called."""
+        self._sessions[session] = listener
+
+        def end() -> None:
+            self._sessions.pop(session, None)
+
+        return end
+
+    def send_test_ping(self, test_ping: "TestPing", listener: "Listener") -> None:
+        """Send a ping by which `serfctl doctor` tests the network, unless the daemon is ending."""
+        sent = self._driver.run(self._node.send_test_ping, test_ping, listener)
+        _ = sent.addErrback(lambda failure: failure.trap(CommandError))
+
+    # Loading, reloading and stopping.
+
+    def declare_readers(self, reads: Mapping[str, Sequence[str]]) -> None:
+        """Record the names of the services that each plugin reads; see `Readers.declare`."""
+        if any(reads.values()) or "readers" in vars(self):
+            self.readers.declare(reads)
+
+    def declare_unloaded(self, plugins: Sequence[str], *, is_start: bool) -> None:
+        """Let drains name the plugins whose files were refused; see `Readers.declare_unloaded`."""
+        if plugins or "readers" in vars(self):
+            self.readers.declare_unloaded(plugins, is_start=is_start)
+
+    def keep_providers(self, plugins: Container[str]) -> None:
+        """Remove the provided instances and node checks of every plugin not in `plugins`."""
+        self.registry.keep_providers(plugins)
+
+    def prepare_stop(self) -> None:
+        """Tell the resources that the plugins are about to stop with the daemon."""
+        if "resources" in vars(self):  # a daemon that has none does not load them to stop
+            self.resources.is_stopping = True
+
+    def stop(self) -> Deferred[Any]:
+        """Stop the checks, drains and timers; fires when the agent's state files are written."""
+        self.problem_feed.stop()
+        for part in ("drains", "readers"):
+            if part in vars(self):
+                vars(self)[part].stop()
+        return super().stop()
+
+    # Steps.
+
+    def _return_timeout(self) -> float:
+        return self.registry.return_timeout
+
+    def _stop_storing(self) -> list[Deferred[Any]]:
+        return [self.registry.stop(), *super()._stop_storing()]
+
+    def _voted(self, vote: Vote) -> None:
+        if listener := self._sessions.get(vote.ballot.session):
+            listener(vote)
