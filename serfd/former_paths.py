@@ -20,6 +20,7 @@ MOVED = {
     "serfd.agent.services": "serfd.features.services",
     "serfd.checks": "serfd.features.checks",
     "serfd.doctor": "serfd.features.doctor",
+    "serfd.rpc.drain_commands": "serfd.features.drain.rpc_stream",
 }
 """Today's path of each module or package that has moved, by its former path."""
 

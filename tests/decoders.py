@@ -25,9 +25,9 @@ from serfd.config.load import load
 from serfd.discovery import messages as mdns
 from serfd.errors import ConfigError, WireError
 from serfd.events import MemberEvent, MemberEventKind, UserEvent
+from serfd.features.rpc_commands import FullRpcFactory
 from serfd.host.delivery import journal_file
 from serfd.logs.ring import LogRing
-from serfd.rpc.server import RpcFactory
 from serfd.serf import coordinates
 from serfd.serf.snapshot import Snapshot, replay
 from serfd.storage.keyring_file import load_keyring
@@ -146,7 +146,7 @@ def _with_length(packet: bytes) -> bytes:
 def _rpc_requests(data: bytes) -> None:
     clock = Clock()
     with SerfCluster(1) as cluster:
-        factory = RpcFactory(agent_of(cluster), LogRing(), auth="", clock=clock)
+        factory = FullRpcFactory(agent_of(cluster), LogRing(), auth="", clock=clock)
         factory.startFactory()
         client = RpcClient(factory, cluster)
         client.send(data)

@@ -7,8 +7,8 @@ import sys
 import pytest
 from twisted.internet.task import Clock
 
+from serfd.features.rpc_commands import FullRpcFactory
 from serfd.logs.ring import LogRing
-from serfd.rpc.server import RpcFactory
 from tests.plugins import dns_queries as dns
 from tests.plugins.http_clients import TOKENS, WHERE
 from tests.rpc.client import Client
@@ -104,7 +104,7 @@ def test_dns(serf_cluster):
 
 def test_rpc(serf_cluster):
     clock = Clock()
-    factory = RpcFactory(agent_of(serf_cluster(1)), LogRing(), auth="key", clock=clock)
+    factory = FullRpcFactory(agent_of(serf_cluster(1)), LogRing(), auth="key", clock=clock)
     factory.startFactory()
     greeting = [("handshake", {"Version": 1}), ("auth", {"AuthKey": "key"})]
     refused = [

@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from serfd.rpc.commands import COMMANDS
+from serfd.features.rpc_commands import COMMANDS
 
 ROOT = Path(__file__).parents[1]
 

@@ -47,6 +47,7 @@ from serfd.daemon.stop_deadline import EXIT_TIME, STOP_MARGIN_MAX, end_within
 from serfd.errors import EXIT_CANNOT, EXIT_DONE, EXIT_NOT_LEFT, DropInsRefused, SerfdError
 from serfd.features.agent import FullAgent
 from serfd.features.doctor.doctor import Doctor
+from serfd.features.rpc_commands import FullRpcFactory
 from serfd.host.loading.drop_ins import Refusal, files_without_table
 from serfd.logs import setup as logs
 from serfd.logs.ring import LogRing
@@ -56,7 +57,6 @@ from serfd.net.reactor import install
 from serfd.net.sockets import find_group, rpc_address
 from serfd.problems import Reloaded
 from serfd.rpc.rights import Rules
-from serfd.rpc.server import RpcFactory
 from serfd.storage import queued_output
 from serfd.subprocesses.orphans import Orphans
 from serfd.telemetry.process_figures import measure_process
@@ -119,7 +119,7 @@ class Service:
         self._refused_reload: RefusedReload
         self._state_directories: StateDirectories
         self._status_report: systemd.StatusReport
-        self._rpc: RpcFactory
+        self._rpc: FullRpcFactory
         self._rpc_port: Any
         self._rpc_host: str | None = None
         self._tls: ServerTls | None = None
@@ -269,7 +269,7 @@ class Service:
         daemon.load()
         report_outdated_packages(agent.report_problem)
 
-        self._rpc = RpcFactory(agent, ring, auth=config.rpc_auth, clock=reactor)
+        self._rpc = FullRpcFactory(agent, ring, auth=config.rpc_auth, clock=reactor)
         self._rpc.clients.reload = self._reload_with_outcome
         self._rpc.clients.apply(Rules.of(config))
         self._rpc_port = serve_rpc(rpc, self._rpc, self._tls, reactor)

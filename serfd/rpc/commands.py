@@ -1,4 +1,4 @@
-"""The RPC's commands, one function each, and the table that names them (spec/rpc 4).
+"""The core's RPC commands, one function each, and the table that names them (spec/rpc 4).
 
 A new command is a function and a row. The function gets the session and then the fields of the
 request's body, as the row declares them. It returns the reply's body, or None for a command without
@@ -10,23 +10,21 @@ import logging
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from enum import Enum
-from functools import lru_cache, partial
-from typing import Any, Concatenate, Final, NamedTuple, Protocol, TypeAlias
+from functools import lru_cache
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 import msgspec
 from twisted.internet.defer import Deferred
 
 from serfd.agent.agent import Agent, PluginStats
 from serfd.agent.history import READ_DEFAULT
-from serfd.agent.view.catalog import Catalog
 from serfd.agent.view.selection import Selection
-from serfd.client.protocol import INVALID_TOKEN, IPC_VERSION, REPLY_SIZE_MAX
+from serfd.client.protocol import INVALID_TOKEN, IPC_VERSION
 from serfd.errors import CommandError
 from serfd.events import QueryAnswer, Status
-from serfd.features.drain.order_messages import MaintenanceOrder
 from serfd.logs.formats import LEVELS
 from serfd.logs.secret_handlers import public_stats
-from serfd.problems import Reloaded, printable
+from serfd.problems import Reloaded
 from serfd.rpc.messages import (
     I32,
     I64,
@@ -38,11 +36,9 @@ from serfd.rpc.messages import (
     answer_body,
     boolean,
     coordinate_body,
-    instances_body,
     keys_body,
     octets,
     pack,
-    packed_instance,
     string,
     string_map,
     strings,
@@ -58,8 +54,6 @@ log = logging.getLogger("serfd.agent.ipc")
 
 TAG_FILTERS_MAX: Final = 32
 """The most tags that one `members-filtered` request may filter by."""
-AUTHOR_LENGTH_MAX: Final = 64
-"""The most characters that are kept of the name of a user who begins a maintenance."""
 VALUES_KEPT: Final = 256
 """How many values of a tag have their match with a filter cached during one request."""
 MEMBERS_PER_ITERATION: Final = 1024
@@ -306,31 +300,6 @@ def _ignored_files(session: Session) -> dict[str, list[str]]:
     return {"IgnoredFiles": list(notes)} if notes else {}
 
 
-def problems(session: Session) -> Body:
-    """List what is wrong with this node now, and what is in maintenance there."""
-    agent = session.agent
-    maintenance = dict(agent.registry.maintenance())
-    kept = agent.resources.kept_in_maintenance() if "" in maintenance else []
-    return {
-        "Problems": msgspec.to_builtins(agent.problems()),
-        "Maintenance": maintenance,
-        "Withdrawals": msgspec.to_builtins(agent.registry.withdrawals()),
-        **({"Kept": kept} if kept else {}),
-        **({"LostEvents": list(lost)} if (lost := agent.plugin_host.lost_events()) else {}),
-        **({"Expected": dict(expected)} if (expected := agent.outages.expected) else {}),
-    }
-
-
-async def cluster_status(session: Session) -> Body:
-    """List what is wrong with all members, what is in maintenance, and the deploys under way."""
-    return {"Status": msgspec.to_builtins(await session.agent.overview.read())}
-
-
-async def deploys(session: Session) -> Body:
-    """List the version that each member has of each service, and the last deploys."""
-    return {"Deploys": msgspec.to_builtins(await session.agent.overview.read_deploys())}
-
-
 async def reload(session: Session) -> Body:
     """Read the configuration again, as SIGHUP does; reply when that is over."""
     agent = session.agent
@@ -346,189 +315,18 @@ async def reload(session: Session) -> Body:
     }
 
 
-def doctor(session: Session, member: str) -> None:
-    """Test this node's network, and stream the progress and the diagnosis to the client."""
-    records = session.records.open_query(session.seq)
-
-    def send(kind: str, value: object) -> None:
-        records.send(pack({"Type": kind.lower(), kind: msgspec.to_builtins(value)}))
-
-    try:
-        over = session.agent.examine(member, partial(send, "Progress"))
-    except BaseException:
-        records.end()
-        raise
-    records.end_with(over.addCallback(partial(send, "Diagnosis")))
-
-
 async def history(session: Session, member: str, nanoseconds: int, limit: int) -> Body:
     """List the latest entries of this node's history of events, as `serfctl history` shows it."""
-    with _argument_errors():
+    with argument_errors():
         entries = session.agent.history.read(
             member, nanoseconds / 1e9 or None, limit or READ_DEFAULT
         )
     return {"Entries": msgspec.to_builtins(await entries)}
 
 
-async def services(session: Session, name: str, healthy: bool, stale: bool) -> Body:  # noqa: FBT001 -- a row's field
-    """List the instances of the service `name`, or of all services if `name` is empty."""
-    agent = session.agent
-    if session.records.has_streams:  # probably a view, which asks after each change
-        agent.readers.read_for_clients(name)
-    if not (agent.trust or stale):
-        raise CommandError(f"the list may be incomplete (stale shows it): {agent.trust.reason}")
-    catalog = Catalog(agent.watches.rules, agent.watches.failing)
-    work, size = MEMBERS_PER_ITERATION, 0
-    packed: list[bytes] = []
-    for member in sorted(filter(Catalog.LISTED, agent.members()), key=lambda each: each.name):
-        if work >= MEMBERS_PER_ITERATION:
-            work = 0
-            await session.next_iteration()
-        work += 1 + len(member.services)
-        for each in catalog.instances([member], name):
-            if each.is_healthy or not healthy:
-                packed.append(packed_instance(each))
-                size += len(packed[-1])
-        if size >= REPLY_SIZE_MAX:
-            raise CommandError(f"the list takes over {REPLY_SIZE_MAX >> 20} MiB: name a service")
-    return instances_body(packed)
-
-
-async def register(session: Session, instance: str, table: bytes) -> None:
-    """Register a service instance with the settings in `table`.
-
-    `table` is JSON, because the settings nest deeper than an RPC request may.
-    """
-    with _argument_errors():
-        await session.agent.registry.register(instance, msgspec.json.decode(table, type=dict))
-
-
-async def deregister(session: Session, instance: str) -> None:
-    """Remove a registered instance."""
-    await session.agent.registry.deregister(instance)
-
-
-def report(session: Session, check: str, status: str, note: str) -> None:
-    """Set the status of a health check that has a `ttl`, and so relies on such reports."""
-    with _argument_errors():
-        session.agent.registry.report(check, status, note)
-
-
-async def maintenance(session: Session, instance: str, enable: bool, reason: str, by: str) -> None:  # noqa: FBT001 -- a row's field
-    """Begin or end maintenance of a service instance, a service or the whole node."""
-    if enable:
-        await _withdraw(session, instance, reason, by, until_restart=False)
-        return
-    with _argument_errors():
-        await session.agent.registry.set_maintenance(instance, enable=False)
-
-
-async def maintenance_until_restart(session: Session, instance: str, reason: str, by: str) -> None:
-    """Put an instance or the node into maintenance until serfd restarts and the checks pass."""
-    await _withdraw(session, instance, reason, by, until_restart=True)
-
-
-async def maintenance_until_gone(
-    session: Session, instance: str, reason: str, until_restart: bool, by: str  # noqa: FBT001 -- a row's field
-) -> None:  # fmt: skip
-    """Put a service instance into maintenance until it is removed or replaced."""
-    await _withdraw(session, instance, reason, by, until_restart=until_restart, until_gone=True)
-
-
-async def _withdraw(
-    session: Session, instance: str, reason: str, claimed: str, *, until_restart: bool,
-    until_gone: bool = False,
-) -> None:  # fmt: skip
-    by = await _local_author(session, claimed, until_restart=until_restart)
-    with _argument_errors():
-        await session.agent.registry.set_maintenance(
-            instance, enable=True, reason=reason, until_restart=until_restart,
-            until_gone=until_gone, by=by,
-        )  # fmt: skip
-
-
-async def _local_author(session: Session, claimed: str, *, until_restart: bool) -> str:
-    """Return who begins a maintenance on this node, such as `ada on n1`; empty if unknown.
-
-    It is also empty for root's withdrawal until the restart, which is shown as a shutdown's.
-    """
-    user = await session.author(claimed)
-    if not user or (until_restart and user == "root"):
-        return ""
-    return printable(f"{user[:AUTHOR_LENGTH_MAX]} on {session.agent.name}")
-
-
-async def drain(
-    until_gone: bool, session: Session, instance: str, reason: str, keep: int, force: bool,  # noqa: FBT001 -- a row's fields
-    until_restart: bool, timeout_ns: int, delay_ns: int, claimed: str,  # noqa: FBT001
-) -> None:  # fmt: skip
-    """Begin maintenance, and wait until the load balancers and other readers have applied it.
-
-    The progress and the result are streamed to the client.
-    """
-    from serfd.rpc.drain_commands import stream_wait
-
-    by = await _local_author(session, claimed, until_restart=until_restart)
-    stream_wait(
-        session.records.open_wait(session.seq),
-        lambda progress: session.agent.drains.drain(
-            instance, reason=reason, keep=keep, force=force, until_restart=until_restart,
-            until_gone=until_gone, timeout=timeout_ns / 1e9, delay=delay_ns / 1e9,
-            by=by, progress=progress,
-        ),
-    )  # fmt: skip
-
-
-def undrain(session: Session, instance: str, timeout_ns: int, delay_ns: int) -> None:
-    """End maintenance once the checks pass, and wait until load balancers have applied that.
-
-    The progress and the result are streamed to the client.
-    """
-    from serfd.rpc.drain_commands import stream_wait
-
-    stream_wait(
-        session.records.open_wait(session.seq),
-        lambda progress: session.agent.drains.undrain(
-            instance, healthy_for=None, timeout=timeout_ns / 1e9, delay=delay_ns / 1e9,
-            progress=progress,
-        ),
-    )  # fmt: skip
-
-
-async def member_maintenance(
-    until_gone: bool, session: Session, member: str, instance: str, enable: bool, wait: bool,  # noqa: FBT001 -- a row's fields
-    reason: str, by: str, keep: int, force: bool, until_restart: bool, timeout_ns: int,  # noqa: FBT001
-    delay_ns: int,
-) -> None:  # fmt: skip
-    """Have the named member begin or end maintenance, and stream the progress to the client."""
-    from serfd.rpc.drain_commands import stream_wait
-
-    by = await session.author(by)
-    order = MaintenanceOrder(
-        enable=enable, wait=wait, instance=instance, reason=reason, by=by, keep=keep, force=force,
-        until_restart=until_restart, until_gone=until_gone, timeout=timeout_ns / 1e9,
-        delay=delay_ns / 1e9,
-    )  # fmt: skip
-    records = session.records.open_wait(session.seq)
-    stream_wait(records, partial(session.agent.change_maintenance, member, order))
-
-
-async def resources(session: Session) -> Body:
-    """List the cluster's resources, such as virtual IPs, and which member holds each."""
-    found = await session.agent.resources.survey()
-    listed = msgspec.to_builtins(found.resources)
-    return {"Resources": listed, "Silent": found.silent, "Older": found.older}
-
-
-async def move_resource(session: Session, name: str, to: str, nanoseconds: int) -> Body:
-    """Hand a resource over to a member, and wait until that member has started it."""
-    options = {"timeout": nanoseconds / 1e9} if nanoseconds else {}
-    moved = await session.agent.resources.move(name, to, **options)
-    return {"Resource": msgspec.to_builtins(moved)}
-
-
 @contextmanager
-def _argument_errors() -> Iterator[None]:
+def argument_errors() -> Iterator[None]:
+    """Turn the errors that a client's arguments cause into CommandError, for an error reply."""
     try:
         yield
     except (ValueError, LookupError, RecursionError, msgspec.DecodeError) as error:
@@ -571,24 +369,12 @@ async def _change_keys(session: Session, query: str, key: str) -> Body:
 
 
 class RpcCommand(NamedTuple):
-    """One RPC command in the table `COMMANDS`: its function, and the fields of its request."""
+    """One RPC command in a table of commands: its function, and the fields of its request."""
 
-    function: Callable[Concatenate[Session, ...], Coroutine[Any, Any, Body | None] | Body | None]
+    function: Callable[..., Coroutine[Any, Any, Body | None] | Body | None]
     fields: Fields | None = None
     """The fields of the request's body; None if it has no body."""
 
-
-_LASTING, _UNTIL_GONE = False, True
-"""The values of `until_gone` that `COMMANDS` binds: whether maintenance ends with its instance."""
-_DRAIN: Final[Fields] = (
-    ("ID", string), ("Reason", string), ("Keep", I32), ("Force", boolean),
-    ("UntilRestart", boolean), ("Timeout", I64), ("Delay", I64), ("By", string),
-)  # fmt: skip
-_MEMBER_MAINTENANCE: Final[Fields] = (
-    ("Node", string), ("ID", string), ("Enable", boolean), ("Wait", boolean), ("Reason", string),
-    ("By", string), ("Keep", I32), ("Force", boolean), ("UntilRestart", boolean),
-    ("Timeout", I64), ("Delay", I64),
-)  # fmt: skip
 
 COMMANDS: Final[Mapping[str, RpcCommand]] = {
     "handshake": RpcCommand(handshake, (("Version", I32),)),
@@ -621,44 +407,15 @@ COMMANDS: Final[Mapping[str, RpcCommand]] = {
     "stop": RpcCommand(stop, (("Stop", U64),)),
     "stats": RpcCommand(stats),
     "plugins": RpcCommand(plugins),
-    "problems": RpcCommand(problems),
-    "cluster-status": RpcCommand(cluster_status),
-    "deploys": RpcCommand(deploys),
     "reload": RpcCommand(reload),
-    "doctor": RpcCommand(doctor, (("Node", string),)),
     "history": RpcCommand(history, (("Node", string), ("Since", I64), ("Limit", I64))),
-    "services": RpcCommand(services, (("Name", string), ("Healthy", boolean), ("Stale", boolean))),
-    "register": RpcCommand(register, (("ID", string), ("Table", octets))),
-    "deregister": RpcCommand(deregister, (("ID", string),)),
-    "report": RpcCommand(report, (("ID", string), ("Status", string), ("Note", string))),
-    "maintenance": RpcCommand(
-        maintenance, (("ID", string), ("Enable", boolean), ("Reason", string), ("By", string))
-    ),
-    "maintenance-until-restart": RpcCommand(
-        maintenance_until_restart, (("ID", string), ("Reason", string), ("By", string))
-    ),
-    "maintenance-until-gone": RpcCommand(
-        maintenance_until_gone,
-        (("ID", string), ("Reason", string), ("UntilRestart", boolean), ("By", string)),
-    ),
-    "drain": RpcCommand(partial(drain, _LASTING), _DRAIN),
-    "drain-until-gone": RpcCommand(partial(drain, _UNTIL_GONE), _DRAIN),
-    "undrain": RpcCommand(undrain, (("ID", string), ("Timeout", I64), ("Delay", I64))),
-    "member-maintenance": RpcCommand(partial(member_maintenance, _LASTING), _MEMBER_MAINTENANCE),
-    "member-maintenance-until-gone": RpcCommand(
-        partial(member_maintenance, _UNTIL_GONE), _MEMBER_MAINTENANCE
-    ),
-    "resources": RpcCommand(resources),
-    "move-resource": RpcCommand(
-        move_resource, (("Name", string), ("To", string), ("Timeout", I64))
-    ),
     "get-coordinate": RpcCommand(get_coordinate, (("Node", string),)),
     "install-key": RpcCommand(install_key, (("Key", string),)),
     "use-key": RpcCommand(use_key, (("Key", string),)),
     "remove-key": RpcCommand(remove_key, (("Key", string),)),
     "list-keys": RpcCommand(list_keys),
 }
-"""All commands, by their name in requests."""
+"""The commands of the core, by their name in requests."""
 
 
 def _matcher(pattern: str) -> Callable[[str], bool]:

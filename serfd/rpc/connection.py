@@ -2,7 +2,7 @@
 
 import logging
 import socket
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from enum import Enum
 from typing import Any, Final
 
@@ -31,7 +31,7 @@ from serfd.net.timer import Timer
 from serfd.rpc import messages
 from serfd.rpc.accounts import Account
 from serfd.rpc.clients import Clients
-from serfd.rpc.commands import COMMANDS, Body, ErrorWithBody, LoginStage, RpcCommand
+from serfd.rpc.commands import Body, ErrorWithBody, LoginStage, RpcCommand
 from serfd.rpc.connection_slots import LOCAL, Use
 from serfd.rpc.messages import BadRequest, Header, PackedMembers
 from serfd.rpc.records import RecordSender
@@ -79,7 +79,9 @@ class RpcConnection(Protocol):
 
     transport: Any  # ITransport and IConsumer
 
-    def __init__(self, clients: Clients, peer: str, source: str) -> None:
+    def __init__(
+        self, clients: Clients, commands: Mapping[str, RpcCommand], peer: str, source: str
+    ) -> None:
         self.agent = clients.agent
         self.auth = clients.auth
         self.reload = clients.reload
@@ -92,6 +94,7 @@ class RpcConnection(Protocol):
         self.records: RecordSender
         """Set as soon as there is a transport."""
         self._clients = clients
+        self._commands = commands
         self._caller = Caller(is_local=source == LOCAL)
         self._right = Right.NONE
         self._lookup: Deferred[Account] | None = None
@@ -360,7 +363,7 @@ class RpcConnection(Protocol):
         if self.stage is LoginStage.NEW and name != "handshake":
             self._reply(HANDSHAKE_REQUIRED)
             raise BadRequest(HANDSHAKE_REQUIRED)
-        command = COMMANDS.get(name)
+        command = self._commands.get(name)
         if command is None:
             if not (self.auth and self.stage is LoginStage.HANDSHAKEN):
                 self._reply(UNSUPPORTED_COMMAND)

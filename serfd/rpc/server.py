@@ -12,6 +12,7 @@ from serfd.agent.agent import Agent
 from serfd.logs.ring import LogRing
 from serfd.net.transport import peer_address
 from serfd.rpc.clients import Clients
+from serfd.rpc.commands import COMMANDS
 from serfd.rpc.connection import RpcConnection
 from serfd.rpc.connection_slots import LOCAL, source_of
 
@@ -20,6 +21,8 @@ class RpcFactory(Factory):
     """Builds a connection for each client."""
 
     noisy = False
+    commands = COMMANDS
+    """The commands that are served. A subclass may have more."""
 
     def __init__(self, agent: Agent, logs: LogRing, *, auth: str, clock: IReactorTime) -> None:
         """`auth` is the key that clients must show, empty if none; `clock` is the reactor."""
@@ -50,7 +53,7 @@ class RpcFactory(Factory):
         peer, source = _peer(addr), _source(addr)
         if not self.clients.make_room(peer, source):
             return None
-        return RpcConnection(self.clients, peer, source)
+        return RpcConnection(self.clients, self.commands, peer, source)
 
 
 def _peer(addr: Any) -> str:

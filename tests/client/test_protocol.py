@@ -8,7 +8,8 @@ from hypothesis import strategies as st
 
 from serfd.client.errors import CannotConnect, ConnectionClosed, RpcError, WrongToken
 from serfd.client.protocol import LIST_ENTRIES_MAX, REPLIES_WITH_BODY, Message, Protocol
-from serfd.rpc.commands import COMMANDS, Body
+from serfd.features.rpc_commands import COMMANDS
+from serfd.rpc.commands import Body
 from serfd.rpc.request_buffer import ITEMS_MAX
 from tests.fake_agent import HELLO, frames, reply
 

@@ -166,7 +166,7 @@ def commands():
     yield "command serfd", *flags(wherever("OPTIONS", "daemon.main", "daemon"))
     for name, command in wherever("COMMANDS", "ctl.command_table", "ctl").items():
         yield f"command serfctl {name}", *flags(command.options)
-    yield "RPC", *wherever("COMMANDS", "rpc.commands")
+    yield "RPC", *wherever("COMMANDS", "features.rpc_commands", "rpc.commands")
 
 
 def flags(options):

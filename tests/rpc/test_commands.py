@@ -6,8 +6,9 @@ import pytest
 from serfd.agent.agent import PluginStats
 from serfd.errors import CommandError
 from serfd.events import MemberEvent, MemberEventKind, Status, UserEvent
+from serfd.features.rpc_commands import COMMANDS
 from serfd.rpc import commands
-from serfd.rpc.commands import COMMANDS, MEMBERS_PER_ITERATION
+from serfd.rpc.commands import MEMBERS_PER_ITERATION
 from serfd.rpc.messages import boolean, string
 from serfd.rpc.records import EVENT_FILTERS_MAX, QUERY_END_DELAY, EventFilter
 from serfd.serf.query_values import QueryParams
@@ -297,7 +298,7 @@ def test_a_new_command_is_a_function_and_a_row(monkeypatch, connect):
         return {"Said": f"{session.peer} {name} {payload} {coalesce}"}
 
     fields = (("Name", string), ("Payload", string), ("Coalesce", boolean))
-    monkeypatch.setitem(commands.COMMANDS, "say", commands.RpcCommand(say, fields))
+    monkeypatch.setitem(COMMANDS, "say", commands.RpcCommand(say, fields))
     reply = connect().ask("say", ["a", "b", True])
     assert reply == [OK, {"Said": "127.0.0.1:47080 a b True"}]
 

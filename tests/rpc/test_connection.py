@@ -11,9 +11,9 @@ from twisted.internet.testing import StringTransport
 from zope.interface import implementer
 
 from serfd.events import Status
+from serfd.features.rpc_commands import COMMANDS
 from serfd.rpc.auth_throttle import DELAY_FIRST, DELAY_MAX, FREE
 from serfd.rpc.clients import LOG_BURST
-from serfd.rpc.commands import COMMANDS
 from serfd.rpc.connection import (
     CLOSE_TIME_MAX,
     ERRORS_BEFORE_AUTH_MAX,

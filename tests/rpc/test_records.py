@@ -10,6 +10,7 @@ from twisted.internet.task import Clock
 from zope.interface import implementer
 
 from serfd.events import MemberEvent, MemberEventKind, QueryAnswer
+from serfd.features.rpc_commands import FullRpcFactory
 from serfd.logs.ring import LogRing
 from serfd.rpc import messages
 from serfd.rpc.records import (
@@ -21,7 +22,6 @@ from serfd.rpc.records import (
     QUEUED_RECORDS_MAX,
     STREAMS_MAX,
 )
-from serfd.rpc.server import RpcFactory
 from tests.agent.network import Network
 from tests.rpc.client import OK, Client
 from tests.rpc.cluster import member, query, query_from_n2, user
@@ -430,7 +430,7 @@ def test_log_lines_of_other_threads_are_sent_in_the_reactors_thread(agent):
 
     clock = ClockForThreads()
     logs = LogRing()
-    factory = RpcFactory(agent, logs, auth="", clock=clock)
+    factory = FullRpcFactory(agent, logs, auth="", clock=clock)
     client = Client(factory).shake_hands()
     monitor_of(client, "info")
     record = logging_record("from a plugin")

@@ -9,9 +9,9 @@ from twisted.internet.defer import succeed
 
 from serfd.client.protocol import AUTHENTICATION_REQUIRED, INVALID_TOKEN, REPLIES_WITH_BODY
 from serfd.config.settings import Config
+from serfd.features.rpc_commands import COMMANDS
 from serfd.rpc import connection
 from serfd.rpc.accounts import Account, Accounts, read_account
-from serfd.rpc.commands import COMMANDS
 from serfd.rpc.rights import Caller, Right, Rules, needed_for
 from tests.rpc.client import OK, Client
 

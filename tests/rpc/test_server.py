@@ -6,16 +6,15 @@ from hypothesis import strategies as st
 from twisted.internet.task import Clock
 
 from serfd.agent.surveys import ANSWER_TIME
+from serfd.features.rpc_commands import COMMANDS, FullRpcFactory
 from serfd.logs.ring import LogRing
 from serfd.rpc.auth_throttle import DELAY_MAX
-from serfd.rpc.commands import COMMANDS
 from serfd.rpc.connection import (
     CLOSE_TIME_MAX,
 )
 from serfd.rpc.records import (
     QUERY_END_DELAY,
 )
-from serfd.rpc.server import RpcFactory
 from serfd.testing import SerfCluster
 from tests.rpc.client import Client
 from tests.rpc.cluster import agent_of, query, user
@@ -44,7 +43,7 @@ def test_all_gone_fires_immediately_without_clients(serve):
 
 
 def test_closing_the_port_disconnects_all_clients(agent, logs, clock):
-    factory = RpcFactory(agent, logs, auth="", clock=clock)
+    factory = FullRpcFactory(agent, logs, auth="", clock=clock)
     factory.startFactory()
     client = Client(factory).shake_hands()
     client.ask("stream", {})
@@ -82,7 +81,7 @@ def test_whatever_a_client_sends_it_is_answered_or_disconnected(requests, auth, 
 
 def converse(cluster, requests, auth, cut):
     clock, ring, agent = Clock(), LogRing(), agent_of(cluster)
-    factory = RpcFactory(agent, ring, auth=auth, clock=clock)
+    factory = FullRpcFactory(agent, ring, auth=auth, clock=clock)
     factory.startFactory()
     client = Client(factory, cluster).shake_hands()
     data = b""

@@ -17,10 +17,9 @@ import pytest
 from twisted.internet.task import Clock
 
 from serfd.events import Member, MemberEvent, MemberEventKind, Status, UserEvent
+from serfd.features.rpc_commands import COMMANDS, FullRpcFactory
 from serfd.logs.ring import LogRing
-from serfd.rpc.commands import COMMANDS
 from serfd.rpc.messages import PackedMembers, event_body, query_body, query_rest
-from serfd.rpc.server import RpcFactory
 from serfd.serf.keys import INSTALL, REMOVE, USE
 from serfd.text import escape_line
 from tests.rpc.client import Client
@@ -120,7 +119,7 @@ def test_a_recorded_conversation_has_the_same_replies(name, feeding, serf_cluste
     agent, clock = agent_of(cluster), Clock()
     clock.advance(cluster.now)
     # It is not started, so it does not hear the events of the agent.
-    factory = RpcFactory(agent, ring, auth=auth, clock=clock)
+    factory = FullRpcFactory(agent, ring, auth=auth, clock=clock)
     client = Client(factory, cluster)
 
     def run(seconds):

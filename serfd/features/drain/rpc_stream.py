@@ -1,4 +1,4 @@
-"""The RPC's commands that wait for a drain or a return (spec/draining 6)."""
+"""Streams the progress of a drain or a return to an RPC client (spec/draining 6)."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING

@@ -1,0 +1,294 @@
+"""The RPC commands of the optional features. `serfd.rpc.commands` says how one is written."""
+
+from collections.abc import Mapping
+from functools import partial
+from typing import Final, Protocol
+
+import msgspec
+
+from serfd.agent.view.catalog import Catalog
+from serfd.client.protocol import REPLY_SIZE_MAX
+from serfd.errors import CommandError
+from serfd.features.agent import FullAgent
+from serfd.features.drain.order_messages import MaintenanceOrder
+from serfd.problems import printable
+from serfd.rpc.commands import MEMBERS_PER_ITERATION, Body, RpcCommand, Session, argument_errors
+from serfd.rpc.messages import (
+    I32,
+    I64,
+    Fields,
+    boolean,
+    instances_body,
+    octets,
+    pack,
+    packed_instance,
+    string,
+)
+from serfd.rpc.server import RpcFactory
+
+AUTHOR_LENGTH_MAX: Final = 64
+"""The most characters that are kept of the name of a user who begins a maintenance."""
+
+
+class FullSession(Session, Protocol):
+    """A client's connection to a `FullRpcFactory`."""
+
+    agent: FullAgent
+
+
+def problems(session: FullSession) -> Body:
+    """List what is wrong with this node now, and what is in maintenance there."""
+    agent = session.agent
+    maintenance = dict(agent.registry.maintenance())
+    kept = agent.resources.kept_in_maintenance() if "" in maintenance else []
+    return {
+        "Problems": msgspec.to_builtins(agent.problems()),
+        "Maintenance": maintenance,
+        "Withdrawals": msgspec.to_builtins(agent.registry.withdrawals()),
+        **({"Kept": kept} if kept else {}),
+        **({"LostEvents": list(lost)} if (lost := agent.plugin_host.lost_events()) else {}),
+        **({"Expected": dict(expected)} if (expected := agent.outages.expected) else {}),
+    }
+
+
+async def cluster_status(session: FullSession) -> Body:
+    """List what is wrong with all members, what is in maintenance, and the deploys under way."""
+    return {"Status": msgspec.to_builtins(await session.agent.overview.read())}
+
+
+async def deploys(session: FullSession) -> Body:
+    """List the version that each member has of each service, and the last deploys."""
+    return {"Deploys": msgspec.to_builtins(await session.agent.overview.read_deploys())}
+
+
+def doctor(session: FullSession, member: str) -> None:
+    """Test this node's network, and stream the progress and the diagnosis to the client."""
+    records = session.records.open_query(session.seq)
+
+    def send(kind: str, value: object) -> None:
+        records.send(pack({"Type": kind.lower(), kind: msgspec.to_builtins(value)}))
+
+    try:
+        over = session.agent.examine(member, partial(send, "Progress"))
+    except BaseException:
+        records.end()
+        raise
+    records.end_with(over.addCallback(partial(send, "Diagnosis")))
+
+
+async def services(session: FullSession, name: str, healthy: bool, stale: bool) -> Body:  # noqa: FBT001 -- a row's field
+    """List the instances of the service `name`, or of all services if `name` is empty."""
+    agent = session.agent
+    if session.records.has_streams:  # probably a view, which asks after each change
+        agent.readers.read_for_clients(name)
+    if not (agent.trust or stale):
+        raise CommandError(f"the list may be incomplete (stale shows it): {agent.trust.reason}")
+    catalog = Catalog(agent.watches.rules, agent.watches.failing)
+    work, size = MEMBERS_PER_ITERATION, 0
+    packed: list[bytes] = []
+    for member in sorted(filter(Catalog.LISTED, agent.members()), key=lambda each: each.name):
+        if work >= MEMBERS_PER_ITERATION:
+            work = 0
+            await session.next_iteration()
+        work += 1 + len(member.services)
+        for each in catalog.instances([member], name):
+            if each.is_healthy or not healthy:
+                packed.append(packed_instance(each))
+                size += len(packed[-1])
+        if size >= REPLY_SIZE_MAX:
+            raise CommandError(f"the list takes over {REPLY_SIZE_MAX >> 20} MiB: name a service")
+    return instances_body(packed)
+
+
+async def register(session: FullSession, instance: str, table: bytes) -> None:
+    """Register a service instance with the settings in `table`.
+
+    `table` is JSON, because the settings nest deeper than an RPC request may.
+    """
+    with argument_errors():
+        await session.agent.registry.register(instance, msgspec.json.decode(table, type=dict))
+
+
+async def deregister(session: FullSession, instance: str) -> None:
+    """Remove a registered instance."""
+    await session.agent.registry.deregister(instance)
+
+
+def report(session: FullSession, check: str, status: str, note: str) -> None:
+    """Set the status of a health check that has a `ttl`, and so relies on such reports."""
+    with argument_errors():
+        session.agent.registry.report(check, status, note)
+
+
+async def maintenance(
+    session: FullSession,
+    instance: str,
+    enable: bool,  # noqa: FBT001 -- a row's field
+    reason: str,
+    by: str,
+) -> None:
+    """Begin or end maintenance of a service instance, a service or the whole node."""
+    if enable:
+        await _withdraw(session, instance, reason, by, until_restart=False)
+        return
+    with argument_errors():
+        await session.agent.registry.set_maintenance(instance, enable=False)
+
+
+async def maintenance_until_restart(
+    session: FullSession, instance: str, reason: str, by: str
+) -> None:
+    """Put an instance or the node into maintenance until serfd restarts and the checks pass."""
+    await _withdraw(session, instance, reason, by, until_restart=True)
+
+
+async def maintenance_until_gone(
+    session: FullSession, instance: str, reason: str, until_restart: bool, by: str  # noqa: FBT001 -- a row's field
+) -> None:  # fmt: skip
+    """Put a service instance into maintenance until it is removed or replaced."""
+    await _withdraw(session, instance, reason, by, until_restart=until_restart, until_gone=True)
+
+
+async def _withdraw(
+    session: FullSession, instance: str, reason: str, claimed: str, *, until_restart: bool,
+    until_gone: bool = False,
+) -> None:  # fmt: skip
+    by = await _local_author(session, claimed, until_restart=until_restart)
+    with argument_errors():
+        await session.agent.registry.set_maintenance(
+            instance, enable=True, reason=reason, until_restart=until_restart,
+            until_gone=until_gone, by=by,
+        )  # fmt: skip
+
+
+async def _local_author(session: FullSession, claimed: str, *, until_restart: bool) -> str:
+    """Return who begins a maintenance on this node, such as `ada on n1`; empty if unknown.
+
+    It is also empty for root's withdrawal until the restart, which is shown as a shutdown's.
+    """
+    user = await session.author(claimed)
+    if not user or (until_restart and user == "root"):
+        return ""
+    return printable(f"{user[:AUTHOR_LENGTH_MAX]} on {session.agent.name}")
+
+
+async def drain(
+    until_gone: bool, session: FullSession, instance: str, reason: str, keep: int, force: bool,  # noqa: FBT001 -- a row's fields
+    until_restart: bool, timeout_ns: int, delay_ns: int, claimed: str,  # noqa: FBT001
+) -> None:  # fmt: skip
+    """Begin maintenance, and wait until the load balancers and other readers have applied it.
+
+    The progress and the result are streamed to the client.
+    """
+    from serfd.features.drain.rpc_stream import stream_wait
+
+    by = await _local_author(session, claimed, until_restart=until_restart)
+    stream_wait(
+        session.records.open_wait(session.seq),
+        lambda progress: session.agent.drains.drain(
+            instance, reason=reason, keep=keep, force=force, until_restart=until_restart,
+            until_gone=until_gone, timeout=timeout_ns / 1e9, delay=delay_ns / 1e9,
+            by=by, progress=progress,
+        ),
+    )  # fmt: skip
+
+
+def undrain(session: FullSession, instance: str, timeout_ns: int, delay_ns: int) -> None:
+    """End maintenance once the checks pass, and wait until load balancers have applied that.
+
+    The progress and the result are streamed to the client.
+    """
+    from serfd.features.drain.rpc_stream import stream_wait
+
+    stream_wait(
+        session.records.open_wait(session.seq),
+        lambda progress: session.agent.drains.undrain(
+            instance, healthy_for=None, timeout=timeout_ns / 1e9, delay=delay_ns / 1e9,
+            progress=progress,
+        ),
+    )  # fmt: skip
+
+
+async def member_maintenance(
+    until_gone: bool, session: FullSession, member: str, instance: str, enable: bool, wait: bool,  # noqa: FBT001 -- a row's fields
+    reason: str, by: str, keep: int, force: bool, until_restart: bool, timeout_ns: int,  # noqa: FBT001
+    delay_ns: int,
+) -> None:  # fmt: skip
+    """Have the named member begin or end maintenance, and stream the progress to the client."""
+    from serfd.features.drain.rpc_stream import stream_wait
+
+    by = await session.author(by)
+    order = MaintenanceOrder(
+        enable=enable, wait=wait, instance=instance, reason=reason, by=by, keep=keep, force=force,
+        until_restart=until_restart, until_gone=until_gone, timeout=timeout_ns / 1e9,
+        delay=delay_ns / 1e9,
+    )  # fmt: skip
+    records = session.records.open_wait(session.seq)
+    stream_wait(records, partial(session.agent.change_maintenance, member, order))
+
+
+async def resources(session: FullSession) -> Body:
+    """List the cluster's resources, such as virtual IPs, and which member holds each."""
+    found = await session.agent.resources.survey()
+    listed = msgspec.to_builtins(found.resources)
+    return {"Resources": listed, "Silent": found.silent, "Older": found.older}
+
+
+async def move_resource(session: FullSession, name: str, to: str, nanoseconds: int) -> Body:
+    """Hand a resource over to a member, and wait until that member has started it."""
+    options = {"timeout": nanoseconds / 1e9} if nanoseconds else {}
+    moved = await session.agent.resources.move(name, to, **options)
+    return {"Resource": msgspec.to_builtins(moved)}
+
+
+_LASTING, _UNTIL_GONE = False, True
+"""The values of `until_gone` that `COMMANDS` binds: whether maintenance ends with its instance."""
+_DRAIN: Final[Fields] = (
+    ("ID", string), ("Reason", string), ("Keep", I32), ("Force", boolean),
+    ("UntilRestart", boolean), ("Timeout", I64), ("Delay", I64), ("By", string),
+)  # fmt: skip
+_MEMBER_MAINTENANCE: Final[Fields] = (
+    ("Node", string), ("ID", string), ("Enable", boolean), ("Wait", boolean), ("Reason", string),
+    ("By", string), ("Keep", I32), ("Force", boolean), ("UntilRestart", boolean),
+    ("Timeout", I64), ("Delay", I64),
+)  # fmt: skip
+
+COMMANDS: Final[Mapping[str, RpcCommand]] = {
+    **RpcFactory.commands,
+    "problems": RpcCommand(problems),
+    "cluster-status": RpcCommand(cluster_status),
+    "deploys": RpcCommand(deploys),
+    "doctor": RpcCommand(doctor, (("Node", string),)),
+    "services": RpcCommand(services, (("Name", string), ("Healthy", boolean), ("Stale", boolean))),
+    "register": RpcCommand(register, (("ID", string), ("Table", octets))),
+    "deregister": RpcCommand(deregister, (("ID", string),)),
+    "report": RpcCommand(report, (("ID", string), ("Status", string), ("Note", string))),
+    "maintenance": RpcCommand(
+        maintenance, (("ID", string), ("Enable", boolean), ("Reason", string), ("By", string))
+    ),
+    "maintenance-until-restart": RpcCommand(
+        maintenance_until_restart, (("ID", string), ("Reason", string), ("By", string))
+    ),
+    "maintenance-until-gone": RpcCommand(
+        maintenance_until_gone,
+        (("ID", string), ("Reason", string), ("UntilRestart", boolean), ("By", string)),
+    ),
+    "drain": RpcCommand(partial(drain, _LASTING), _DRAIN),
+    "drain-until-gone": RpcCommand(partial(drain, _UNTIL_GONE), _DRAIN),
+    "undrain": RpcCommand(undrain, (("ID", string), ("Timeout", I64), ("Delay", I64))),
+    "member-maintenance": RpcCommand(partial(member_maintenance, _LASTING), _MEMBER_MAINTENANCE),
+    "member-maintenance-until-gone": RpcCommand(
+        partial(member_maintenance, _UNTIL_GONE), _MEMBER_MAINTENANCE
+    ),
+    "resources": RpcCommand(resources),
+    "move-resource": RpcCommand(
+        move_resource, (("Name", string), ("To", string), ("Timeout", I64))
+    ),
+}
+"""All commands of the daemon, by their name in requests."""
+
+
+class FullRpcFactory(RpcFactory):
+    """The RPC server of a `FullAgent`."""
+
+    commands = COMMANDS
