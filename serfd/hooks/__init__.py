@@ -55,8 +55,8 @@ from serfd.features.overview.values import (
     ClusterStatus,
 )
 from serfd.features.problem_feed.values import PASSING_TIME, MemberProblem, MemberProblems
+from serfd.host.api.core_agent import PluginMetrics
 from serfd.host.api.plugin_agent import PluginAgent as Agent
-from serfd.host.api.plugin_agent import PluginMetrics
 from serfd.host.api.specs import hookimpl
 from serfd.host.hook_calls import RetryLater
 from serfd.installation import install_command

@@ -1,4 +1,5 @@
-"""What a plugin may use: the hooks in `specs.py`, and the agent in `plugin_agent.py`.
+"""What a plugin may use: the hooks in `specs.py`, and the agent in `core_agent.py`.
 
-The other modules carry out methods of that agent. Plugins import all of it from `serfd.hooks`.
+`plugin_agent.py` adds the optional features to that agent, and the other modules carry out its
+methods. Plugins import all of it from `serfd.hooks`.
 """

@@ -17,7 +17,8 @@ from serfd.arguments import checks_arguments
 from serfd.config.durations import Seconds
 from serfd.config.redaction import adopt_secrets
 from serfd.events import Trust
-from serfd.host.api.plugin_agent import PluginAgent, PluginMetrics
+from serfd.host.api.core_agent import PluginMetrics
+from serfd.host.api.plugin_agent import PluginAgent
 from serfd.host.child.bridge import Bridge
 from serfd.host.child.replica import Replica
 from serfd.host.hook_calls import SLICE, HookCall, Outcome, Tally, call_for

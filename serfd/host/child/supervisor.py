@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 from serfd.agent.agent import Agent
 from serfd.config.redaction import known_secrets
 from serfd.errors import UnavailableError
-from serfd.host.api.plugin_agent import PluginMetrics
+from serfd.host.api.core_agent import PluginMetrics
 from serfd.host.child.process import STACK_TIME, ChildProcess, Process, Spawn
 from serfd.host.child.replica import MemberFeed, Update
 from serfd.host.interpreter import own_writes

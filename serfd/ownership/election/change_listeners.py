@@ -10,7 +10,8 @@ from typing import Any
 
 from twisted.internet.defer import DeferredLock
 
-from serfd.host.api.plugin_agent import PluginAgent, retries_of
+from serfd.host.api.core_agent import retries_of
+from serfd.host.api.plugin_agent import PluginAgent
 from serfd.ownership.election.elected_keys import ElectedKeys
 from serfd.ownership.leases.lease import Lease
 

@@ -7,7 +7,7 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
 from serfd.hooks import Agent
-from serfd.host.api.plugin_agent import THREADS_MAX
+from serfd.host.api.core_agent import THREADS_MAX
 from tests.host.idle import Idle
 
 
