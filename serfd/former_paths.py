@@ -19,6 +19,12 @@ MOVED = {
     "serfd.agent.resources": "serfd.features.resources",
     "serfd.agent.services": "serfd.features.services",
     "serfd.checks": "serfd.features.checks",
+    "serfd.daemon.broken_groups": "serfd.daemon.advice.broken_groups",
+    "serfd.daemon.exposure": "serfd.daemon.advice.exposure",
+    "serfd.daemon.ignored_files": "serfd.daemon.advice.ignored_files",
+    "serfd.daemon.open_access": "serfd.daemon.advice.open_access",
+    "serfd.daemon.outdated_packages": "serfd.daemon.advice.outdated_packages",
+    "serfd.daemon.state_directories": "serfd.daemon.advice.state_directories",
     "serfd.doctor": "serfd.features.doctor",
     "serfd.rpc.drain_commands": "serfd.features.drain.rpc_stream",
 }

@@ -21,15 +21,20 @@ from serfd.agent.local_node import LocalNode
 from serfd.config.redaction import remember_secrets
 from serfd.config.settings import Config
 from serfd.daemon import failed_check, systemd
+from serfd.daemon.advice.exposure import exposed, is_only_serfs
+from serfd.daemon.advice.ignored_files import ignored_files
+from serfd.daemon.advice.open_access import open_access, unknown_rpc_users
+from serfd.daemon.advice.outdated_packages import report_outdated_packages
+from serfd.daemon.advice.state_directories import (
+    StateDirectories,
+    foreign_directories,
+    minding_owners,
+)
 from serfd.daemon.assembly import Daemon
 from serfd.daemon.check_server import serve_checks
 from serfd.daemon.effective_config import hidden_values
-from serfd.daemon.exposure import exposed, is_only_serfs
 from serfd.daemon.freed_memory import FreedMemory
-from serfd.daemon.ignored_files import ignored_files
 from serfd.daemon.misplaced_keys import refuse_unprotected_start, withhold_keys
-from serfd.daemon.open_access import open_access, unknown_rpc_users
-from serfd.daemon.outdated_packages import report_outdated_packages
 from serfd.daemon.pending_restart import PendingRestart
 from serfd.daemon.refused_reload import RefusedReload
 from serfd.daemon.setup import (
@@ -42,7 +47,6 @@ from serfd.daemon.setup import (
     warn_of_settings,
 )
 from serfd.daemon.signals import STOPPED_BY_MANAGER, Signals, end_with_stacks_on
-from serfd.daemon.state_directories import StateDirectories, foreign_directories, minding_owners
 from serfd.daemon.stop_deadline import EXIT_TIME, STOP_MARGIN_MAX, end_within
 from serfd.errors import EXIT_CANNOT, EXIT_DONE, EXIT_NOT_LEFT, DropInsRefused, SerfdError
 from serfd.features.agent import FullAgent
@@ -168,7 +172,7 @@ class Service:
 
         Returns a line for the user. Raises SerfdError.
         """
-        from serfd.daemon.broken_groups import broken_groups
+        from serfd.daemon.advice.broken_groups import broken_groups
         from serfd.host.loader import load as load_plugins
         from serfd.host.loading.dry_run import no_bytecode, scratch_state
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from serfd.config.settings import Config
-from serfd.daemon.state_directories import (
+from serfd.daemon.advice.state_directories import (
     LOOK_INTERVAL,
     StateDirectories,
     foreign_directories,

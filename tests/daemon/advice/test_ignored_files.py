@@ -5,7 +5,7 @@ import os
 import pytest
 
 from serfd.config.settings import Config
-from serfd.daemon.ignored_files import NAMED_MAX, ignored_files
+from serfd.daemon.advice.ignored_files import NAMED_MAX, ignored_files
 
 SCRIPT = "#!/bin/sh\n"
 PLUGIN = "from serfd.hooks import hookimpl\n@hookimpl\ndef start(): ...\n"

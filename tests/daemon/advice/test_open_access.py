@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.config.settings import Config
-from serfd.daemon.open_access import open_access, unknown_rpc_users
+from serfd.daemon.advice.open_access import open_access, unknown_rpc_users
 
 CLOSED = {"rpc_anonymous": "none"}
 WRITABLE = {"anonymous": "write"}

@@ -9,7 +9,7 @@ import pytest
 
 from serfd.config.load import load
 from serfd.config.settings import Config, TlsFiles
-from serfd.daemon.exposure import exposed
+from serfd.daemon.advice.exposure import exposed
 
 KEY = "MDAwMDAwMDAwMDAwMDAwMA=="
 
