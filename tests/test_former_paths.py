@@ -1,0 +1,33 @@
+"""A module that has moved can be imported by its former path."""
+
+import pkgutil
+import subprocess
+import sys
+from importlib import import_module
+
+import pytest
+
+from serfd.former_paths import MOVED
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("former", "today"), MOVED.items())
+def test_a_former_path_gives_todays_module_and_not_a_copy(former, today):
+    inside = pkgutil.iter_modules(getattr(import_module(today), "__path__", []))
+    for rest in "", *(f".{each.name}" for each in inside):
+        module = import_module(former + rest)
+        assert module is import_module(today + rest)
+        assert module.__name__ == module.__spec__.name == today + rest
+
+
+@pytest.mark.parametrize("name", ["serfd.checks.nothing", "serfd.checks_more"])
+def test_a_module_that_never_existed_is_missing_under_the_name_that_was_asked_for(name):
+    with pytest.raises(ModuleNotFoundError) as caught:
+        import_module(name)
+    assert caught.value.name == name
+
+
+def test_the_table_imports_nothing_by_itself():
+    program = "import sys; old = {*sys.modules}; import serfd; print(*sys.modules.keys() - old)"
+    loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert sorted(loaded) == ["serfd", "serfd.former_paths"]
