@@ -194,8 +194,13 @@ def test_every_reference_to_the_specification_names_a_section_that_exists() -> N
     assert found > 100
 
 
+def the_map() -> str:
+    pages = "ARCHITECTURE.md", "docs/internals/finding-code.md", "docs/internals/building-blocks.md"
+    return "\n".join((ROOT / page).read_text(encoding="utf-8") for page in pages)
+
+
 def test_the_map_names_only_files_classes_and_methods_that_exist() -> None:
-    page = (ROOT / "ARCHITECTURE.md").read_text(encoding="utf-8")
+    page = the_map()
     words: set[str] = set()
     homes = defaultdict(list)
     """The modules that define a class, by its name."""
@@ -220,7 +225,7 @@ def test_the_map_names_only_files_classes_and_methods_that_exist() -> None:
 
 
 def test_the_map_gives_the_path_of_a_class_whose_name_another_class_has_too() -> None:
-    page = (ROOT / "ARCHITECTURE.md").read_text(encoding="utf-8")
+    page = the_map()
     homes = defaultdict(list)
     for path in *(ROOT / "serfd").rglob("*.py"), *(ROOT / "plugins").rglob("*.py"):
         for kind in re.findall(r"^class (\w+)", path.read_text(encoding="utf-8"), re.MULTILINE):

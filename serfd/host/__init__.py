@@ -7,4 +7,26 @@
 - `api/`: what a plugin may use.
 - `interpreter/`: sharing one Python with the code of plugins.
 - `hook_calls.py`: calls and their results, as values.
+
+pluggy marks the hooks (`hookimpl`), finds them in a plugin, checks them against `api/specs.py`, and
+orders the plugins by `tryfirst` and `trylast`. It does not call them. pluggy's own call runs all
+plugins one after the other, does not await a coroutine, and ends at the first exception. So serfd
+takes each function from pluggy, and `HookCaller` awaits it. That gives each plugin its own mailbox,
+time limit and count of failures, and a plugin that waits delays no other. It is also why serfd
+refuses pluggy's wrappers: there is no common call to wrap.
+
+Once `loading/` has built a plugin, its `PluginRunner` starts and stops it, its `Deliveries` takes
+events from its `Mailbox` to `HookCaller`, and its `FailurePolicy` says which event is repeated and
+how long the plugin rests. Coroutines run on `GuestLoop`, and `Watchdog` interrupts code that
+blocks, where `interpreter/interruption.py` finds that safe. With `own_process`, calls cross a
+`Bridge` to a supervised `Child`, and the mailbox stays in the daemon. A user's plugin may already
+use a name that a later release wants, so new built-in queries and HTTP paths yield to plugins. With
+`resync_members`, `Deliveries` asks the plugin's `Resync` for made-up events whenever the mailbox is
+empty, and before a join, for the end at an old address. `loading/mistakes.py` finds the plugin's
+own line in an exception, and the fix for a common mistake. The agent reaches the host only through
+`HostLink` (`serfd/agent/host_link.py`); without plugins, `NoHost` answers.
+
+A plugin in the daemon's process can still block the reactor or change the interpreter. The list of
+what serfd patches for such plugins is closed: the answer to a further surprise is `own_process`.
+`interpreter/plugin_code.py` tells which code belongs to which plugin.
 """

@@ -9,4 +9,7 @@ record, a member's rollout is called its *part*.
 The other modules work on these records: `exchange.py` fetches those that this member lacks,
 `loose_ends.py` ends those that nobody else will, `catch_up.py` acts on a missed deploy, and
 `showing.py` shows them to people.
+
+A deploy has no coordinator. A rollback or catch-up enters the same steps from `catch_up.py`, in the
+order that `peers.py` gives.
 """

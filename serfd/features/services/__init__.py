@@ -1,4 +1,10 @@
-"""This node's own instances of services: their definitions, checks and maintenance."""
+"""This node's own instances of services: their definitions, checks and maintenance.
+
+When an instance changes, `Registry` announces that first and stores it afterwards, so that a
+hanging disk never holds back a withdrawal. In the protocol, `serfd.serf.services` puts a digest
+into a tag, by which other members fetch the definitions. There, `serfd.agent.view` takes over:
+`Catalog` and `Watches` lead to files, DNS, HTTP and leases, and `ServiceChanges` to plugins.
+"""
 
 from typing import TYPE_CHECKING
 
