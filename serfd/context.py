@@ -1,4 +1,4 @@
-"""`Context`: all that a component of the core may use of the world outside it."""
+"""`Context`: all that a component of the protocol may use of the world outside it."""
 
 import logging
 from collections.abc import Hashable

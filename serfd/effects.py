@@ -1,6 +1,6 @@
-"""Effects: what the core asks the driver to do.
+"""Effects: what the protocol asks the driver to do.
 
-The core itself only computes, logs and counts. Everything else leaves it as one of these effects,
+The protocol only computes, logs and counts. Everything else leaves it as one of these effects,
 in one ordered list. They are named tuples because a busy node creates thousands of them per second.
 """
 
@@ -13,7 +13,7 @@ from serfd.events import Event, QueryAnswer, QueryDone
 T = TypeVar("T")
 
 StreamId: TypeAlias = int
-"""The number of a TCP connection. The core numbers all streams, both opened and accepted."""
+"""The number of a TCP connection. The protocol numbers all streams, both opened and accepted."""
 
 NonceSource: TypeAlias = Callable[[], bytes]
 """A function that returns 12 new random bytes per call."""
@@ -52,7 +52,7 @@ class SendPacket(NamedTuple):
 
 
 class Connect(NamedTuple):
-    """Open a TCP connection. When it fails or ends, the core gets `stream_closed`."""
+    """Open a TCP connection. When it fails or ends, the protocol gets `stream_closed`."""
 
     stream: StreamId
     to: Address
@@ -66,7 +66,7 @@ class Write(NamedTuple):
 
 
 class Close(NamedTuple):
-    """Close a stream after the last write. The core gets no more input about this stream."""
+    """Close a stream after the last write. The protocol gets no more input about this stream."""
 
     stream: StreamId
 
@@ -98,7 +98,7 @@ class Answer(NamedTuple):
 
 
 class SaveKeyring(NamedTuple):
-    """Replace the keyring file. The core gets the outcome by `keyring_saved`."""
+    """Replace the keyring file. The protocol gets the outcome by `keyring_saved`."""
 
     keys: tuple[bytes, ...]
 

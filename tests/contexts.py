@@ -1,4 +1,4 @@
-"""A context for tests of a single component of the core."""
+"""A context for tests of a single component of the protocol."""
 
 import logging
 from random import Random

@@ -59,11 +59,11 @@ class Agent(RunningNode):
         port: int,
         shut_down: Callable[[], None],
     ) -> None:
-        """Wrap the core `node`. The caller must make `driver` pass each event to `publish`.
+        """Wrap `node`. The caller must make `driver` pass each event to `publish`.
 
         Args:
             config: the configuration.
-            node: the core.
+            node: the protocol's state and behaviour.
             driver: runs the node's commands.
             reactor: Twisted's.
             port: the bound gossip port.

@@ -1,7 +1,7 @@
 """Joins the seeds of the configuration and of mDNS: at start, and again if they are not members.
 
-A seed is a host name or a command, which must be looked up for each attempt, and the core cannot
-do that. Members that this node has met are sought in the core, by `serfd.serf.search`.
+A seed is a host name or a command, which must be looked up for each attempt, and the protocol
+cannot do that. Members that this node has met are sought in the protocol, by `serfd.serf.search`.
 """
 
 import logging

@@ -13,7 +13,7 @@ from serfd.problems import NodeProblem, Retraction, urgency, with_printable_text
 from serfd.storage.full_disk import with_full_disk
 from serfd.text import cut, escape_line
 
-if TYPE_CHECKING:  # a plugin's own process needs no core
+if TYPE_CHECKING:  # a plugin's own process runs no node
     from serfd.serf.node import Node
 
 REPORTED_MAX = 1024

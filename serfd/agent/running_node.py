@@ -37,7 +37,7 @@ from serfd.storage.lookups import Lookups
 from serfd.subprocesses.process import ProcessResult, run_process
 from serfd.text import cut, escape_line
 
-if TYPE_CHECKING:  # a plugin's own process needs no core
+if TYPE_CHECKING:  # a plugin's own process runs no node
     from serfd.serf.node import Node
 
 P = ParamSpec("P")

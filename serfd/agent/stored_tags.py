@@ -11,7 +11,7 @@ from serfd.errors import CommandError
 from serfd.storage.state_file import StateFile
 from serfd.storage.tags_file import encode_tags_file
 
-if TYPE_CHECKING:  # a plugin's own process needs no core
+if TYPE_CHECKING:  # a plugin's own process runs no node
     from serfd.serf.node import Node
 
 _Change = dict[str, str | None]
@@ -37,7 +37,7 @@ class StoredTags:
         in_thread: Callable[..., Deferred[str]],
         clock: Any,
     ) -> None:
-        """`announce` sets and deletes tags in the core. The file omits the `unstored` tags."""
+        """`announce` sets and deletes tags in the protocol. The file omits the `unstored` tags."""
         self._node = node
         self._has_file = path is not None
         self._announce = announce

@@ -1,1 +1,1 @@
-"""Connects the core to Twisted's sockets, timers and threads."""
+"""Connects the protocol to Twisted's sockets, timers and threads."""

@@ -1,4 +1,4 @@
-"""`Driver`: passes inputs to the core and carries out its effects.
+"""`Driver`: passes inputs to the protocol and carries out its effects.
 
 It holds one alarm, the open connections and the Deferreds that wait for commands. It does not know
 what the messages mean.
@@ -49,7 +49,7 @@ KeyringSaver: TypeAlias = Callable[[tuple[bytes, ...]], Deferred[str | None]]
 CLOSE_GRACE = 10.0
 """Seconds that a peer has to read what was written before its stream is aborted."""
 CONNECT_TIMEOUT = 60.0
-"""Seconds until Twisted gives up on a connection; the core's own limits are shorter."""
+"""Seconds until Twisted gives up on a connection; the protocol's own limits are shorter."""
 BEAT_RETRY = 1.0
 """Seconds until the next attempt if waking the node raised an error."""
 
@@ -95,7 +95,7 @@ class Driver:
         """Create a driver that does nothing until `start`.
 
         Args:
-            node: the core.
+            node: the protocol's state and behaviour.
             reactor: Twisted's.
             save_keyring: replaces the keyring file; fires with the error, or with None.
             stop: stops the process; its argument is the reason.
@@ -305,7 +305,7 @@ class Driver:
     def _input(
         self, happened: Callable[Concatenate[float, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T | None:
-        """Pass an input to the core. Returns None if a bug raised and the input was dropped."""
+        """Pass an input to the protocol. Returns None if a bug raised and the input was dropped."""
         try:
             return happened(self._read_clocks(), *args, **kwargs)
         except Exception:

@@ -1,6 +1,6 @@
 """`NodeView`: the one definition of what can be read from a node.
 
-The core's `Node`, the daemon's `Agent`, the agent of each plugin and an application's `Cluster` all
+`Node` itself, the daemon's `Agent`, the agent of each plugin and an application's `Cluster` all
 inherit it. Whatever is public here is therefore public for plugins and applications.
 """
 
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from serfd.events import Member, Status, Trust
 from serfd.serf.coordinates import Coordinate
 
-if TYPE_CHECKING:  # a plugin's own process needs no core
+if TYPE_CHECKING:  # a plugin's own process runs no node
     from serfd.serf.serf_layer import SerfLayer
 
 

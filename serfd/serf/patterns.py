@@ -40,7 +40,7 @@ class PatternTooLong(ValueError):
 def price(pattern: bytes) -> float:
     """Estimate the seconds that it takes to compile a pattern, or to find that it is invalid.
 
-    Unicode classes and counted repetitions are expensive: a kilobyte of them takes 30 ms. The core
+    Unicode classes and counted repetitions are expensive: a kilobyte of them takes 30 ms. The node
     has no clock with which to measure the time.
     """
     classes = pattern.count(b"\\p") + pattern.count(b"\\P")

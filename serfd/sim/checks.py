@@ -47,7 +47,7 @@ _AFTER = {
 def suspicion_timeout(gossip: GossipConfig, members: int) -> float:
     """Return the seconds that a suspect has once enough members accuse it (spec/gossip 7.2).
 
-    It is calculated here and not by the core, whose mistakes the checks must see.
+    It is calculated here and not by the protocol, whose mistakes the checks must see.
     """
     return gossip.suspicion_mult * max(1.0, math.log10(max(1, members))) * gossip.probe_interval
 

@@ -1,4 +1,4 @@
-"""The driver: it passes inputs to the core, carries out effects, and sets one alarm."""
+"""The driver: it passes inputs to the protocol, carries out effects, and sets one alarm."""
 
 import errno
 import logging

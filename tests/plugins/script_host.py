@@ -77,7 +77,7 @@ class FakeAgent(Agent):
         assert list(argv[:-1]) == ["/bin/sh", "-c", *wrapper]
 
     def respond(self, query, payload):
-        """Respond like the core."""
+        """Respond like the protocol."""
         if len(payload) > 1000:
             return fail(CommandError("failed to respond to key query: response exceeds limit"))
         if query.name in dict(self.responses):

@@ -254,7 +254,7 @@ class Outages:
             verdict = self._followed.verdict(now, self._return_timeout(), self._expected())
             outages, due = verdict.outages, verdict.valid_until
         elif self._node.trust and not self._node.layer.trust_rule.is_catching_up:
-            due = now + 1.0  # the core is about to wake up, and may find nothing to catch up on
+            due = now + 1.0  # the protocol is about to wake up, and may find nothing to catch up on
         elif self._may_be_survivor:
             due = max(now + 1.0, self._started_at + MEETING_TIME)
         self._timer.set_at(due)

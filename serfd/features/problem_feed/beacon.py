@@ -21,7 +21,7 @@ from serfd.net.timer import Timer
 from serfd.problems import NodeProblem, ProblemSlot, unheld_resource
 from serfd.text import cut
 
-if TYPE_CHECKING:  # a plugin's own process needs no core
+if TYPE_CHECKING:  # a plugin's own process runs no node
     from serfd.serf.problem_signs import ProblemSigns
 
 LOOK_INTERVAL = 1.0

@@ -23,7 +23,7 @@ from serfd.features.problem_feed.values import MemberProblem, MemberProblems, de
 from serfd.net.timer import Timer
 from serfd.problems import NodeProblem, printable
 
-if TYPE_CHECKING:  # a plugin's own process needs no core
+if TYPE_CHECKING:  # a plugin's own process runs no node
     from serfd.serf.problem_signs import ProblemSigns
 
 _CRITICAL = "critical"

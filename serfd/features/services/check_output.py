@@ -7,7 +7,7 @@ from serfd.agent.asking import Topic
 from serfd.events import health_in
 from serfd.features.services.definitions import NODE
 
-if TYPE_CHECKING:  # a plugin's own process needs no core
+if TYPE_CHECKING:  # a plugin's own process runs no node
     from serfd.features.services.registry import Registry
 
 CHECK_OUTPUT = Topic("/check", str, str)

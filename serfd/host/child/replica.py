@@ -10,7 +10,7 @@ from serfd.agent.view.catalog import ServiceRule
 from serfd.agent.view.watches import Watch, Watches
 from serfd.events import Member, Trust
 
-if TYPE_CHECKING:  # a plugin's own process needs no core
+if TYPE_CHECKING:  # a plugin's own process runs no node
     from serfd.agent.agent import Agent
 
 

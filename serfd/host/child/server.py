@@ -33,7 +33,7 @@ from serfd.package_files import bundled_plugins
 from serfd.serf.node_view import NodeView
 from serfd.storage.atomic_file import keep_owners_in
 
-if TYPE_CHECKING:  # a plugin's own process needs no core
+if TYPE_CHECKING:  # a plugin's own process runs no node
     from serfd.agent.agent import Agent
 
 _AHEAD_TIME = 0.1
@@ -44,7 +44,7 @@ class RemoteAgent:
     """Stands for the daemon's `Agent`, which serves every member that is not defined here."""
 
     _layer = None
-    """This process has no core: see `ChildAgent`."""
+    """This process runs no node: see `ChildAgent`."""
 
     def __init__(self, bridge: Bridge, local: Mapping[str, object]) -> None:
         """`local`: the members that belong to a process, such as `reactor`."""
