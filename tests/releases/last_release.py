@@ -25,7 +25,7 @@ templates into the test's folder. Today's replace them. Each release empties thi
 LISTINGS = {
     "docs/plugins/health.md": re.compile(r"^\| `\w+` .*", re.MULTILINE),
     "docs/reference/generated-files.md": re.compile(r"^\| `\w+` .*", re.MULTILINE),
-    "docs/reference/plugin-api.md": re.compile(r"^### SerfCluster\.\w+$", re.MULTILINE),
+    "docs/reference/plugin-api.md": re.compile(r"^### (?:Member|SerfCluster)\.\w+$", re.MULTILINE),
 }
 """Pages in which the tests look for every name that the product has, and how an entry looks.
 They gain the entries that today's pages have, or each new setting or method would fail a test."""
