@@ -80,6 +80,8 @@ class Contact:
         )
         """Members declared failed while nobody answered, each with the checks that remain."""
         self.standing = Standing.FOUNDING
+        self.woke_at = -math.inf
+        """When this process last went on after a pause in which it may have missed news."""
         self._met_at = math.inf
         self._joins = 0
         self._pings = acks.open_pings("connectivity pings", CHECK_PINGS_MAX, self._acked)
@@ -125,7 +127,7 @@ class Contact:
             "This process had no CPU time for %.0f s: asking other members what it missed", lost
         )
         self.standing = self.standing.woke_up()
-        self._state_asked_at = self._context.time.now
+        self.woke_at = self._state_asked_at = self._context.time.now
         # Several, because some of them may be gone.
         for peer in self._table.choose_alive(CATCH_UP_MEMBERS, self._context.rng):
             self._requests.ask(peer.address, peer.name)

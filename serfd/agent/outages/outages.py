@@ -101,6 +101,11 @@ class Outages:
             is_catching_up=has_just_woken or node.layer.trust_rule.is_catching_up,
         )
 
+    def awake_since(self) -> float:
+        """Return the reactor's time since which no pause can have hidden a failure."""
+        now: float = self._reactor.seconds()
+        return now if self.situation().is_catching_up else self._node.memberlist.contact.woke_at
+
     def hand_out_situation(self) -> Situation:
         """Return `situation`, and if that leaves a doubt, call the listeners when the doubt ends.
 

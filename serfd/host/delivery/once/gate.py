@@ -87,7 +87,8 @@ class Gate:
             self._members_changed_at = self._now()
         elif not self._has_started():
             event = self._without_own_update(event)
-        is_cut_off = may_act.may_be_cut_off(self._agent.trust)
+        trust = self._agent.trust  # that of a node that has left does not show isolation
+        is_cut_off = may_act.may_be_cut_off(trust) or trust is Trust.LEFT
         news = self._ledger.sightings.saw(event, self._now(), may_be_cut_off=is_cut_off)
         return _members_of(event, news)
 
@@ -101,7 +102,7 @@ class Gate:
             return self.LATER
         poll = self._ledger.begin(Purpose.CLAIM, event, self._now())
         try:
-            if poll.open_items and self._is_in_doubt():
+            if poll.open_items and self._is_in_doubt(poll):
                 return self.LATER
             if poll.open_items and may_act.may_be_cut_off(trust):
                 # A returning network brings missed events a moment before it revives the members.
@@ -164,11 +165,13 @@ class Gate:
         living = {it.name for it in self._agent.members() if it.status in _LIVING}
         return living - {self._agent.name}
 
-    def _is_in_doubt(self) -> bool:
+    def _is_in_doubt(self, poll: Poll) -> bool:
         """Whether this node may be cut off. If that lasts, it may be the only one left."""
         has_lasted = self._now() >= self._members_changed_at + may_act.ALONE_TIME
         self._may_rejoin = self._may_rejoin and not has_lasted and not self._others()
-        if has_lasted or self._agent.trust is Trust.LEFT:
+        if self._agent.trust is Trust.LEFT:  # it could never take back a false report
+            return any(it.is_doubtful for it in poll.open_items)
+        if has_lasted:
             return False
         doubt = may_act.doubt_about_outages(self._agent.outages.situation())
         return self._may_rejoin or bool(doubt)
@@ -241,6 +244,7 @@ class Gate:
                 if (event := ledger.told(asker, done, self._waiting(), now)) is not None:
                     self._put(event)
             return Answer([])
+        ledger.sightings.awake_since = min(now, self._agent.outages.awake_since())
         return ledger.answer(asker, question, self._waiting(), now)
 
     def _waiting(self) -> Iterator[Item]:

@@ -55,6 +55,8 @@ class Sightings:
         """By subject, the item that is true now."""
         self.met_at = inf
         """When this node first saw another member."""
+        self.awake_since = -inf
+        """When this node's process was last suspended; it vouches for nobody before that."""
 
     def saw(self, event: MemberEvent, now: float, *, may_be_cut_off: bool) -> list[Item]:
         """Note an event; return those of its items that need a call."""
@@ -101,9 +103,9 @@ class Sightings:
         if item is None or item.member is None or item.kind is not _JOIN:
             return 0.0
         if item.member.name != self._own_name:
-            return now - item.seen_at
+            return now - max(item.seen_at, self.awake_since)
         others = (it for it in self.latest.values() if it.kind is _JOIN and it is not item)
-        return now - min((it.seen_at for it in others), default=now)
+        return now - max(min((it.seen_at for it in others), default=now), self.awake_since)
 
     def _item_for(self, kind: MemberEventKind, member: Member, now: float) -> Item:
         if (item := self._by_identity.get(id(member))) is None:  # forgotten while it waited

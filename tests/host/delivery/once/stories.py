@@ -95,7 +95,9 @@ class Story:
         process, agent = self.sim.processes[name], self.node(name).daemon.agent
         seen, owed = self.seen.setdefault(process, []), self.owed.setdefault(process, [])
         # A member need not report those that were there before its start.
-        missed = {each.key for each in self.sim.running if not process.node.member(each.key)}
+        members = [member for each in self.sim.running for member in each.node.members()]
+        missed = {it.name for it in members if it.status is Status.ALIVE}
+        missed -= {it.name for it in process.node.members()}
 
         def happened(event):
             if isinstance(event, UserEvent):
@@ -242,6 +244,8 @@ class Story:
 
     def is_false(self, fact, witnesses):
         """Whether a witness has seen the subject change, and none sees it as the fact says."""
+        if fact.kind == "leave" and not self.sim.processes[fact.name].is_running:
+            return False  # those that were cut off from it take it for failed
         views = set()
         for process in witnesses:
             if member := process.node.member(fact.name):

@@ -192,6 +192,14 @@ def test_a_member_that_is_cut_off_for_minutes_reports_all_and_takes_that_back(cl
     assert sorted(desk.tickets[4:]) == [f"join {name}" for name in cluster.names]
 
 
+def test_a_member_that_leaves_while_it_is_cut_off_reports_nobody(cluster, desk):
+    with cluster.simulation.partition(["n1"]):
+        cluster.run(30)
+        cluster._hosts["n1"].leave()
+        cluster.stop("n1")
+    assert desk.tickets == ["failed n1"]
+
+
 def test_a_stored_failure_of_a_member_that_is_back_is_followed_by_its_join(desk):
     with SerfCluster(3) as cluster:
         cluster.load(desk.plugin, once=True, durable=True)

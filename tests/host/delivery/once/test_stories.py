@@ -4,7 +4,8 @@ import pytest
 
 from tests.host.delivery.once.stories import Story
 
-FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 13)]
+PAUSED_WITNESS = 217
+FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in (*range(1, 13), PAUSED_WITNESS)]
 FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(13, 201)]
 
 
