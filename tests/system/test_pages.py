@@ -21,6 +21,7 @@ ELSEWHERE = {
     "operate/permissions.md": "systemd/test_permissions.py",
     "guides/containers.md": "systemd/test_containers.py; DNS: system/test_containers.py",
     "guides/testing-plugins.md": "test_writing_plugins, with the plugins of that guide",
+    "guides/recipes.md": "systemd/test_recipes.py",
     "guides/redis.md": "interop/test_redis.py",
     "concepts/ownership.md": "system/test_owner_command.py, with other names",
     "upgrading.md": "systemd/test_guides.py, `make test-deb`",
