@@ -4,8 +4,6 @@ A pickle names the module of its class, and users' plugins store pickles. A form
 very module that today's path gives. Nothing is imported until somebody asks for a former path.
 """
 
-import sys
-
 TYPE_CHECKING = False  # every start of serfctl imports this module
 if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
@@ -48,14 +46,18 @@ class FormerPaths:
 
         return find_spec(_todays_path(name)) and spec_from_loader(name, self)  # type: ignore[arg-type]
 
-    def create_module(self, spec: "ModuleSpec") -> None:
-        """Let Python create an empty module."""
-
-    def exec_module(self, module: "ModuleType") -> None:
-        """Replace the empty module with today's; an import returns what `sys.modules` has."""
+    def create_module(self, spec: "ModuleSpec") -> "ModuleType":
+        """Return today's module. Another thread could import an empty one that stood in for it."""
         from importlib import import_module
 
-        sys.modules[module.__name__] = import_module(_todays_path(module.__name__))
+        module = import_module(_todays_path(spec.name))
+        spec.loader_state = module.__spec__
+        return module
+
+    def exec_module(self, module: "ModuleType") -> None:
+        """Give the module its own spec back, which Python has replaced with the former path's."""
+        assert module.__spec__ is not None
+        module.__spec__ = module.__spec__.loader_state
 
 
 def _todays_path(name: str) -> str:

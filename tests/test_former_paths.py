@@ -9,6 +9,15 @@ import pytest
 
 from serfd.former_paths import MOVED
 
+WATCH_IMPORT = """
+import sys
+name, seen = "serfd.agent.drain.values", set()
+sys.setprofile(lambda *_: seen.add(sys.modules.get(name)))
+__import__(name)
+assert seen == {None, sys.modules[name]}, seen
+"""
+"""Looks into `sys.modules` at each call during an import, as another thread may."""
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("former", "today"), MOVED.items())
@@ -25,6 +34,10 @@ def test_a_module_that_never_existed_is_missing_under_the_name_that_was_asked_fo
     with pytest.raises(ModuleNotFoundError) as caught:
         import_module(name)
     assert caught.value.name == name
+
+
+def test_no_thread_can_find_an_empty_module_under_a_former_path():
+    subprocess.run([sys.executable, "-c", WATCH_IMPORT], check=True)
 
 
 def test_the_table_imports_nothing_by_itself():
