@@ -65,6 +65,15 @@ def start(agent):
     thread.join()
     os.mkdir("printed")
 """
+REDIRECTS_OUTPUT = """
+@hookimpl
+def start():
+    with open("own.log", "w") as file:
+        os.dup2(file.fileno(), 1)
+    print("from print")
+    os.system("echo from echo")
+    os.mkdir("printed")
+"""
 SLOW_START = """
 @hookimpl
 async def start(agent):
@@ -214,6 +223,13 @@ def test_a_slow_reader_gets_all_that_a_process_prints(tmp_path, drop, kind):
     with daemon_with_log(tmp_path, kind) as (_, log):
         read = read_until(log, b"<1999>", pause=0.002)
     assert numbers_in(read) == list(range(2000))
+
+
+def test_a_process_that_redirects_its_output_to_a_file_loses_none(tmp_path, drop):
+    drop(REDIRECTS_OUTPUT)
+    with daemon_with_log(tmp_path, "pipe"):
+        until("the plugin has started", (tmp_path / "printed").exists)
+    assert (tmp_path / "own.log").read_text() == "from print\nfrom echo\n"
 
 
 @pytest.mark.parametrize("kind", ["pipe", "socket", "terminal"])

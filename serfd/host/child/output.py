@@ -23,7 +23,6 @@ class ChildOutput:
         """`to_daemon` calls `queued_output.take_over` in the daemon."""
         self._descriptor = descriptor
         self._to_daemon = to_daemon
-        self._is_file = stat.S_ISREG(os.fstat(descriptor).st_mode)
         self._is_behind = False
         """Whether earlier output may still wait in the daemon, and must not be overtaken."""
 
@@ -38,7 +37,7 @@ class ChildOutput:
             return
 
     def _write_some(self, data: memoryview) -> int:
-        if self._is_file:
+        if stat.S_ISREG(os.fstat(self._descriptor).st_mode):  # `dup2` may change that at any time
             return os.write(self._descriptor, data)
         has_room = True
         while True:
