@@ -18,12 +18,12 @@ class OwnClock:
     """
 
     def __init__(self) -> None:
-        self._last = self._seconds = monotonic() - seconds_lost()
+        self._last = self._seconds = _own_time()
         self._is_stopped = self._was_debugging = False
 
     def seconds(self) -> float:
         """Return the time. An interval that begins or ends in a debugger does not count."""
-        now, is_debugging = monotonic() - seconds_lost(), is_in_debugger(sys._getframe())
+        now, is_debugging = _own_time(), is_in_debugger(sys._getframe())
         elapsed, self._last = now - self._last, now
         if not (self._is_stopped or is_debugging or self._was_debugging):
             self._seconds += elapsed
@@ -51,3 +51,13 @@ def is_in_debugger(frame: FrameType) -> bool:
         ):
             return True
     return False
+
+
+def _own_time() -> float:
+    """Return the monotonic seconds without the lost ones, both as they were at one moment."""
+    # Under strace, every system call loses the CPU, so the attempts are limited.
+    for _ in range(3):
+        lost, now = seconds_lost(), monotonic()
+        if seconds_lost() == lost:  # otherwise the process has lost the CPU in between
+            break
+    return now - lost

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from serfd.hooks import hookimpl
-from serfd.testing import HookFailed
+from serfd.testing import HookFailed, own_clock
 
 pytestmark = pytest.mark.slow
 
@@ -60,3 +60,20 @@ def test_a_hook_that_hangs_after_a_breakpoint_is_still_interrupted(serf_cluster)
     cluster.load(Paused)
     with pytest.raises(HookFailed, match="blocked the daemon"):
         cluster.user_event("hang")
+
+
+def test_losing_the_cpu_while_the_clock_is_read_takes_no_time(monkeypatch):
+    pauses, lost = [], []
+
+    def monotonic():
+        now = sum(lost)
+        if pauses:
+            lost.append(pauses.pop())
+        return now
+
+    monkeypatch.setattr(own_clock, "monotonic", monotonic)
+    monkeypatch.setattr(own_clock, "seconds_lost", lambda: sum(lost))
+    clock = own_clock.OwnClock()
+    pauses.append(0.5)
+    began = clock.seconds()
+    assert clock.seconds() == began
