@@ -1,9 +1,73 @@
-"""serfd: a cluster agent that speaks Serf and runs plugins in-process."""
+"""serfd: a cluster agent that speaks Serf and runs plugins in-process.
+
+This file keeps modules importable by the paths that they had in earlier releases.
+A pickle names the module of its class, and users' plugins store pickles. A former path gives the
+very module that today's path gives. Nothing is imported until somebody asks for a former path.
+"""
 
 import sys
 
-from serfd.former_paths import FormerPaths
+TYPE_CHECKING = False  # every start of serfctl imports this module
+if TYPE_CHECKING:
+    from importlib.machinery import ModuleSpec
+    from types import ModuleType
 
 __version__ = "0.12.0"
 
-sys.meta_path.insert(0, FormerPaths())
+_MOVED = {
+    "serfd.agent.drain": "serfd.features.drain",
+    "serfd.agent.embedding": "serfd.features.embedding",
+    "serfd.agent.overview": "serfd.features.overview",
+    "serfd.agent.problem_feed": "serfd.features.problem_feed",
+    "serfd.agent.resources": "serfd.features.resources",
+    "serfd.agent.services": "serfd.features.services",
+    "serfd.checks": "serfd.features.checks",
+    "serfd.daemon.broken_groups": "serfd.daemon.advice.broken_groups",
+    "serfd.daemon.exposure": "serfd.daemon.advice.exposure",
+    "serfd.daemon.ignored_files": "serfd.daemon.advice.ignored_files",
+    "serfd.daemon.open_access": "serfd.daemon.advice.open_access",
+    "serfd.daemon.outdated_packages": "serfd.daemon.advice.outdated_packages",
+    "serfd.daemon.state_directories": "serfd.daemon.advice.state_directories",
+    "serfd.doctor": "serfd.features.doctor",
+    "serfd.rpc.drain_commands": "serfd.features.drain.rpc_stream",
+}
+"""Today's path of each module or package that has moved, by its former path."""
+
+_PREFIXES = tuple(f"{former}." for former in _MOVED)
+
+
+class _FormerPaths:
+    """The finder and loader of former paths.
+
+    It must precede Python's own finders in `sys.meta_path`. They would find the files of a moved
+    package, and run them a second time under their former names.
+    """
+
+    def find_spec(self, name: str, path: object, target: object = None) -> "ModuleSpec | None":
+        """Return a spec if `name` is the former path of a module that exists."""
+        if not f"{name}.".startswith(_PREFIXES):
+            return None
+        from importlib.util import find_spec, spec_from_loader
+
+        return find_spec(_todays_path(name)) and spec_from_loader(name, self)  # type: ignore[arg-type]
+
+    def create_module(self, spec: "ModuleSpec") -> "ModuleType":
+        """Return today's module. Another thread could import an empty one that stood in for it."""
+        from importlib import import_module
+
+        module = import_module(_todays_path(spec.name))
+        spec.loader_state = module.__spec__
+        return module
+
+    def exec_module(self, module: "ModuleType") -> None:
+        """Give the module its own spec back, which Python has replaced with the former path's."""
+        assert module.__spec__ is not None
+        module.__spec__ = module.__spec__.loader_state
+
+
+def _todays_path(name: str) -> str:
+    former = next(each for each in _MOVED if f"{name}.".startswith(f"{each}."))
+    return _MOVED[former] + name.removeprefix(former)
+
+
+sys.meta_path.insert(0, _FormerPaths())

@@ -7,7 +7,7 @@ from importlib import import_module
 
 import pytest
 
-from serfd.former_paths import MOVED
+from serfd import _MOVED
 
 WATCH_IMPORT = """
 import sys
@@ -20,7 +20,7 @@ assert seen == {None, sys.modules[name]}, seen
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("former", "today"), MOVED.items())
+@pytest.mark.parametrize(("former", "today"), _MOVED.items())
 def test_a_former_path_gives_todays_module_and_not_a_copy(former, today):
     inside = pkgutil.iter_modules(getattr(import_module(today), "__path__", []))
     for rest in "", *(f".{each.name}" for each in inside):
@@ -43,4 +43,4 @@ def test_no_thread_can_find_an_empty_module_under_a_former_path():
 def test_the_table_imports_nothing_by_itself():
     program = "import sys; old = {*sys.modules}; import serfd; print(*sys.modules.keys() - old)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
-    assert sorted(loaded) == ["serfd", "serfd.former_paths"]
+    assert sorted(loaded) == ["serfd"]
