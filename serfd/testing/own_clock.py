@@ -55,9 +55,10 @@ def is_in_debugger(frame: FrameType) -> bool:
 
 def _own_time() -> float:
     """Return the monotonic seconds without the lost ones, both as they were at one moment."""
+    lost, now = seconds_lost(), monotonic()
     # Under strace, every system call loses the CPU, so the attempts are limited.
     for _ in range(3):
-        lost, now = seconds_lost(), monotonic()
         if seconds_lost() == lost:  # otherwise the process has lost the CPU in between
             break
+        lost, now = seconds_lost(), monotonic()
     return now - lost
