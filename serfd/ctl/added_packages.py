@@ -143,6 +143,10 @@ class Change:
     def _build(self, requested: Mapping[str, Any], fetched: Path, *, is_offline: bool) -> None:
         """Fill the new generation. `fetched` has the requested wheels that replace kept ones."""
         new, kept = self.new, self.old.wheels
+
+        def keep_wheel(wheel: str) -> None:
+            shutil.copy(fetched / wheel if (fetched / wheel).exists() else kept / wheel, new.wheels)
+
         shutil.rmtree(new.folder, ignore_errors=True)
         new.site.mkdir(parents=True)
         new.wheels.mkdir()
@@ -155,8 +159,7 @@ class Change:
                 if is_offline:
                     raise Failure(f"{wheel} is for another Python")
                 entry = wanted | self._fetch(wanted["source"], fetched)[1]
-            wheel = entry["wheel"]
-            shutil.copy(fetched / wheel if (fetched / wheel).exists() else kept / wheel, new.wheels)
+            keep_wheel(entry["wheel"])
             entries[name] = entry
         if entries:
             named = [f"{new.wheels / each['wheel']}{each['extras']}" for each in entries.values()]
@@ -165,6 +168,10 @@ class Change:
             if libraries := self._pip.missing_libraries(named, where):
                 self._pip.fetch(libraries, new.wheels, where)
             self._pip.unpack(sorted(new.wheels.glob("*.whl")), new.site)
+        # A package that serfd brings along stays requested, for `remove` and for a downgrade.
+        for name in sorted(requested.keys() - entries.keys()):
+            entries[name] = requested[name]
+            keep_wheel(entries[name]["wheel"])
         record = new.folder / _REQUESTED
         record.touch(0o600)  # a URL may contain a password
         record.write_text(json.dumps({"version": FORMAT, "packages": entries}, indent=2))

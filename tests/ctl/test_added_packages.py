@@ -6,9 +6,10 @@ import sys
 import pytest
 
 from serfd import installation
-from serfd.ctl.added_packages import Generation
+from serfd.ctl.added_packages import Generation, changing
 from serfd.ctl.commands import packages
 from serfd.ctl.invocation import Failure
+from serfd.ctl.pip import Pip
 from tests.ctl.wheels import greeting, wheel
 
 pytestmark = pytest.mark.long
@@ -143,3 +144,22 @@ def test_a_library_that_serfd_now_brings_along_can_still_be_asked_for(added, tmp
     assert added.versions() == {"mine": "1"}
     with pytest.raises(Failure, match="serfd already has jeepney"):
         install("jeepney>=99")
+
+
+def test_a_requested_library_that_serfd_has_returns_after_a_downgrade_and_can_be_removed(
+    added, tmp_path
+):
+    wheel(tmp_path / "index", "jeepney", "99", {"jeepney": ""})
+    install("jeepney")
+    root = added.folder.parent
+    older = Pip(root)
+    del older.own["jeepney"]
+    with changing(root, older) as change:
+        change.rebuild(change.old.requested())
+        change.activate(change.new)
+    assert added.versions() == {"jeepney": "99"}
+    packages.change_packages("rebuild", [])
+    assert added.versions() == {}
+    packages.change_packages("remove", ["jeepney"])
+    assert added.requested() == {}
+    assert not list(added.wheels.iterdir())
