@@ -10,6 +10,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+SCRIPT_BACKLOG = "script-backlog"
+"""The kind of the warning that runs wait behind a script without a time limit. That script may be
+slow by design, so no member announces this problem, and it raises no alert."""
+
 
 def problem_id(kind: str, subject: str) -> str:
     """Return the `due_to` of the problems that follow from the one with this kind and subject."""

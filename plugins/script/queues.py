@@ -5,7 +5,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from serfd.hooks import Agent, NodeProblem, ProblemSet, RunLimits, RunQueues
-from serfd.hooks._bundled import script_link_of
+from serfd.hooks._bundled import SCRIPT_BACKLOG, script_link_of
 
 from .invoker import Invoker
 from .run import Run
@@ -81,4 +81,5 @@ class ScriptQueues(RunQueues[Run]):
         shown, seconds = self._invoker.shown_name(run), self._agent.hook_timeout
         cause = f"script '{shown}' has run for over {seconds:g} s, and other runs wait behind it"
         remedy = f"if it hangs, end its process, and set timeout in [plugins.{self._agent.plugin}]"
-        return NodeProblem("script", cause, remedy, subject=f"queue of {shown}")
+        kind = "script" if self._invoker.time_limit(run) else SCRIPT_BACKLOG
+        return NodeProblem(kind, cause, remedy, subject=f"queue of {shown}")

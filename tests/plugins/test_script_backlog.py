@@ -4,6 +4,7 @@ import pytest
 from twisted.internet.task import deferLater
 
 from serfd.testing.virtual_machine import VirtualMachine
+from tests.plugins.receivers import Receiver
 from tests.plugins.script_host import result
 
 WARNING = "script 'slow' has run for over 30 s, and other runs wait behind it"
@@ -60,3 +61,15 @@ def test_a_script_from_before_wait_was_set_warns_while_it_holds_up_the_mailbox(c
     cluster.reload(handlers=["user=quick"], wait=True)
     assert causes_after(cluster, "b", 1) == [WARNING]
     assert (causes_after(cluster, "", 300), cluster.stats().waiting) == ([], 0)
+
+
+@pytest.mark.parametrize(("settings", "posts"), [({}, 0), ({"timeout": "20s"}, 1)])
+def test_only_a_script_that_outlasts_its_time_limit_raises_an_alert(cluster, settings, posts):
+    """Without a limit, it may be slow by design. With one, `slow` stands for an unkillable one."""
+    with Receiver() as chat:
+        chat.plug_in()
+        cluster.load("webhook", url=f"http://{chat.address}", events=["problems"])
+        cluster.load("script", handlers=["user=slow", "user=quick"], **settings)
+        assert causes_after(cluster, "a", 200) == [WARNING]
+        assert len(chat.posts()) == posts
+        chat.stop()
