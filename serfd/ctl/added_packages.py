@@ -161,20 +161,24 @@ class Change:
                 entry = wanted | self._fetch(wanted["source"], fetched)[1]
             keep_wheel(entry["wheel"])
             entries[name] = entry
-        if entries:
-            named = [f"{new.wheels / each['wheel']}{each['extras']}" for each in entries.values()]
+        own = {name: each for name, each in requested.items() if name not in entries}
+        named = [f"{new.wheels / each['wheel']}{each['extras']}" for each in entries.values()]
+        named += [
+            it["wheel"].partition("-")[0] + it["extras"] for it in own.values() if it["extras"]
+        ]
+        if named:
             where = ["--find-links", str(kept)] if kept.exists() else []
             where += ["--no-index"] if is_offline else []
             if libraries := self._pip.missing_libraries(named, where):
                 self._pip.fetch(libraries, new.wheels, where)
-            self._pip.unpack(sorted(new.wheels.glob("*.whl")), new.site)
+        if wheels := sorted(new.wheels.glob("*.whl")):
+            self._pip.unpack(wheels, new.site)
         # A package that serfd brings along stays requested, for `remove` and for a downgrade.
-        for name in sorted(requested.keys() - entries.keys()):
-            entries[name] = requested[name]
-            keep_wheel(entries[name]["wheel"])
+        for each in own.values():
+            keep_wheel(each["wheel"])
         record = new.folder / _REQUESTED
         record.touch(0o600)  # a URL may contain a password
-        record.write_text(json.dumps({"version": FORMAT, "packages": entries}, indent=2))
+        record.write_text(json.dumps({"version": FORMAT, "packages": entries | own}, indent=2))
         (new.folder / installation.BUILT_FOR).write_text(installation.environment())
 
 

@@ -74,9 +74,9 @@ class Pip:
         return missing
 
     def has(self, source: str) -> bool:
-        """Return whether serfd's own libraries satisfy a requirement, with its extras."""
+        """Return whether serfd's own libraries satisfy a requirement, apart from its extras."""
         try:
-            return not self.missing_libraries([source], ["--no-index"])
+            return not self.missing_libraries([source], ["--no-index", "--no-deps"])
         except Failure:
             return False
 

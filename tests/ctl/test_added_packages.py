@@ -1,6 +1,7 @@
 """`serfctl plugin install`, with the real pip and local wheels. scripts/test-deb has the rest."""
 
 import json
+import shutil
 import sys
 
 import pytest
@@ -163,3 +164,16 @@ def test_a_requested_library_that_serfd_has_returns_after_a_downgrade_and_can_be
     packages.change_packages("remove", ["jeepney"])
     assert added.requested() == {}
     assert not list(added.wheels.iterdir())
+
+
+def test_the_extras_of_a_library_that_serfd_has_are_installed_and_kept(
+    added, tmp_path, monkeypatch
+):
+    own = wheel(tmp_path / "index", "own", "1", {"own": ""}, needs=['library; extra == "more"'])
+    wheel(tmp_path / "index", "library", "1", {"library": ""})
+    install("own[more]")
+    shutil.unpack_archive(own, tmp_path / "upgraded", "zip")
+    monkeypatch.syspath_prepend(tmp_path / "upgraded")
+    packages.change_packages("rebuild", [])
+    assert added.versions() == {"library": "1"}
+    assert "No version has changed" in install("own[more]")
