@@ -312,7 +312,9 @@ class Deliveries:
         """
 
         def ended(result: HookResult) -> None:
-            self._policy.made_up_event_ended(call.hook, result, self._tally.last_error)
+            self._policy.made_up_event_ended(
+                call.hook, result, self._tally.last_error, is_stopgap=self._resync.is_stopgap(event)
+            )
             if self._count_crash(result):
                 self._drop(event, has_crashed=True, is_followed=True)
             has_succeeded = result.outcome is Outcome.DONE

@@ -115,3 +115,24 @@ def test_a_failed_update_runs_no_join_script_again(cluster, tmp_path):
     cluster.restart("n3", new_address=True)
     cluster.run(10)
     assert sorted(joins.read_text().split()) == ["n1", "n2", "n3"]
+
+
+def test_the_joins_after_failed_updates_do_not_hide_that_the_plugin_is_failing(cluster):
+    is_broken = True
+
+    class Roles:
+        @hookimpl
+        def member_join(self, members):
+            pass
+
+        @hookimpl
+        def member_update(self, members):
+            if is_broken:
+                raise KeyError("rol")
+
+    cluster.load(Roles)
+    set_roles(cluster, "web", "db", "cache")
+    assert [each.severity for each in cluster.problems()] == ["error"]
+    is_broken = False
+    cluster.run(100)
+    assert not cluster.problems()

@@ -211,6 +211,10 @@ class Resync:
         self._timer.set_at(min(look_at, self._next_turn_at) if self._set_aside else look_at)
         return None
 
+    def is_stopgap(self, event: MemberEvent) -> bool:
+        """Return whether a made-up event is a join only of members whose updates are still owed."""
+        return event.kind is JOIN and all(each.name in self._unfinished for each in event.members)
+
     def hook_begins(self, event: MemberEvent, *, is_made_up: bool) -> None:
         """Note that the hook for an event is called; `is_made_up` unless it is from the mailbox."""
         if not self.follows(event):

@@ -33,7 +33,7 @@ class NoResync:
         """Return False, because no event is made up for."""
         return False
 
-    happened = follows
+    happened = is_stopgap = follows
 
     def next_event(self) -> MemberEvent | None:
         """Make up no event."""
