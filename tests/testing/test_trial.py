@@ -165,6 +165,22 @@ def test_a_list_that_no_option_fills_is_named_without_serfds_own_timers(tried, a
 
 
 @pytest.mark.parametrize("own_process", ["false", "true"])
+def test_no_option_is_advised_for_code_that_a_failed_start_has_kept_from_running(
+    tried, own_process
+):
+    source = """
+@hookimpl
+def start(agent):
+    agent.later(1, lambda: None)
+    keep_in_step(agent, print)
+    raise OSError("no token")
+"""
+    done = tried(source, "-set", f"own_process={own_process}")
+    assert (done.returncode, not_tried(done)) == (1, [])
+    assert "OSError: no token" in done.stderr
+
+
+@pytest.mark.parametrize("own_process", ["false", "true"])
 def test_late_timers_are_named_and_run_only_when_time_is_advanced(tried, own_process):
     source = """
 def page(key): raise KeyError("team")
