@@ -16,7 +16,7 @@ from twisted.internet.task import deferLater
 from serfd.agent.view.may_act import ALONE_TIME, may_be_cut_off
 from serfd.config.load import load
 from serfd.errors import JoinFailed, NodeStopped
-from serfd.events import UserEvent
+from serfd.events import Trust, UserEvent
 from serfd.sim.cluster import Cluster
 from serfd.testing.plugin_files import PluginFiles
 from serfd.testing.virtual_child import as_built
@@ -289,7 +289,9 @@ class Fleet(ExitStack):
             )
 
     def _may_yet_rejoin(self, member):
-        """Whether a member is alone, in the first minute after a restart with a durable mailbox."""
+        """Whether a member is alone in its first minute, with stored events or a join under way."""
         life, agent = self._lives[member], self._daemons[member].agent
-        is_back = self.setup.durable and life.earlier and self.sim.now < life.began + ALONE_TIME
-        return bool(is_back) and sum(it.status.name == "ALIVE" for it in agent.members()) == 1
+        expects_others = (self.setup.durable and life.earlier) or agent.trust is Trust.JOINING
+        is_new = self.sim.now < life.began + ALONE_TIME
+        is_alone = sum(it.status.name == "ALIVE" for it in agent.members()) == 1
+        return bool(expects_others) and is_new and is_alone
