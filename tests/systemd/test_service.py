@@ -254,3 +254,24 @@ def test_a_stop_is_a_leave_only_if_configured(
     # A leave reaches the others before serfd ends. With `wan`, no failure has been noticed yet.
     two.run(f"serf members -status {status} | grep one")
     assert (shown(one, "Result"), shown(one, "ExecMainStatus")) == ("success", "0")
+
+
+SLOW_STOP = """\
+from serfd.hooks import hookimpl
+
+@hookimpl
+async def stop(agent):
+    await agent.sleep(3)
+    agent.logger.info("has tidied up")
+"""
+
+
+def test_a_leave_as_the_units_stop_command_lets_the_stop_hooks_finish(one: Machine) -> None:
+    one.write("/etc/serfd/tidy.d/tidy.py", SLOW_STOP)
+    one.configure('drop_in_dir = "tidy.d"', unit="[Service]\nExecStop=serfctl leave\n")
+    one.run("systemctl start serfd")
+    invocation = shown(one, "InvocationID")
+    one.run("systemctl stop serfd")
+    assert (shown(one, "Result"), shown(one, "ExecMainStatus")) == ("success", "0")
+    log = one.run(f"journalctl --sync; journalctl _SYSTEMD_INVOCATION_ID={invocation}")
+    assert "has tidied up" in log
