@@ -47,6 +47,14 @@ def start():
     for number in range(2000):
         sys.stdout.write(f"<{number}>{'x' * 2000}\\n")
 """
+PRINTS_MUCH_IN_A_THREAD = """
+def work():
+    for number in range(2000):
+        sys.stdout.write(f"<{number}>{'x' * 2000}\\n")
+@hookimpl
+async def start(agent):
+    await agent.in_thread(work)
+"""
 PRINTS_FROM_EVERYWHERE = """
 import atexit, signal
 class Loud:
@@ -288,11 +296,12 @@ def test_a_process_that_fills_the_queue_of_an_unread_log_is_not_killed(tmp_path,
         until("the plugin has started", (tmp_path / "printed").exists)
 
 
-def test_a_reader_that_stays_slow_does_not_hold_up_a_process_for_long(tmp_path, drop):
-    drop(PRINTS_MUCH + "    os.mkdir('printed')")
+@pytest.mark.parametrize("plugin", [PRINTS_MUCH, PRINTS_MUCH_IN_A_THREAD], ids=["hook", "thread"])
+def test_a_reader_that_stays_slow_does_not_hold_up_a_process_for_long(tmp_path, drop, plugin):
+    drop(plugin + "    os.mkdir('printed')")
     with daemon_with_log(tmp_path, "pipe") as (_, log):
         read = read_until(log, b"<0>")
-        while not (tmp_path / "printed").exists():
+        while not (tmp_path / "printed").exists() and len(read) < 2_000_000:
             time.sleep(0.8)
             read += os.read(log, 1 << 16)
     assert len(read) < 2_000_000  # of 4 MB
