@@ -310,6 +310,25 @@ def test_a_step_of_the_kit_waits_for_an_event_behind_one_that_fails_on_all(serf_
     assert done == [2]
 
 
+@pytest.mark.parametrize("size", [2, 5])
+def test_a_step_of_the_kit_waits_while_others_postpone_an_event_that_has_failed(serf_cluster, size):
+    calls = []
+
+    class Deploys:
+        @hookimpl
+        def user_event(self, event):
+            calls.append(event.payload)
+            if event.payload == b"bad":
+                raise RetryLater(5) if len(calls) > 1 else OSError("no such version")
+
+    cluster = serf_cluster(size)
+    cluster.load(Deploys, on=cluster.names, once=True, hook_timeout="5s")
+    with cluster.errors_allowed():
+        cluster.user_event("deploy", "bad")
+        cluster.user_event("deploy", "good")
+    assert calls.count(b"good") == 1
+
+
 @pytest.mark.parametrize("seed", [1, 11, 13, 17])
 def test_a_step_of_the_kit_waits_for_events_that_several_members_send(serf_cluster, desk, seed):
     cluster, rng = serf_cluster(4, seed=seed), Random(seed)
