@@ -329,6 +329,25 @@ def test_a_step_of_the_kit_waits_while_others_postpone_an_event_that_has_failed(
     assert calls.count(b"good") == 1
 
 
+def test_a_step_of_the_kit_waits_for_a_burst_of_failed_and_postponed_events(serf_cluster):
+    first_calls = {}
+
+    class Deploys:
+        @hookimpl
+        def user_event(self, event):
+            is_first = event.payload not in first_calls
+            age = cluster.now - first_calls.setdefault(event.payload, cluster.now)
+            if event.payload != b"good":
+                raise OSError("no such version") if is_first or age > 50 else RetryLater(5)
+
+    cluster = serf_cluster(2)
+    cluster.load(Deploys, on=cluster.names, once=True)
+    with cluster.errors_allowed(), cluster.hold(on="n1"), cluster.hold(on="n2"):
+        for payload in *"12345", "good":
+            cluster.user_event("deploy", payload, coalesce=False)
+    assert b"good" in first_calls
+
+
 @pytest.mark.parametrize("seed", [1, 11, 13, 17])
 def test_a_step_of_the_kit_waits_for_events_that_several_members_send(serf_cluster, desk, seed):
     cluster, rng = serf_cluster(4, seed=seed), Random(seed)
