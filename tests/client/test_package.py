@@ -11,13 +11,14 @@ from pathlib import Path
 import pytest
 
 from serfd import client
-from tests.client.event_loop import LIMIT
 
 ROOT = Path(__file__).parents[2]
 FOLDER = ROOT / "client"
 EXAMPLES = re.findall(
     r"^```python\n(.*?)^```$", (FOLDER / "README.md").read_text(), re.MULTILINE | re.DOTALL
 )
+LIMIT = 600.0
+"""Seconds for one program. mypy needs a few of CPU, but its stage yields the CPU to the others."""
 
 
 def python(*argv: str, cwd: Path | None = None) -> "subprocess.CompletedProcess[str]":
