@@ -7,6 +7,7 @@ from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from serfd.bounded import BoundedMap
+from serfd.effects import Address
 from serfd.events import Member, MemberEventKind, Service, Status, Tags, Unattended, health_in
 from serfd.gossip.peer import Peer, State
 from serfd.limits import MEMBERS_MAX
@@ -158,6 +159,13 @@ class Members:
     def get(self, name: str) -> Record | None:
         """Return the member of that name."""
         return self._records.get(name)
+
+    def is_failed_at(self, address: Address) -> bool:
+        """Return whether a failed member has this address, and no living one has taken it over."""
+        if all(it.peer.address != address for it in self.failed.values()):
+            return False
+        living = (it for it in self if it.status in (Status.ALIVE, Status.LEAVING))
+        return all(it.peer.address != address for it in living)
 
     def status_counts(self) -> Counter[Status]:
         """Return the number of members in each status."""

@@ -5,13 +5,17 @@ import shutil
 from random import Random
 
 import pytest
+from msgspec.structs import astuple
 from twisted.internet.defer import Deferred
 
-from serfd.events import MemberEvent, MemberEventKind
+from serfd.events import MemberEvent, MemberEventKind, UserEvent
 from serfd.hooks import RetryLater, hookimpl
 from serfd.testing import plugin_node
 from serfd.testing.virtual_daemon import JoinOnce
 from serfd.testing.waiting import Waiter
+from serfd.wire import serf_messages, swim_messages
+from serfd.wire.serf_messages import UserEventMessage
+from serfd.wire.swim_messages import User
 from tests.host.once.desk import Desk
 from tests.host.snapshots import snapshots
 
@@ -44,6 +48,10 @@ def send(cluster, *payloads, source="n1", coalesce=False, pause=0.0):
     for each in payloads:
         cluster.simulation.user_event(source, "deploy", each.encode(), coalesce=coalesce)
         cluster.run(pause)
+
+
+def gossip_of(event):
+    return swim_messages.encode(User(serf_messages.encode(UserEventMessage(*astuple(event)))))
 
 
 def deploys(desk):
@@ -149,6 +157,43 @@ def test_a_partition_that_heals_repeats_no_call(serf_cluster, desk):
         send(cluster, "v3", "v4", source="n3", pause=40)
     cluster.run(60)
     assert sorted(deploys(desk)) == ["v1", "v2", "v3", "v4"]
+
+
+@pytest.mark.parametrize("receivers", [["n1"], ["n2"], ["n3"], ["n1", "n2", "n3"]], ids=" ".join)
+def test_gossip_that_outlasts_a_partition_repeats_no_call(serf_cluster, desk, receivers):
+    """Linux holds a packet for up to 3 s while ARP fails, and sends it once the link is back."""
+    cluster = serf_cluster(5)
+    cluster.load(desk.plugin, on=cluster.names, once=True)
+    simulation = cluster.simulation
+    with cluster.partition("n1", "n2", "n3"):
+        send(cluster, "v1", source="n4", pause=2)
+        packet = gossip_of(cluster.user_events("n4")[-1])
+        source = simulation.processes["n4"].address
+        for name in receivers:  # as soon as the partition has ended
+            simulation.after(0, simulation.deliver, name, packet, source)
+    cluster.run(60)
+    assert deploys(desk) == ["v1"]
+
+
+def test_gossip_from_a_failed_member_delays_only_its_own_event(cluster, desk):
+    source = cluster.simulation.processes["n3"].address
+    cluster.fail("n3")
+    cluster.run(60)
+    cluster.simulation.deliver("n2", gossip_of(UserEvent(1, "deploy", b"v1", False)), source)
+    cluster.run(5)
+    send(cluster, "v2", "v3", pause=0.3)
+    assert deploys(desk) == ["v1", "v2", "v3"]
+
+
+def test_gossip_from_a_new_host_at_a_failed_members_address_delays_nothing(cluster, desk):
+    simulation = cluster.simulation
+    cluster.fail("n3")
+    successor = simulation.start("n4", address_of=simulation.processes["n3"])
+    simulation.join("n4", "n1")
+    cluster.run(60)
+    simulation.deliver("n1", gossip_of(UserEvent(1, "deploy", b"v1", False)), successor.address)
+    cluster.run(0.3)
+    assert deploys(desk) == ["v1"]
 
 
 # Never stuck in silence.
