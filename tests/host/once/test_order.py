@@ -166,23 +166,29 @@ def test_gossip_that_outlasts_a_partition_repeats_no_call(serf_cluster, desk, re
     cluster.load(desk.plugin, on=cluster.names, once=True)
     simulation = cluster.simulation
     with cluster.partition("n1", "n2", "n3"):
+        source = simulation.processes["n4"].address
+        simulation.deliver("n2", gossip_of(UserEvent(1, "deploy", b"earlier", False)), source)
+        cluster.run(3)  # by now, n4 and n5 have been silent
         send(cluster, "v1", source="n4", pause=2)
         packet = gossip_of(cluster.user_events("n4")[-1])
-        source = simulation.processes["n4"].address
         for name in receivers:  # as soon as the partition has ended
             simulation.after(0, simulation.deliver, name, packet, source)
     cluster.run(60)
     assert deploys(desk) == ["v1"]
 
 
-def test_gossip_from_a_failed_member_delays_only_its_own_event(cluster, desk):
+@pytest.mark.parametrize("receiver", ["n1", "n2"])
+def test_a_burst_of_gossip_from_a_failed_member_waits_only_once(cluster, desk, receiver):
     source = cluster.simulation.processes["n3"].address
     cluster.fail("n3")
     cluster.run(60)
-    cluster.simulation.deliver("n2", gossip_of(UserEvent(1, "deploy", b"v1", False)), source)
-    cluster.run(5)
-    send(cluster, "v2", "v3", pause=0.3)
-    assert deploys(desk) == ["v1", "v2", "v3"]
+    for ltime in range(1, 21):
+        event = UserEvent(ltime, "deploy", b"v%d" % ltime, False)
+        cluster.simulation.deliver(receiver, gossip_of(event), source)
+    cluster.run(3)
+    assert len(deploys(desk)) == 20
+    send(cluster, "v21", "v22", pause=0.3)
+    assert len(deploys(desk)) == 22
 
 
 def test_gossip_from_a_new_host_at_a_failed_members_address_delays_nothing(cluster, desk):
@@ -374,12 +380,17 @@ def test_a_step_of_the_kit_waits_while_others_postpone_an_event_that_has_failed(
     assert calls.count(b"good") == 1
 
 
-def test_a_step_of_the_kit_waits_for_a_burst_of_failed_and_postponed_events(serf_cluster):
-    first_calls = {}
+@pytest.mark.parametrize("sender", ["the test", "a hook"])
+def test_a_step_of_the_kit_waits_for_a_burst_of_failed_and_postponed_events(serf_cluster, sender):
+    first_calls, burst = {}, [*"12345", "good"]
 
     class Deploys:
         @hookimpl
-        def user_event(self, event):
+        async def user_event(self, agent, event):
+            if event.name == "release":
+                for payload in burst:
+                    await agent.user_event("deploy", payload, coalesce=False)
+                return
             is_first = event.payload not in first_calls
             age = cluster.now - first_calls.setdefault(event.payload, cluster.now)
             if event.payload != b"good":
@@ -387,10 +398,35 @@ def test_a_step_of_the_kit_waits_for_a_burst_of_failed_and_postponed_events(serf
 
     cluster = serf_cluster(2)
     cluster.load(Deploys, on=cluster.names, once=True)
-    with cluster.errors_allowed(), cluster.hold(on="n1"), cluster.hold(on="n2"):
-        for payload in *"12345", "good":
-            cluster.user_event("deploy", payload, coalesce=False)
+    with cluster.errors_allowed():
+        if sender == "a hook":
+            cluster.user_event("release", coalesce=False)
+        else:
+            with cluster.hold(on="n1"), cluster.hold(on="n2"):
+                for payload in burst:
+                    cluster.user_event("deploy", payload, coalesce=False)
     assert b"good" in first_calls
+
+
+def test_a_step_of_the_kit_times_out_soon_if_a_backlog_never_shrinks(serf_cluster):
+    class Echo:
+        is_on = True
+
+        @hookimpl
+        async def user_event(self, agent):
+            if Echo.is_on:
+                await agent.sleep(5)
+                await agent.user_event("echo", coalesce=False)
+
+    cluster = serf_cluster(2)
+    cluster.load(Echo, on=cluster.names, once=True)
+    send(cluster, *"0123456789", pause=0.1)
+    began = cluster.now
+    with pytest.raises(AssertionError, match="everything has settled"):
+        cluster.settle()
+    assert cluster.now < began + 400
+    Echo.is_on = False
+    cluster.settle()
 
 
 @pytest.mark.parametrize("seed", [1, 11, 13, 17])
