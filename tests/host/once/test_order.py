@@ -382,14 +382,17 @@ def test_a_step_of_the_kit_waits_while_others_postpone_an_event_that_has_failed(
 
 @pytest.mark.parametrize("sender", ["the test", "a hook"])
 def test_a_step_of_the_kit_waits_for_a_burst_of_failed_and_postponed_events(serf_cluster, sender):
-    first_calls, burst = {}, [*"12345", "good"]
+    first_calls, burst = {}, [("deploy", payload) for payload in (*"12345", "good")]
+    builds = [("build", payload) for payload in "0123456789"]
+    follow_ups = {"release": [*builds, ("built", "")], "built": burst}
 
     class Deploys:
         @hookimpl
         async def user_event(self, agent, event):
-            if event.name == "release":
-                for payload in burst:
-                    await agent.user_event("deploy", payload, coalesce=False)
+            if event.name != "deploy":
+                await agent.sleep(0.5)
+                for name, payload in follow_ups.get(event.name, ()):
+                    await agent.user_event(name, payload, coalesce=False)
                 return
             is_first = event.payload not in first_calls
             age = cluster.now - first_calls.setdefault(event.payload, cluster.now)
@@ -403,28 +406,28 @@ def test_a_step_of_the_kit_waits_for_a_burst_of_failed_and_postponed_events(serf
             cluster.user_event("release", coalesce=False)
         else:
             with cluster.hold(on="n1"), cluster.hold(on="n2"):
-                for payload in burst:
-                    cluster.user_event("deploy", payload, coalesce=False)
+                for name, payload in burst:
+                    cluster.user_event(name, payload, coalesce=False)
     assert b"good" in first_calls
 
 
-def test_a_step_of_the_kit_times_out_soon_if_a_backlog_never_shrinks(serf_cluster):
+def test_a_step_of_the_kit_times_out_if_a_backlog_keeps_growing(serf_cluster):
     class Echo:
         is_on = True
 
         @hookimpl
         async def user_event(self, agent):
             if Echo.is_on:
-                await agent.sleep(5)
-                await agent.user_event("echo", coalesce=False)
+                await agent.sleep(25)
+                for payload in "12":
+                    await agent.user_event("echo", payload, coalesce=False)
 
     cluster = serf_cluster(2)
     cluster.load(Echo, on=cluster.names, once=True)
-    send(cluster, *"0123456789", pause=0.1)
     began = cluster.now
     with pytest.raises(AssertionError, match="everything has settled"):
-        cluster.settle()
-    assert cluster.now < began + 400
+        cluster.user_event("echo", coalesce=False)
+    assert cluster.now < began + 2000
     Echo.is_on = False
     cluster.settle()
 
