@@ -39,8 +39,8 @@ NAMES = {
 """The names in the order of the page, each with those of its attributes that the page shows."""
 
 EXPLAINED = {
-    "keep_in_step": "[Keep something in step](../guides/plugins.md#keep-something-in-step) "
-    "explains it.",
+    "keep_in_step": "Call this in the plugin's `__init__`; the plugin needs no hook. "
+    "[Keep something in step](../guides/plugins.md#keep-something-in-step) explains it.",
 }
 """Functions that a guide explains. Their entries have a link to it, and their arguments."""
 
