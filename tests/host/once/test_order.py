@@ -19,6 +19,7 @@ from serfd.wire.serf_messages import UserEventMessage
 from serfd.wire.swim_messages import User
 from tests.host.once.desk import Desk
 from tests.host.snapshots import snapshots
+from tests.system.pages import blocks
 
 __all__ = ["snapshots"]
 
@@ -97,6 +98,31 @@ def test_a_member_that_returns_does_not_run_a_replaced_event(cluster, desk, rest
         cluster.run(10)
     assert cluster.log.count("user_event('deploy') was handled by") >= 7
     assert deploys(desk) == ["v0", "v2"]
+
+
+def give_up_v2_while_a_member_is_down(cluster, desk, *, coalesce):
+    cluster.reload(on=cluster.names, once=True, durable=True)
+    send(cluster, "v1", coalesce=coalesce, pause=5)
+    cluster.stop("n3")
+    cluster.run(30)
+    desk.errors = {"n1": DOWN, "n2": DOWN}
+    send(cluster, "v2", coalesce=coalesce, pause=30)
+    assert cluster.log.count("no member has handled") == 2
+    desk.errors = {}
+    send(cluster, "v3", coalesce=coalesce, pause=10)
+    cluster.restart("n3")
+    cluster.run(90)
+
+
+def test_a_given_up_deploy_does_not_run_last_if_it_is_sent_as_in_the_recipe(cluster, desk):
+    [command] = (it.text for it in blocks("guides/recipes.md") if "deploy v1.2" in it.text)
+    give_up_v2_while_a_member_is_down(cluster, desk, coalesce="-coalesce=false" not in command)
+    assert deploys(desk) == ["v1", "v3"]
+
+
+def test_a_member_that_returns_runs_a_given_up_event_that_does_not_coalesce(cluster, desk):
+    give_up_v2_while_a_member_is_down(cluster, desk, coalesce=False)
+    assert deploys(desk) == ["v1", "v3", "v2"]
 
 
 @pytest.mark.parametrize("coalesce", [True, False])
