@@ -54,6 +54,8 @@ Import `SerfCluster` and `HookFailed` from `serfd.testing`, and all other classe
 Times are in seconds. A *node* is a member; *this node* is the one on which the plugin runs. Await a
 result of Twisted's type `Deferred[X]` in an `async def` to get the `X`."""
 
+ABOUT_EXAMPLES = "Each example is a whole plugin once you add `from serfd.hooks import hookimpl`."
+
 ADVANCED_INTRODUCTION = """\
 # Plugin API for advanced use
 
@@ -73,7 +75,7 @@ page has their fields and methods. They are as stable as the rest. Import them f
 
 FOREIGN = {
     "Struct": "The base class of a plugin's `Settings`, from msgspec. Each annotated attribute is "
-    "a key of the plugin's table, and one with a default is optional.",
+    "a key in `[plugins.NAME]`, and one with a default is optional.",
     "Meta": "Limits a setting, from msgspec: `Annotated[int, Meta(ge=0, le=10)]`. It also takes "
     "`gt`, `lt`, `min_length`, `max_length` and `pattern`.",
 }

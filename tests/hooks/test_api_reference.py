@@ -49,7 +49,8 @@ def is_for_serfd_itself(kind, name):
 
 
 def test_the_main_reference_is_short():
-    assert len(MAIN.split()) <= 4000
+    """test_hook_examples.py limits the length of the examples."""
+    assert len(re.sub(r"```python\n.*?```", "", MAIN, flags=re.DOTALL).split()) <= 4000
     assert len(names(MAIN)) <= 30
 
 
