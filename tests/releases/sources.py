@@ -21,6 +21,7 @@ COMMITS = {
     "0.10.0": "e3d93521",
     "0.11.0": "393ac61b",
     "0.12.0": "1c453f8f",
+    "0.13.0": "b923913b",
 }
 LAST = list(COMMITS)[-1]
 """The version of the last release."""
