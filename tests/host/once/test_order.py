@@ -3,6 +3,7 @@ up the rest."""
 
 import shutil
 from random import Random
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import astuple
@@ -386,6 +387,32 @@ def test_events_that_several_members_send_at_once_do_not_wait_for_pauses(cluster
             cluster.simulation.user_event(name, "deploy", f"v{number}{name}".encode())
     cluster.run(3)
     assert len(deploys(desk)) == 60
+
+
+def burst_among_six(serf_cluster, desk, senders, seed=0):
+    """Return a cluster of which some members have just sent 60 jobs in turn."""
+    cluster = serf_cluster(6, seed=seed, disable_coordinates=True)
+    cluster.load(desk.plugin, on=cluster.names, once=True)
+    cluster.run(3)
+    for number in range(60):
+        sender = cluster.names[-1 - number % senders]
+        cluster.simulation.user_event(sender, "deploy", b"v%d" % number, coalesce=False)
+    return cluster
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_jobs_of_three_senders_rarely_make_all_members_pause(serf_cluster, desk, seed):
+    burst_among_six(serf_cluster, desk, senders=3, seed=seed).simulation.pass_time(4)
+    assert len(deploys(desk)) == 60
+
+
+def test_members_that_only_lag_do_not_race_the_one_that_calls(serf_cluster, desk):
+    cluster = burst_among_six(serf_cluster, desk, senders=1)
+    with patch.object(Ledger, "answer", autospec=True, side_effect=Ledger.answer) as answer:
+        cluster.simulation.pass_time(4)
+    assert len(deploys(desk)) == 60
+    # The caller asks five members, and the two that it does not tell ask for the receipt.
+    assert answer.call_count < 60 * 8
 
 
 @pytest.mark.parametrize(("size", "bad"), [(3, "no number"), (12, "no number"), (6, "hangs")])
