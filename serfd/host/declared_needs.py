@@ -10,6 +10,7 @@ from serfd.host.loading.building import Prepared
 from serfd.host.loading.checking import NEEDED_PERMISSIONS, hook_options
 from serfd.host.loading.dry_run import no_bytecode
 from serfd.host.loading.finding import run_plugin_code
+from serfd.host.loading.hooks import keyword_caller
 from serfd.permissions.needs import Needs, Reasons
 from serfd.permissions.own_needs import declare_own_needs
 
@@ -30,9 +31,8 @@ def declared_needs(config: Config) -> Reasons:
 
 
 def _ask(plugin: Prepared, needs: Needs) -> None:
-    known = {"needs": needs, "settings": plugin.settings}
     for attribute in dir(plugin.definition):
         options = hook_options(inspect.getattr_static(plugin.definition, attribute))
         if options is not None and (options["specname"] or attribute) == NEEDED_PERMISSIONS:
-            hook = getattr(plugin.definition, attribute)
-            hook(**{name: known[name] for name in inspect.signature(hook).parameters})
+            hook = keyword_caller(NEEDED_PERMISSIONS, getattr(plugin.definition, attribute))
+            hook(needs=needs, settings=plugin.settings)
