@@ -12,10 +12,29 @@ from twisted.internet.defer import Deferred
 
 from serfd.host.api.core_agent import TimedCall
 from serfd.host.api.subscriptions import Caller, End, Step, Subscriptions
+from serfd.host.hook_caller import HookCaller
 from serfd.net.timer import Timer
 from serfd.testing.cluster import SerfCluster
 from serfd.testing.nodes import HOST
 from serfd.testing.virtual_child import as_built
+
+_WITHOUT_EVENT = {"first_tags", "needed_permissions", "start", "reload", "stop"}
+"""The hooks that handle no event or request. Many plugins inherit them."""
+
+
+@contextmanager
+def unused_hooks(cluster: SerfCluster) -> Iterator[list[str]]:
+    """Watch the hooks that are called in this block.
+
+    When the block has ended, the list has a sentence about n1's other hooks, if there are any.
+    """
+    sentences: list[str] = []
+    with patch.object(HookCaller, "begin", autospec=True, side_effect=HookCaller.begin) as begin:
+        yield sentences
+    called = {each.args[1].hook for each in begin.call_args_list}
+    hooks = {hook for plugin in cluster._hosts[HOST].daemon.plugins for hook in plugin.hooks}
+    if names := ", ".join(sorted(hooks - called - _WITHOUT_EVENT)):
+        sentences.append(f"no step has called {names}; write a test with serf_cluster")
 
 
 @contextmanager

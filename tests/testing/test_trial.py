@@ -201,3 +201,22 @@ def member_failed(agent): agent.later(120, page, "opensesame")
     done = tried(source, "-set", f"own_process={own_process}", "-advance", "5m")
     assert (done.returncode, "KeyError: 'team'" in done.stderr) == (1, True)
     assert not_tried(done) == [f"Not tried: {hourly} -advance 3600s."]
+
+
+@pytest.mark.parametrize("own_process", ["false", "true"])
+def test_hooks_that_no_step_has_called_are_named(tried, own_process):
+    source = """
+@hookimpl
+def member_failed(agent): agent.query("load")
+@hookimpl
+def query(): return b"1"
+@hookimpl
+def user_event(): raise KeyError("team")
+@hookimpl
+def member_update(): raise KeyError("team")
+"""
+    done = tried(source, "-set", f"own_process={own_process}")
+    assert done.returncode == 0
+    assert not_tried(done) == [
+        "Not tried: no step has called member_update, user_event; write a test with serf_cluster."
+    ]
