@@ -135,3 +135,18 @@ def test_a_drain_does_not_quote_the_secrets_of_a_reader(serf_cluster, file):
     cluster.load(file, token=TOKEN, fails_in="reader")
     with cluster.errors_allowed(), pytest.raises(DrainIncomplete, match=SHOWN):
         cluster.drain("n2", timeout=5)
+
+
+@pytest.mark.parametrize(
+    ("handler", "event"),
+    [
+        ("member-join, member-leave=notify {}", "member-leave"),
+        ("member-join, member-leaves = notify {}", "member-leaves"),
+        ("member-join, user:deploy-shop=notify {}", "deploy-shop"),
+        ("user=notify service-changed {}", "service-changed"),
+        ("member-join notify {} --to=ops", "member-join"),
+    ],
+)
+def test_a_handlers_events_are_no_secret_unlike_its_arguments(handler, event):
+    config = load([], flags={"event_handlers": [handler.format(TOKEN)]})
+    assert {event, TOKEN}.intersection(hidden_values(config)) == {TOKEN}
