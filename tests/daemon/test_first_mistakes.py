@@ -179,3 +179,26 @@ def test_the_help_has_each_option_once_and_the_common_ones_first():
 def test_the_example_begins_with_the_keys_of_a_first_file():
     keys = dict.fromkeys(re.findall(r"^#?(\w+) = ", example_config(), re.MULTILINE))
     assert list(keys)[:4] == ["node_name", "bind", "rpc_addr", "retry_join"]
+
+
+@pytest.mark.parametrize("quote", ["'", '"'])
+@pytest.mark.parametrize("command", [r"sed 's/\..*//'", """echo "a" ' b'"""])
+@pytest.mark.parametrize("line", ["event_handlers = [%s]", "tags = { a = %s }", "tags.a = %s"])
+def test_quotes_in_a_command_get_advice_that_works(tmp_path, line, command, quote):
+    path, three = tmp_path / "my.toml", "'" * 3
+    assert f"{three}...{three}" in error_of(path, line % f"{quote}{command}{quote}")
+    path.write_text(line % f"{three}{command}{three}")
+    config = load([path])
+    assert [*config.event_handlers, *config.tags.values()] == [command]
+
+
+def test_a_missing_comma_between_lines_is_not_blamed_on_inner_quotes(tmp_path):
+    assert "contains quotes" not in error_of(tmp_path / "my.toml", 'retry_join = ["a"\n"b"]')
+
+
+def test_the_example_works_with_all_its_lines_uncommented(tmp_path):
+    path = tmp_path / "my.toml"
+    path.write_text(re.sub(r"(?m)^#(?= *(\w+ = |\[[\w.]+\]$))", "", example_config()))
+    config = load([path])
+    assert config.tags == {"role": "web", "datacenter": "east"}
+    assert (config.bind, config.services["web"].port) == ("127.0.0.1:7946", 8080)
