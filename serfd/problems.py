@@ -202,7 +202,11 @@ def urgency(problem: NodeProblem) -> tuple[bool, bool]:
 
 def unwritable(cause: str) -> NodeProblem:
     """Return the problem of a file that cannot be written."""
-    remedy = f"check the free space, and the directory's owner and mode; {REMEDY}"
+    # The unit cannot recreate its own state directory; systemd does that at each start.
+    remedy = (
+        "check the free space, and the directory's owner and mode; if it is missing, create it "
+        f"and restart serfd; {REMEDY}"
+    )
     return NodeProblem("file", cause, remedy)
 
 
