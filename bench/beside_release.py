@@ -37,19 +37,21 @@ class OutOfTime(BaseException):
 class Series:
     """The pairs that one trial has measured so far."""
 
-    def __init__(self, name: str, trial: Trial, earlier: Path, *, all_rows: int) -> None:
+    def __init__(
+        self, name: str, trial: Trial, earlier: Path, *, all_rows: int, pairs_max: int = LOOKS[-1]
+    ) -> None:
         self.name = name
         self.seconds = 0.0
         """The time that the trial has had."""
         self.has_failed = False
-        self._trial, self._all_rows = trial, all_rows
+        self._trial, self._all_rows, self._pairs_max = trial, all_rows, pairs_max
         self._source = trial.batches(earlier, BIN)
         self._pairs: list[list[tuple[float, float]]] = []
         """For each pair of runs, the earlier and the current value of each row."""
 
     @property
     def needs_more(self) -> bool:
-        if self.has_failed or len(self._pairs) >= LOOKS[-1]:
+        if self.has_failed or len(self._pairs) >= self._pairs_max:
             return False
         return any(judgement.verdict is Verdict.UNDECIDED for _, judgement in self.judged())
 
@@ -119,13 +121,16 @@ def report(all_series: Sequence[Series]) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("earlier", metavar="BIN", type=lambda text: Path(text).absolute())
-    parser.add_argument("names", nargs="*", help=f"of {', '.join(TRIALS)} (default: all)")
+    parser.add_argument("names", nargs="*", help=f"of {', '.join(TRIALS)}")
     parser.add_argument("--minutes", type=float, default=15, help="the limit (default: 15)")
+    parser.add_argument("--pairs", type=int, default=LOOKS[-1], help="the most pairs of a trial")
     given = parser.parse_intermixed_args()
     if unknown := set(given.names) - TRIALS.keys():
         parser.error(f"unknown trial {min(unknown)!r}, expected one of {', '.join(TRIALS)}")
     if not 0 < given.minutes < math.inf:
         parser.error(f"--minutes is {given.minutes:g}, expected a number above 0")
+    if not 0 < given.pairs <= LOOKS[-1]:
+        parser.error(f"--pairs is {given.pairs}, expected a number from 1 to {LOOKS[-1]}")
     for folder in (given.earlier, BIN):
         if not (folder / "serfd").is_file():
             parser.error(f"{folder} has no program `serfd`")
@@ -134,9 +139,13 @@ def main() -> int:
     os.chdir(tempfile.gettempdir())
     # The speed of a shared core changes from moment to moment, and differs from the next core's.
     os.sched_setaffinity(0, {max(os.sched_getaffinity(0))})
-    chosen = {name: TRIALS[name] for name in given.names or TRIALS}
+    names = given.names or [name for name, trial in TRIALS.items() if trial.is_default]
+    chosen = {name: TRIALS[name] for name in names}
     rows = sum(len(trial.rows) for trial in chosen.values())
-    all_series = [Series(*each, given.earlier, all_rows=rows) for each in chosen.items()]
+    all_series = [
+        Series(*each, given.earlier, all_rows=rows, pairs_max=given.pairs)
+        for each in chosen.items()
+    ]
     began = time.monotonic()
     measure(all_series, 60 * given.minutes)
     say(f"This took {time.monotonic() - began:.0f} s.")

@@ -4,6 +4,7 @@ The two runs of a pair take place at the same time, and beside_release.py keeps 
 They then take turns every few milliseconds, and so meet the machine at the same speed. Each run
 starts its own daemons, so that pairs are independent. Every value is a cost: less is better. None
 may be the duration of work that keeps the core busy, which would include the other version's work.
+Such durations are measured `one_by_one`, which is too noisy to be part of the default.
 
 No trial times a kill, a leave or a crowd that joins. Those times are drawn by the protocol's random
 timers, and hundreds of runs would be needed to see 15 %; the simulator enforces their limits.
@@ -11,6 +12,7 @@ timers, and hundreds of runs would be needed to see 15 %; the simulator enforces
 
 import itertools
 import multiprocessing
+import os
 import random
 import statistics
 import tempfile
@@ -29,6 +31,7 @@ from crowds import take_in
 from events import BURST, burst, event_times, query_times
 from footprint import command_cpu, start_once, stats_cpu
 from handlers import own_process_memory, plugin_cpu, script_cpu
+from once_bursts import once_burst
 from partner import keep_step, partnership, withdraw
 from resources import Site
 from rivals import Rival, serfd
@@ -42,6 +45,8 @@ Costs = Sequence[float]
 Batches = Iterator[Sequence[tuple[Costs, Costs]]]
 """Each step measures one or more pairs of results, the earlier version's first. It never ends."""
 
+ALL_CORES = os.sched_getaffinity(0)
+"""The cores that this process may use before beside_release.py confines it to one."""
 DELAY_ROUNDS = 3
 RESOURCES = 50
 IDLE_SIZE = 8
@@ -74,6 +79,8 @@ class Trial(NamedTuple):
     """The name of each row, with its unit."""
     batches: Callable[[Path, Path], Batches]
     """Measures the programs in two folders: those of the earlier and of the current version."""
+    is_default: bool = True
+    """Whether the trial runs when the command names none."""
 
 
 def side_by_side(run: Callable[[], Costs]) -> Callable[[Path, Path], Batches]:
@@ -87,6 +94,20 @@ def side_by_side(run: Callable[[], Costs]) -> Callable[[Path, Path], Batches]:
         for step in itertools.cycle((1, -1)):
             with partnership(context.Barrier(2)), context.Pool(2) as pool:
                 costs = pool.map(partial(_run_with, run), (earlier, current)[::step], chunksize=1)
+            theirs, ours = costs[::step]
+            yield [(theirs, ours)]
+
+    return batches
+
+
+def one_by_one(run: Callable[[], Costs]) -> Callable[[Path, Path], Batches]:
+    """Do as `side_by_side` does, but let one run follow the other, and give each all cores."""
+
+    def batches(earlier: Path, current: Path) -> Batches:
+        context = multiprocessing.get_context("fork")
+        for step in itertools.cycle((1, -1)):
+            with context.Pool(1, os.sched_setaffinity, (0, ALL_CORES)) as pool:
+                costs = pool.map(partial(_run_with, run), (earlier, current)[::step])
             theirs, ours = costs[::step]
             yield [(theirs, ours)]
 
@@ -153,6 +174,17 @@ def _script() -> Costs:
 
 def _plugins() -> Costs:
     return plugin_cpu(own_process=False), plugin_cpu(own_process=True), own_process_memory()
+
+
+def _once() -> Costs:
+    return [once_burst(members=6, senders=1, events=200).cpu]
+
+
+def _once_rates() -> Costs:
+    return (
+        once_burst(members=6, senders=1, events=400).duration,
+        once_burst(members=6, senders=3, events=120).duration,
+    )
 
 
 def _resync() -> Costs:
@@ -293,6 +325,12 @@ TRIALS = {
             "memory of a plugin's own process": "MiB",
         },
         side_by_side(_plugins),
+    ),
+    "once": Trial({"a burst with `once`, CPU of 6 daemons per event": "ms"}, side_by_side(_once)),
+    "once-rates": Trial(
+        {"`once` among 6, time per event of one sender": "ms", "the same of three senders": "ms"},
+        one_by_one(_once_rates),
+        is_default=False,
     ),
     "resync": Trial(
         {"a join to a plugin with resync_members, CPU": "µs", "a change of tags to it": "µs"},
