@@ -1,0 +1,93 @@
+"""Just after the daemon's start, the command `event` waits for a join that is under way."""
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from serfd.errors import JoinFailed
+from serfd.events import UserEvent
+from serfd.rpc.commands import JOIN_WAIT_MAX, JOIN_WAIT_UNTIL
+from serfd.testing import plugin_node
+from serfd.testing.virtual_daemon import JoinOnce
+from tests.host.snapshots import snapshots
+from tests.rpc.client import Client
+from tests.rpc.cluster import stopped_node
+
+__all__ = ["snapshots"]
+
+SENT = [{"Error": "", "Seq": 1}]
+
+
+@pytest.fixture
+def cluster(snapshots, serf_cluster):
+    return serf_cluster(2)
+
+
+@pytest.fixture
+def restart(cluster, serve, monkeypatch):
+    """Restarts n1, which misses an event; returns a function that sends one as a new client."""
+
+    def restart(*, is_answered):
+        sim, node = cluster.simulation, cluster._hosts["n1"]
+        monkeypatch.setattr(plugin_node, "JoinOnce", lambda agent, seeds: JoinOnce(agent, []))
+        cluster.stop("n1")
+        sim.user_event("n2", "deploy", b"main", coalesce=False)
+        cluster.run(5)
+        if not is_answered:
+            sim.kill("n2")
+        monkeypatch.setattr(node._wait, "settle", lambda: None)  # it would wait for the join
+        node.start(sim.restart("n1", rejoin=False))
+        factory = serve(agent=node.daemon.agent)
+
+        def send(payload=b"main"):
+            client = Client(factory, cluster).shake_hands()
+            body = {"Name": "deploy", "Payload": payload, "Coalesce": False}
+            client.send({"Command": "event", "Seq": 1}, body)
+            return client
+
+        return send
+
+    return restart
+
+
+def payloads(cluster, name):
+    events = cluster.simulation.processes[name].events
+    return [each.payload for _, each in events if isinstance(each, UserEvent)]
+
+
+def test_an_event_is_not_taken_for_an_equal_one_that_its_member_has_missed(cluster, restart):
+    with cluster.simulation.slow("n2", 0.2):
+        client = restart(is_answered=True)()
+        cluster.run(1.5)
+    assert client.received() == SENT
+    cluster.run(3)
+    assert payloads(cluster, "n2") == [b"main", b"main"]
+
+
+def test_events_share_one_wait_and_keep_their_order(cluster, restart):
+    send = restart(is_answered=False)
+    send(b"a")
+    cluster.run(JOIN_WAIT_MAX - 0.1)
+    assert send(b"b").received() == []
+    cluster.run(0.2)
+    assert send(b"c").received() == SENT
+    assert payloads(cluster, "n1") == [b"a", b"b", b"c"]
+
+
+def test_no_event_waits_later_in_the_daemons_life(cluster, restart):
+    send = restart(is_answered=False)
+    cluster.run(JOIN_WAIT_UNTIL + 0.1)
+    assert send().received() == SENT
+
+
+@pytest.mark.parametrize("ending", ["failed join", "leave", "stop"])
+def test_the_wait_ends_when_no_join_can_be_expected(cluster, restart, ending):
+    client, daemon = restart(is_answered=False)(), cluster._hosts["n1"].daemon
+    assert client.received() == []
+    if ending == "failed join":
+        daemon.agent.join([stopped_node(cluster)]).addErrback(lambda why: why.trap(JoinFailed))
+    elif ending == "leave":
+        daemon.leave()
+    else:
+        Deferred.fromCoroutine(daemon.stop())
+    cluster.run(0.2)
+    assert (client.received(), payloads(cluster, "n1")) == (SENT, [b"main"])
