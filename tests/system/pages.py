@@ -21,6 +21,7 @@ SAVED = re.compile(r"\bas\s+`([^`]+)`:\s*$")
 ADDED = re.compile(r"\bto\s+the\s+end\s+of\s+`([^`]+)`:\s*$")
 """What stands before the content of a file."""
 _ID = re.compile(r"\b[0-9a-f]{8,}(?:-[0-9a-f]+)?\b")
+_AGE = re.compile(r"(?<=  )\d+s  +")
 _TIME_OR_MEASURED = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z|(?<![\d.])\d+\.\d+(?![\d.])")
 
 
@@ -193,5 +194,5 @@ def with_status(output: str, status: int) -> str:
 
 def comparable(output: str) -> list[str]:
     """Return the lines of an output in a fixed order, without what differs each time."""
-    same = _TIME_OR_MEASURED.sub("…", _ID.sub("…", output))
+    same = _TIME_OR_MEASURED.sub("…", _ID.sub("…", _AGE.sub("… ", output)))
     return sorted(line.rstrip() for line in same.splitlines())

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Annotated
 
 from msgspec import Meta, Struct
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 
 from serfd.agent.agent import Agent
 from serfd.host.once.ledger import PAUSE, Ledger
@@ -68,6 +68,10 @@ class ReceiptsFile:
         """Write the receipts within `PAUSE` seconds."""
         if self._has_receipts:
             self._timer.set_within(PAUSE)
+
+    def save_in_time(self) -> Deferred[str]:
+        """Write the receipts now; fires with "" or with why that has failed."""
+        return self._file.save_in_time() if self._has_receipts else succeed("")
 
     def stop(self, *, is_complete: bool) -> Deferred[str]:
         """Write the file for the last time; fires when that is done."""

@@ -1,0 +1,63 @@
+"""The failed runs of scripts are listed with their exit status and the end of stderr."""
+
+import pytest
+
+from serfd.errors import CommandError
+from tests.host.triage.operating import refusal
+
+pytestmark = pytest.mark.usefixtures("both_modes")
+
+
+def send(op, payload):
+    op.cluster.user_event("deploy", payload)
+    op.cluster.run(1)
+
+
+def test_only_the_failed_runs_of_plain_handlers_are_listed(operate):
+    fails = "sh -c 'seq 1000 >&2; exit 3'"
+    op = operate("script", handlers=["user=grep -q good", f"member-leave,query={fails}"])
+    send(op, "good")
+    send(op, "bad")
+    op.cluster.query("load")
+    op.cluster.leave("n3")
+    rows = op.rows()
+    assert op.states() == dict.fromkeys(["bad", "query", "member-leave"], "failed")
+    assert rows["bad"]["error"] == "script 'grep': exit status 1"
+    assert (rows["query"]["name"], rows["member-leave"]["members"]) == ("load", ["n3"])
+    assert rows["member-leave"]["error"].startswith("script 'sh': exit status 3: …")
+    assert rows["member-leave"]["error"].endswith("999 | 1000")
+    assert "set wait = true in [plugins.script]" in op.listing(is_brief=True)["Notes"][0]
+    with pytest.raises(CommandError, match="wait = true"):
+        op.retry("all")
+
+
+def test_the_advised_setting_allows_the_retry(operate):
+    op = operate("script", handlers=["user=false", "user=exit 2"])
+    send(op, "v1")
+    assert op.rows()["v1"]["error"] == "script 'false': exit status 1; script 'exit': exit status 2"
+    op.cluster.reload(handlers=["user=true"], wait=True)
+    assert "failed in the background" in refusal(op.retry("v1"))
+    op.retry("v1", force=True)
+    op.cluster.run(1)
+    assert op.states() == {"v1": "handled"}
+
+
+def test_with_wait_stderr_is_in_the_list_but_reaches_no_alert(operate):
+    op = operate("script", handlers=["user=cat >&2; false"], wait=True)
+    send(op, "private")
+    assert op.rows()["private"]["error"].endswith("exit status 1: private")
+    (problem,) = op.cluster.problems()
+    assert "private" not in problem.cause + op.cluster.stats().last_error
+    assert "serfctl deliveries script" in problem.remedy
+
+
+@pytest.mark.parametrize(
+    "argument", ["--token=hunter2", "-phunter2", "-u me:hunter2", "https://example.com/hunter2"]
+)
+def test_a_secret_argument_is_hidden_even_if_the_program_quotes_it(operate, tmp_path, argument):
+    (tmp_path / "tool").write_text('echo "unknown option $*" >&2; exit 2')
+    op = operate("script", handlers=[f"user=sh {tmp_path}/tool {argument}"])
+    send(op, "v1")
+    error = op.rows()["v1"]["error"]
+    assert "unknown option" in error
+    assert "hunter2" not in error
