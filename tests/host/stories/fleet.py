@@ -15,15 +15,17 @@ from twisted.internet.task import deferLater
 
 from serfd.agent.view.may_act import ALONE_TIME, may_be_cut_off
 from serfd.config.load import load
-from serfd.errors import JoinFailed, NodeStopped
+from serfd.errors import CommandError, JoinFailed, NodeStopped
 from serfd.events import Trust, UserEvent
+from serfd.features import rpc_commands
 from serfd.sim.cluster import Cluster
 from serfd.testing.plugin_files import PluginFiles
 from serfd.testing.virtual_child import as_built
 from serfd.testing.virtual_daemon import JoinOnce, VirtualDaemon
 from serfd.testing.virtual_machine import VirtualMachine
 from tests.host.stories.hooks import PLUGIN, Hooks
-from tests.host.stories.record import Cut, Event, Life, Record, Status
+from tests.host.stories.record import Cut, Event, Life, Order, Record, Status
+from tests.host.triage.operating import session_on
 
 STATUS_INTERVAL = 2
 
@@ -171,6 +173,32 @@ class Fleet(ExitStack):
             self._reloading.add(life)
             life.reloads.append(self.sim.now)
             self._begin(reload())
+
+    def deliveries(self, member):
+        """Return the rows of `serfctl deliveries`; none while a reload makes the daemon refuse."""
+        with suppress(CommandError):
+            return rpc_commands.deliveries(session_on(self._daemons[member].agent), PLUGIN)[
+                "Deliveries"
+            ]
+        return []
+
+    def change_delivery(self, member, action, row):
+        """Retry or skip the event of such a row, without `-force`."""
+
+        async def change():
+            reply = await rpc_commands.change_delivery(
+                action, session, PLUGIN, row["id"], force=False, claimed=""
+            )
+            record.note(member, action.upper(), order.event, *reply["Refused"].values())
+            if reply["Refused"]:
+                orders.remove(order)
+            order.answered = self.sim.now
+
+        record, session = self.record, session_on(self._daemons[member].agent)
+        order = Order(record.events[int(row["payload"])], self._lives[member], self.sim.now)
+        orders = record.retries if action == "retry" else record.skips
+        orders.append(order)
+        self._begin(change())
 
     def cut(self, island, seconds):
         """Separate these members from all others, also from those that are added meanwhile."""

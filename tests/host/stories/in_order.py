@@ -46,7 +46,7 @@ def replaced_events(record):
     for newer, late in combinations(record.calls, 2):
         if newer in worked and newer.event.may_replace(late.event) and newer.ended <= late.began:
             for witness in record.lives:
-                if _knows(record, witness, newer, late) and _is_asked(record, witness, late):
+                if _knows(record, witness, newer, late) and is_asked(record, witness, late):
                     yield f"{late} follows {newer}, as {witness} knows"
 
 
@@ -105,7 +105,7 @@ def _knows(record, life, newer, late):
     )
 
 
-def _is_asked(record, witness, call):
+def is_asked(record, witness, call):
     """Whether the caller reaches the witness, or a later daemon that has its receipts."""
     setup, life = record.setup, record.life_of(witness.member, call.began)
     if life is None or not record.reaches(call, witness.member):

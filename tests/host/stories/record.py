@@ -130,10 +130,21 @@ class Cut(NamedTuple):
     ended: float
 
 
+@dataclass
+class Order:
+    """An operator's retry or skip of an event, which the daemon has not refused."""
+
+    event: Event
+    life: Life
+    asked: float
+    answered: float = inf
+
+
 class Record:
     def __init__(self, setup, now):
         self.setup, self.now = setup, now
         self.events, self.lives, self.calls, self.cuts = [], [], [], []
+        self.retries, self.skips = [], []
         self.losses = []
         """From when to when packets were lost."""
         self.warnings = []
@@ -161,10 +172,15 @@ class Record:
         return member in call.sees and not is_cut
 
     def handled_at(self, event, member=None):
-        """Return when a call first worked for an event or its replacement, anywhere or there."""
+        """Return when a call first worked for an event or its replacement, anywhere or there.
+
+        A skip is as good as such a call.
+        """
         calls = (it for it in self.calls if it.has_worked and member in (None, it.life.member))
         ends = (it.ended for it in calls if it.event is event or it.event.may_replace(event))
-        return min(ends, default=inf)
+        skips = (it for it in self.skips if member in (None, it.life.member))
+        skipped = (it.asked for it in skips if it.event is event or it.event.may_replace(event))
+        return min([*ends, *skipped], default=inf)
 
     def failed_at(self, event, member):
         """Return when a member's hook first failed for an event."""

@@ -17,7 +17,7 @@ def silent_waits(record):
     successes = [it.ended for it in record.calls if it.has_worked]
     for life in record.lives:
         waits = record.waits(life).values()
-        moves = [*successes, *life.reloads, *_own_moves(life)]
+        moves = [*successes, *(it.asked for it in record.skips), *life.reloads, *_own_moves(life)]
         for status in life.statuses:
             since, now = status.at - HOLD_UP_MAX - LAG, status.at
             if not any(began <= since and now < ended for began, ended in waits):
