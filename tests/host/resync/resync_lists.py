@@ -29,6 +29,11 @@ class Style:
     is_in_memory: bool = False
     remembers: bool = False
     """Whether it removes the row that it has last added for a member, and never reads `before`."""
+    is_strict: bool = False
+    """Whether only members with a role have a row, and an update can only rename a row."""
+
+    def rows_of(self, members):
+        return {self.row(each) for each in members if role_of(each) or not self.is_strict}
 
     @property
     def goes_by_tags(self):
@@ -46,6 +51,7 @@ STYLES = {
     "table of names": Style(lambda it: (it.name, it.ip), has_updates=False, goes_by_name=True),
     "set of addresses": Style(lambda it: (it.ip,), has_updates=False),
 }
+STRICT_STYLES = {"renamed files": Style(lambda it: (it.name, role_of(it)), is_strict=True)}
 
 
 class Database:
@@ -103,6 +109,12 @@ class Database:
     async def _change(self, agent, old, new):
         self.calls.append((old, new))
         fault, name, added = self.fault, (old or new).name, new
+        if self.style.is_strict:
+            new = new if new and role_of(new) else None
+            if old and new:
+                self._check_rename(old, new)
+            if fault == "deletes, but cannot insert":  # renaming is atomic
+                fault = "refuses"
         if old and self.style.remembers:
             old = self._remembered.get(name)
         if old and role_of(old) in self.unknown_roles:
@@ -132,6 +144,11 @@ class Database:
             raise OSError("the connection is lost")
         is_slow, hangs = fault == "is slow to reply", fault == "hangs after its work"
         await self._wait(agent, is_slow=is_slow, hangs=hangs)
+
+    def _check_rename(self, old, new):
+        """Raise if a strict list has no row to rename, unless that is done already."""
+        if self.rows.keys().isdisjoint(map(self.style.row, (old, new))):
+            raise FileNotFoundError(old.name) if role_of(old) else KeyError("role")
 
     async def _wait(self, agent, *, is_slow, hangs):
         if is_slow:
