@@ -7,7 +7,13 @@ from pathlib import Path
 import pytest
 
 from serfd.errors import ConfigError
+from serfd.testing import plugin_node
+from serfd.testing.virtual_daemon import JoinOnce
+from tests.host.snapshots import snapshots
+from tests.host.triage.operating import Operator
 from tests.plugins.webhook.webhook_host import webhook
+
+__all__ = ["snapshots"]
 
 pytestmark = pytest.mark.slow
 in_both_processes = pytest.mark.parametrize("own_process", [False, True])
@@ -88,6 +94,46 @@ def test_events_that_all_members_fail_are_lost_and_become_a_problem(cluster, rec
     send(cluster, "v2", "v3")
     cluster.run(30)
     assert "did not accept" in " ".join(it.cause for it in cluster.problems())
+
+
+@in_both_processes
+def test_an_operator_retries_a_post_that_all_have_failed(cluster, receiver, table, own_process):
+    cluster.load("webhook", on=cluster.names, own_process=own_process, **table)
+    operator = Operator(cluster, "webhook")
+    receiver.refuses, receiver.refusal = lambda post: True, (403, {})
+    operator.send("v1", wait=0)
+    assert (posted(cluster, receiver), operator.states()) == ([], {"v1": "failed"})
+    receiver.refuses = lambda post: False
+    operator.retry("v1", wait=0)
+    assert (posted(cluster, receiver), operator.states()) == (["v1"], {"v1": "handled"})
+
+
+@in_both_processes
+def test_no_other_member_tries_a_skipped_post(cluster, receiver, table, own_process):
+    cluster.load("webhook", on=cluster.names, own_process=own_process, event_retries=9, **table)
+    operator = Operator(cluster, "webhook")
+    receiver.refuses = lambda post: post["text"] == "bad"
+    send(cluster, "bad", "good")
+    operator.skip("bad", on="n2", wait=0)
+    assert posted(cluster, receiver, 35) == ["good"]  # the call under way goes on
+    assert operator.states() == {"bad": "skipped", "good": "handled"}
+
+
+@pytest.mark.usefixtures("snapshots")
+def test_a_member_that_returns_after_a_rolling_restart_repeats_no_post(
+    serf_cluster, receiver, table, tmp_path, monkeypatch
+):
+    cluster = serf_cluster(3, state_dir=str(tmp_path / "state"))
+    cluster.load("webhook", on=cluster.names, **table)
+    cluster.run(5)
+    # Members rejoin through their snapshots, and so get the events that they have missed.
+    monkeypatch.setattr(plugin_node, "JoinOnce", lambda agent, seeds: JoinOnce(agent, []))
+    cluster.fail("n3")
+    send(cluster, *"123")
+    for name in "n1", "n2", "n3":
+        cluster.run(5)
+        cluster.restart(name)
+    assert posted(cluster, receiver) == list("123")
 
 
 def test_a_member_claims_only_the_events_of_its_table(cluster, receiver, table):
