@@ -9,7 +9,7 @@ from serfd.host.triage.listing import DeliveryRow
 from tests.fake_agent import HELLO, RecordedAgent, reply
 
 ROWS = [
-    DeliveryRow("job", "a1", "handled", 7300, 1, "", "member-join", members=["a", "b"], by="n1"),
+    DeliveryRow("job", "a1", "handled", 7300, 2, "e", "member-join", members=["a", "b"], by="n1"),
     DeliveryRow("job", "b2", "failed", 9, 2, "no\nway", name="go", payload="\x1b[2J", outdated="x"),
     DeliveryRow("job", "c3", "waiting", None, 0, "", name="go", waits_for="n2"),
 ]
@@ -29,7 +29,7 @@ def deliveries(run):
 def test_the_table_has_one_line_for_each_event_and_no_control_character(deliveries):
     assert deliveries(LISTED)[1].splitlines() == [
         "PLUGIN  ID  STATE    AGE  ATTEMPTS  EVENT",
-        "job     a1  handled  2h   1         member-join a, b  on n1",
+        "job     a1  handled  2h   2         member-join a, b  on n1; earlier error: e",
         r"job     b2  failed   9s   2         user:go \x1b[2J   no\nway; outdated: x",
         "job     c3  waiting  -    0         user:go           waits for n2",
         r"Note: more\x07",

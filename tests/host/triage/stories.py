@@ -35,9 +35,16 @@ class WithOperator:
         states = {"failed"} if action == "retry" else {"failed", "waiting", "running"}
         if member and (rows := [it for it in fleet.deliveries(member) if it["state"] in states]):
             row = rng.choice(rows)
-            if action == "retry" and rng.random() < 0.8:
+            if action == "retry" and rng.random() < 0.8 and self._has_failed_everywhere(row):
                 fleet.hooks.poisoned.discard(fleet.record.events[int(row["payload"])])
             fleet.change_delivery(member, action, row)
+
+    def _has_failed_everywhere(self, row):
+        """If an event were mended sooner, the members that have tried it would seem broken."""
+        rows = (it for member in self.fleet.serving for it in self.fleet.deliveries(member))
+        return all(
+            it["state"] not in ("waiting", "running") for it in rows if it["id"] == row["id"]
+        )
 
 
 class OnceWithOperator(WithOperator, OrderStory):

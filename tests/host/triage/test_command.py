@@ -93,7 +93,8 @@ def test_a_skip_ends_the_pause_and_the_problem_of_a_postponed_event(operate):
     assert "serfctl deliveries job" in op.cluster.problems()[0].remedy
     rows = [(it["age"], it["attempts"], it["waits_for"]) for it in op.rows().values()]
     assert rows == [(90, 0, "the end of a pause"), (60, 0, ""), (30, 0, "")]
-    assert op.skip("all")["Done"] == []
+    reply = op.skip("all")
+    assert (reply["Done"], "by its id" in reply["Notes"][0]) == ([], True)
     op.skip("unwanted")
     assert op.begun == ["stuck"]
     op.skip("stuck")
