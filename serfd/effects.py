@@ -31,6 +31,13 @@ class Address(NamedTuple):
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
+class OwnAddress(Address):
+    """The source of a packet that a node has passed to itself, without the network.
+
+    Its value would not tell: a NAT can give the packets of a neighbour the same source.
+    """
+
+
 class Command(Generic[T]):
     """Identifies a command of the node's owner. `Finish` carries its result, of type T."""
 

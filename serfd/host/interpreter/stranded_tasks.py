@@ -5,7 +5,7 @@ loop. A task on that loop never starts, although the hook counts as a success. s
 task over, because the plugin may yet run that loop itself, or hand it to a thread.
 
 A private loop from `new_event_loop` raises no warning: blocking libraries keep one, and run it only
-during their calls.
+during their calls. A loop is no longer private once `set_event_loop` has made it the default.
 """
 
 import asyncio
