@@ -112,6 +112,16 @@ def test_the_replay_of_a_skipped_event_is_dropped(operate):
     assert op.begun == ["bad", "good"]
 
 
+def test_a_new_event_that_equals_an_old_failure_outdates_the_later_failures(operate):
+    op = operate()
+    op.broken = {"v1", "v2"}
+    op.send("v1", "v2")
+    op.broken.clear()
+    op.cluster._hosts["n1"].daemon.agent.publish(op.cluster.user_events("n1")[0])
+    op.wait()
+    assert "has been handled" in refusal(op.retry("all"))
+
+
 def test_the_event_behind_a_skipped_one_has_all_its_retries(operate):
     op = operate(event_retries=3)
     op.broken = {"a", "b"}
@@ -150,7 +160,7 @@ def test_an_event_that_the_plugins_process_has_in_advance_cannot_be_skipped(oper
     op.send("a", "b", "c", "d")
     op.slow = {"b"}
     op.wait()
-    assert refusal(op.skip("c")) == "the plugin's own process has it already"
+    assert refusal(op.skip("c")).startswith("the plugin's own process has it already")
     op.slow.clear()
 
 

@@ -31,10 +31,23 @@ def test_only_the_failed_runs_of_plain_handlers_are_listed(operate):
         op.retry("all")
 
 
-def test_the_advised_setting_allows_the_retry(operate):
-    op = operate("script", handlers=["user=false", "user=exit 2"])
+def test_a_filter_neither_pushes_real_failures_out_nor_is_stored(operate, tmp_path):
+    op = operate("script", handlers=["user:e=grep -q mine", "user:deploy=exit 126"], durable=True)
     send(op, "v1")
-    assert op.rows()["v1"]["error"] == "script 'false': exit status 1; script 'exit': exit status 2"
+    op.cluster.user_event("e", times=25)
+    op.cluster.run(1)
+    assert [it["name"] for it in op.listing(is_brief=True)["Deliveries"]] == ["deploy"] + ["e"] * 10
+    op.cluster.restart("n1")
+    assert op.states() == {"v1": "failed"}
+
+
+def test_the_advised_setting_allows_the_retry(operate):
+    op = operate("script", handlers=["user=cat >&2; false", "user=exit 126"])
+    send(op, "v1")
+    assert (
+        op.rows()["v1"]["error"]
+        == "script 'cat': exit status 1: v1; script 'exit': exit status 126"
+    )
     op.cluster.reload(handlers=["user=true"], wait=True)
     assert "failed in the background" in refusal(op.retry("v1"))
     op.retry("v1", force=True)
