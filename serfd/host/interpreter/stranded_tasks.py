@@ -12,8 +12,9 @@ import asyncio
 import inspect
 import logging
 import threading
+from collections import deque
 from typing import Any
-from weakref import WeakKeyDictionary
+from weakref import ref
 
 from twisted.internet.interfaces import IReactorTime
 
@@ -23,8 +24,8 @@ from serfd.limits import LimitedLog
 START_TIME = 1.0
 """Seconds in which a thread may begin to run a task's loop before serfd warns."""
 
-_noted: "WeakKeyDictionary[asyncio.Task[Any], str]" = WeakKeyDictionary()
-"""The tasks since the last `watch`, each with the `FILE:LINE` at which a plugin has created it."""
+_noted: "deque[tuple[ref[asyncio.Task[Any]], str]]" = deque(maxlen=64)
+"""The latest tasks since the last `watch`, each with the plugin's `FILE:LINE` that created it."""
 
 
 def note(task: "asyncio.Task[Any]") -> None:
@@ -36,15 +37,15 @@ def note(task: "asyncio.Task[Any]") -> None:
     if task.get_loop() is getattr(defaults, "_loop", None):
         for frame in callers(inspect.currentframe()):
             if of_module(module_of(frame)).users_modules:
-                _noted[task] = f"{frame.f_code.co_filename}:{frame.f_lineno}"
+                _noted.append((ref(task), f"{frame.f_code.co_filename}:{frame.f_lineno}"))
                 return
 
 
 def watch(clock: IReactorTime, log: LimitedLog) -> None:
     """Warn of each noted task that has not started `START_TIME` seconds from now."""
     while _noted:
-        task, place = _noted.popitem()
-        if _is_stranded(task):
+        reference, place = _noted.pop()
+        if (task := reference()) is not None and _is_stranded(task):
             clock.callLater(START_TIME, _warn, task, place, clock, log)
 
 

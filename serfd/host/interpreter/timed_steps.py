@@ -51,10 +51,10 @@ class Step:
     def take_reading(self, now: float) -> None:
         """Read the scheduling counters, so that waiting for a CPU from `now` on is recognized."""
         if self._off_cpu is not None:
-            self._reading = self._off_cpu.reading(now)
+            self._reading = reading = self._off_cpu.reading(now)
             # The process may have been held up just before the reading, which then misses that.
-            if self._reading.at > now:
-                self._excused += self._reading.at - now
+            if reading.at > now:
+                self._excused += reading.at - now
 
     def own_time(self, took: float) -> float:
         """Return the `took` seconds since this code began, less the time it waited for a CPU."""

@@ -161,7 +161,7 @@ class Watchdog:
                 self._blocked_time += step.own_time(took)
         elif self._step is not None:
             step.place = self._step.place
-        return self._charged(step, took)
+        return took if took <= self._blocking_max else self._charged(step, took)
 
     @contextmanager
     def loading(
