@@ -235,20 +235,24 @@ def plugin_rate(*, own_process: bool = False) -> float:
         return (BACKLOG + 1) / _release(agent, files["counter"])
 
 
-def plugin_cpu(*, own_process: bool) -> float:
-    """Return the CPU microseconds in which a plugin gets a queued event, in all processes."""
+def plugin_cpu(*, own_process: bool) -> tuple[float, float]:
+    """Return the CPU microseconds in which a plugin gets an event, in all processes.
+
+    The first value counts from the mailbox on, and the second from the RPC request.
+    """
     with _daemon(own_process=own_process, counter=COUNTER) as (agent, files):
         pids = {agent.process.pid}
         if own_process:
             pids.add(until(lambda: agent.client.plugins()[0]["Pid"], "the plugin has a process"))
-        used = 0.0
+        used, before = 0.0, sum(map(cpu_of, pids))
         for _ in range(BACKLOGS):
             _send(agent)
             keep_step()
             used -= sum(map(cpu_of, pids))
             _release(agent, files["counter"])
             used += sum(map(cpu_of, pids))
-        return 1e6 * used / (BACKLOGS * BACKLOG)
+        whole, events = sum(map(cpu_of, pids)) - before, BACKLOGS * BACKLOG
+        return 1e6 * used / events, 1e6 * whole / events
 
 
 def _release(agent: Agent, file: Path) -> float:

@@ -173,7 +173,8 @@ def _script() -> Costs:
 
 
 def _plugins() -> Costs:
-    return plugin_cpu(own_process=False), plugin_cpu(own_process=True), own_process_memory()
+    queued, whole = plugin_cpu(own_process=False)
+    return whole, queued, plugin_cpu(own_process=True)[0], own_process_memory()
 
 
 def _once() -> Costs:
@@ -320,6 +321,7 @@ TRIALS = {
     ),
     "plugins": Trial(
         {
+            "an event from RPC to a plugin, CPU": "µs",
             "a queued event to a plugin, CPU": "µs",
             "the same to a plugin in its own process": "µs",
             "memory of a plugin's own process": "MiB",
