@@ -1,11 +1,13 @@
 """What a release has pickled loads today, in a program that has imported nothing of serfd."""
 
 import json
+import pickle
 import subprocess
 import sys
 
 import pytest
 
+from serfd.gossip.questions import Question
 from tests.releases.sources import LAST, ROOT, code_of
 from tests.releases.surface import MODULES
 
@@ -60,3 +62,10 @@ def test_the_pickles_of_each_public_class_load(version, tmp_path):
     for pickles in programs:
         given = json.dumps(pickles).encode()
         subprocess.run([sys.executable, "-c", LOAD], input=given, cwd=ROOT, check=True)
+
+
+def test_a_pickled_question_loads_after_a_rollback(tmp_path):
+    load = "import pickle, sys; assert pickle.load(sys.stdin.buffer).member == 'n2'"
+    pickled = pickle.dumps(Question("n2", b"ready?"))
+    old = code_of("0.13.0", tmp_path)
+    subprocess.run([sys.executable, "-c", load], input=pickled, cwd=old, check=True)
