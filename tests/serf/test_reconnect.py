@@ -141,7 +141,7 @@ def test_of_too_many_lost_members_the_one_sought_for_longest_is_given_up() -> No
     for name in ("n2", "n3", "n4", "n2", "n5"):
         few.seek(name, address(name))
     assert few.sought == 3
-    few.reconnect_due()
+    few._reconnect_due()
     assert {to for _, to in one.connects()} == {"n2", "n4", "n5"}
     few.settled("n4")
     few.settled("never sought")

@@ -35,7 +35,7 @@ def only_acks(process):
     exchanges._answer_fetch = lambda it, _: exchanges._write(
         it.stream, encode(Ack(0)), calling=False
     )
-    process.node.layer.services.fetches.due = lambda: None
+    process.node.layer.services.fetches._due = lambda: None
 
 
 def hangs_up(process, monkeypatch):

@@ -52,9 +52,9 @@ class Recap:
         if is_wave:
             now = self._context.time.now
             self._due_by = min(self._due_by, now + WAIT_MAX)
-            self._context.timers.call_at(min(now + QUIET, self._due_by), self.due)
+            self._context.timers.call_at(min(now + QUIET, self._due_by), self._due)
 
-    def due(self) -> None:
+    def _due(self) -> None:
         """Repeat the verdicts that still stand."""
         own, since = self._table.local.name, self._context.time.now - AGE_MAX
         verdicts = [
