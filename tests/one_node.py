@@ -18,8 +18,9 @@ from serfd.wire.push_pull_state import PushPullState
 from serfd.wire.sealing import Keyring
 from serfd.wire.serf_messages import SerfMessage, decode
 from serfd.wire.serf_messages import encode as encode_serf
-from serfd.wire.stream import StreamReader, seal_stream
+from serfd.wire.stream import StreamReader
 from serfd.wire.swim_messages import Ack, Alive, Message, Ping, User, encode
+from tests.peer_stream import seal_as_peer
 
 VSN = bytes((1, 5, 2, 2, 5, 5))
 PLAIN = Envelope(compress=False)
@@ -191,7 +192,7 @@ class OneNode:
     ) -> list[Any]:
         """Let a peer connect and send this request in its envelope; return what it reads back."""
         stream = self.node.stream_opened(self.now, address(source))
-        data = seal_stream(body, envelope, calling=True, nonce=lambda: bytes(12))
+        data = seal_as_peer(body, envelope, calling=True, nonce=lambda: bytes(12))
         for i in range(0, len(data), pieces):
             self.node.stream_received(self.now, stream, data[i : i + pieces])
         return self.answer_on(stream, envelope)
@@ -216,7 +217,7 @@ class OneNode:
 
     def reply(self, stream: int, body: bytes, *, envelope: Envelope = PLAIN) -> None:
         """Let the peer of a stream that the node opened send its answer."""
-        data = seal_stream(body, envelope, calling=False, nonce=lambda: bytes(12))
+        data = seal_as_peer(body, envelope, calling=False, nonce=lambda: bytes(12))
         self.node.stream_received(self.now, stream, data)
         self.collect()
 

@@ -13,7 +13,7 @@ from typing import NamedTuple, TypeAlias
 
 from serfd.effects import NonceSource
 from serfd.errors import WireError
-from serfd.wire.envelope import LABEL_OVERHEAD, Envelope, check_algorithm, compressed
+from serfd.wire.envelope import LABEL_OVERHEAD, Envelope, check_algorithm
 from serfd.wire.gomsgpack import ValueCutter, find_raw, u8
 from serfd.wire.lzw import Decompressor
 from serfd.wire.sealing import SEALING_OVERHEAD
@@ -321,18 +321,15 @@ def seal_stream(
     calling: bool,
     nonce: NonceSource,
     key: bytes | None = None,
-    compress: bool = True,
     label: bytes | None = None,
 ) -> bytes:
-    """Wrap a message for a stream: compressed, encrypted and labelled, as `envelope` requires.
+    """Wrap a message for a stream: encrypted and labelled, as `envelope` requires.
 
     Only the `calling` side writes the label, but both encrypt with it (spec/gossip 3.5). `key`: the
-    key of the keyring that encrypts, instead of the primary. `compress=False`: `body` is compressed
-    already, or is to be sent as it is. `label`: the caller's, if it may differ from this node's.
+    key of the keyring that encrypts, instead of the primary. `label`: the caller's, if it may
+    differ from this node's. Only a long state gains from compression, and `OwnState` sees to that.
     """
     data = body
-    if compress and envelope.compress and len(body) <= STREAM_COMPRESS_MAX:
-        data = compressed(body)
     if envelope.seals:
         length = (len(data) + SEALING_OVERHEAD).to_bytes(_SEALED_LENGTH_SIZE, "big")
         header = bytes((ENCRYPT,)) + length

@@ -9,9 +9,10 @@ from serfd.gossip.member_table import MemberTable
 from serfd.gossip.own_state import COMPRESS_BURST, COMPRESS_MIN, COMPRESS_RATE, OwnState
 from serfd.gossip.peer import Peer
 from serfd.wire.envelope import Envelope, compressed
-from serfd.wire.stream import STREAM_COMPRESS_MAX, seal_stream
+from serfd.wire.stream import STREAM_COMPRESS_MAX
 from serfd.wire.swim_messages import COMPRESS, Alive, Dead, Suspect, encode_push_pull
 from tests.one_node import VSN, OneNode, address
+from tests.peer_stream import seal_as_peer
 
 
 def table() -> MemberTable:
@@ -80,7 +81,7 @@ def test_all_strangers_that_ask_get_the_same_compressed_state() -> None:
     one = OneNode("n2", compress=True)
     for number in range(250):
         one.hear(Alive(1, f"x{number}", bytes((10, 9, 0, number)), 7946, b"", VSN))
-    request = seal_stream(
+    request = seal_as_peer(
         encode_push_pull([], b"", join=False), Envelope(), calling=True, nonce=lambda: bytes(12)
     )
     answers = set()

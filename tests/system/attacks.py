@@ -13,8 +13,8 @@ from serfd.wire.envelope import Envelope, compressed
 from serfd.wire.gomsgpack import pack
 from serfd.wire.packet import PacketCodec
 from serfd.wire.sealing import Keyring
-from serfd.wire.stream import seal_stream
 from serfd.wire.swim_messages import Alive, NodeState, Ping, encode, encode_push_pull
+from tests.peer_stream import seal_as_peer
 
 Attack = Callable[[int], int]
 
@@ -107,7 +107,7 @@ def sealed_packet(key: bytes, message: bytes) -> bytes:
 
 def sealed_stream(key: bytes, body: bytes) -> bytes:
     envelope = Envelope(keyring=Keyring([key]))
-    return seal_stream(body, envelope, calling=True, nonce=lambda: bytes(12))
+    return seal_as_peer(body, envelope, calling=True, nonce=lambda: bytes(12))
 
 
 def garbage(count: int, size: int) -> list[bytes]:

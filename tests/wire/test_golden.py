@@ -12,7 +12,8 @@ from serfd.wire.envelope import Envelope, compressed
 from serfd.wire.packet import PacketCodec
 from serfd.wire.push_pull_state import PushPullState
 from serfd.wire.sealing import Keyring
-from serfd.wire.stream import StreamReader, UserState, UserStream, seal_stream
+from serfd.wire.stream import StreamReader, UserState, UserStream
+from tests.peer_stream import seal_as_peer
 
 GOLDEN = Path(__file__).parents[1] / "golden"
 
@@ -237,7 +238,7 @@ def test_a_recorded_stream_is_decoded_and_encoded_to_the_same_bytes(
     if vector["id"] in OTHER_BYTES:
         return
     nonce = unlabelled(raw)[6:18]
-    assert seal_stream(body, envelope, calling=calling, nonce=lambda: nonce) == raw
+    assert seal_as_peer(body, envelope, calling=calling, nonce=lambda: nonce) == raw
 
 
 @pytest.mark.parametrize(

@@ -19,15 +19,14 @@ from serfd.wire.sealing import Keyring
 from serfd.wire.stream import (
     READ_MAX,
     SEALED_MAX,
-    STREAM_COMPRESS_MAX,
     EnvelopeError,
     StreamItem,
     StreamReader,
     UserState,
     UserStream,
-    seal_stream,
 )
 from serfd.wire.swim_messages import Ack, NodeState, Ping, PushPullHead, StreamError, encode
+from tests.peer_stream import seal_as_peer
 
 Peak = Callable[[int], AbstractContextManager[None]]
 
@@ -98,7 +97,7 @@ BODIES: list[tuple[bytes, list[StreamItem]]] = [
 def test_a_sealed_stream_is_read_to_its_items(
     body: bytes, items: list[StreamItem], envelope: Envelope, step: int, *, calling: bool
 ) -> None:
-    data = seal_stream(body, envelope, calling=calling, nonce=nonce)
+    data = seal_as_peer(body, envelope, calling=calling, nonce=nonce)
     assert read_all(data, envelope, accepting=calling, step=step) == items
     assert read_all(data + b"more", envelope, accepting=calling, step=step) == items
 
@@ -106,28 +105,18 @@ def test_a_sealed_stream_is_read_to_its_items(
 def test_the_layers_are_label_encryption_compression_body() -> None:
     envelope = ENVELOPES["everything"]
     body = encode(Ping(7, "a"))
-    request = seal_stream(body, envelope, calling=True, nonce=nonce)
+    request = seal_as_peer(body, envelope, calling=True, nonce=nonce)
     assert request.startswith(b"\xf4\x04blue\x0a")
     header, sealed = request[6:11], request[11:]
     assert int.from_bytes(header[1:], "big") == len(sealed)
     opened = envelope.keyring.open(sealed, associated=header + b"blue")
     assert opened == compressed(body)
-    assert seal_stream(body, envelope, calling=False, nonce=nonce) == header + sealed
-
-
-def test_a_stream_is_compressed_even_if_that_is_longer_but_not_if_it_would_take_long() -> None:
-    short = encode(Ping(7, "a"))
-    assert seal_stream(short, Envelope(), calling=True, nonce=nonce) == compressed(short)
-    longest = swim.encode_user_stream(bytes(STREAM_COMPRESS_MAX - 18))
-    assert len(longest) == STREAM_COMPRESS_MAX
-    assert seal_stream(longest, Envelope(), calling=True, nonce=nonce)[0] == swim.COMPRESS
-    longer = swim.encode_user_stream(bytes(STREAM_COMPRESS_MAX - 17))
-    assert seal_stream(longer, Envelope(), calling=True, nonce=nonce) == longer
+    assert seal_as_peer(body, envelope, calling=False, nonce=nonce) == header + sealed
 
 
 def test_an_answer_has_no_label_but_is_encrypted_with_it() -> None:
     envelope = ENVELOPES["everything"]
-    answer = seal_stream(encode(Ack(1)), envelope, calling=False, nonce=nonce)
+    answer = seal_as_peer(encode(Ack(1)), envelope, calling=False, nonce=nonce)
     assert answer[0] == swim.ENCRYPT
     unlabelled = Envelope(keyring=envelope.keyring)
     with pytest.raises(EnvelopeError, match="no installed keys could decrypt the message"):
@@ -181,7 +170,7 @@ def test_an_incomplete_stream_frees_its_bytes_without_the_garbage_collector() ->
 
 
 def sealed(plain: bytes) -> bytes:
-    return seal_stream(plain, ENVELOPES["sealing"], calling=True, nonce=nonce)
+    return seal_as_peer(plain, ENVELOPES["sealing"], calling=True, nonce=nonce)
 
 
 TOO_LONG = (SEALED_MAX + 1).to_bytes(4, "big")
@@ -317,20 +306,20 @@ def test_after_a_fault_further_bytes_are_ignored() -> None:
 def test_without_verify_incoming_plain_and_encrypted_streams_are_accepted() -> None:
     envelope = Envelope(keyring=Keyring([KEY]), verify_incoming=False)
     assert read_all(encode(Ack(1)), envelope) == [Ack(1)]
-    request = seal_stream(encode(Ack(1)), envelope, calling=True, nonce=nonce)
+    request = seal_as_peer(encode(Ack(1)), envelope, calling=True, nonce=nonce)
     assert read_all(request, envelope) == [Ack(1)]
 
 
 def test_a_stream_may_be_encrypted_with_another_key_than_the_primary() -> None:
     other = b"o" * 32
     envelope = Envelope(label=b"blue", keyring=Keyring([KEY, other]))
-    data = seal_stream(encode(Ack(1)), envelope, calling=True, nonce=nonce, key=other)
+    data = seal_as_peer(encode(Ack(1)), envelope, calling=True, nonce=nonce, key=other)
     assert read_all(data, Envelope(label=b"blue", keyring=Keyring([other]))) == [Ack(1)]
 
 
 def test_without_verify_outgoing_streams_are_not_encrypted() -> None:
     envelope = Envelope(keyring=Keyring([KEY]), verify_outgoing=False, compress=False)
-    assert seal_stream(encode(Ack(1)), envelope, calling=True, nonce=nonce) == encode(Ack(1))
+    assert seal_as_peer(encode(Ack(1)), envelope, calling=True, nonce=nonce) == encode(Ack(1))
 
 
 def test_the_fields_of_a_compress_message_may_be_in_any_order() -> None:
@@ -356,12 +345,12 @@ def test_reading_arbitrary_or_damaged_streams_raises_only_wire_errors(
     body: bytes, name: str, place: int, change: bytes, noise: bytes, step: int
 ) -> None:
     envelope = ENVELOPES[name]
-    data = seal_stream(body, envelope, calling=True, nonce=nonce)
+    data = seal_as_peer(body, envelope, calling=True, nonce=nonce)
     hostile = body[:place] + change + body[place + 1 :]
     streams = [
         data[:place] + change + data[place + 1 :],
         *(
-            seal_stream(one or b"\x00", envelope, calling=True, nonce=nonce)
+            seal_as_peer(one or b"\x00", envelope, calling=True, nonce=nonce)
             for one in (hostile, noise, b"\x06" + noise, b"\x09" + noise, b"\x08" + noise)
         ),
     ]
@@ -389,7 +378,7 @@ def test_a_damaged_stream_has_the_same_items_in_pieces_of_any_size(name: str) ->
     def check(body: bytes, place: int, byte: int, step: int) -> None:
         nonlocal accepted
         damaged = body[:place] + bytes((byte,)) + body[place + 1 :]
-        data = seal_stream(damaged, ENVELOPES[name], calling=True, nonce=nonce)
+        data = seal_as_peer(damaged, ENVELOPES[name], calling=True, nonce=nonce)
         items = items_or_fault(data, ENVELOPES[name], 1 << 30)
         assert items_or_fault(data, ENVELOPES[name], step) == items
         accepted += items is not WireError
@@ -483,7 +472,7 @@ def test_random_pieces_are_read_to_the_same_items() -> None:
     rng = Random(7)
     body, items = push_pull(200, rng.randbytes(5000))
     for envelope in ENVELOPES.values():
-        data = seal_stream(body, envelope, calling=True, nonce=nonce)
+        data = seal_as_peer(body, envelope, calling=True, nonce=nonce)
         reader = StreamReader(envelope, accepting=True)
         found: list[StreamItem] = []
         while data:

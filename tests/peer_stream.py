@@ -1,0 +1,11 @@
+"""Streams as a Serf agent writes them: unlike serfd, it compresses even short messages."""
+
+from serfd.wire.envelope import compressed
+from serfd.wire.stream import STREAM_COMPRESS_MAX, seal_stream
+
+
+def seal_as_peer(body, envelope, **options):
+    """Compress a message if the envelope says so and that is quick, and then seal it."""
+    if envelope.compress and len(body) <= STREAM_COMPRESS_MAX:
+        body = compressed(body)
+    return seal_stream(body, envelope, **options)
