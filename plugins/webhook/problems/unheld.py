@@ -1,7 +1,11 @@
-"""`UnheldResources`: finds the resources without a holder, for `service-changed` in Alertmanager.
+"""`UnheldResources`: alerts Alertmanager when no member holds a resource, such as a virtual IP.
 
-The members of a resource report that as a problem, but those before 0.6.0 do not announce their
-problems, and none does unless a table has `problems`. So this subscription asks all members.
+n1 and n2 can hold an address, and n3 posts `service-changed` to Alertmanager. n3 asks all members
+for their resources, and remembers these two candidates. When both fail, no answer names the address
+any more, so n3 raises the alert from what it remembers.
+
+Living candidates report the lack of a holder as a problem. n3 cannot rely on that: members before
+0.6.0 do not announce their problems, and none does unless a webhook's table has `problems`.
 """
 
 from collections.abc import Collection, Mapping
@@ -21,14 +25,14 @@ class UnheldResources:
     It remembers which members could hold each resource, because failed members do not answer.
     """
 
-    def __init__(self, agent: Agent, findings: AlertRules) -> None:
+    def __init__(self, agent: Agent, rules: AlertRules) -> None:
         self._agent = agent
-        self._findings = findings
+        self._rules = rules
         self._candidates: dict[tuple[str, str], set[str]] = {}
         """By plugin and name, the members that could hold each resource at the last survey."""
 
     async def survey(self, told: Mapping[str, Alert]) -> list[PendingAlert]:
-        """Ask the members, and return a finding for each resource that has no holder."""
+        """Ask the members, and return an alert for each resource that has no holder."""
         survey = await self._agent.resources.survey()
         before, self._candidates = self._candidates, {}
         for notice in told.values():  # another reporter, or this one before a restart, knew them
@@ -57,7 +61,7 @@ class UnheldResources:
                 problem = NodeProblem(
                     "owner", cause, "see serfctl owner", subject=subject, is_outage=True
                 )
-                found.append(self._findings.of_resource(plugin, name, problem, names))
+                found.append(self._rules.of_resource(plugin, name, problem, names))
         if survey.silent or self._agent.uptime < GRACE:  # only an answer ends an alert
             answered = {(each.plugin, readable(each.name)) for each in survey.resources}
             found += [

@@ -1,4 +1,10 @@
-"""`Peers`: what the other members' questions, answers and silences have shown of them."""
+"""`Peers`: tells a plugin with `once` which members to wait for, and which could take over.
+
+Before n1 handles an event, it asks n2 whether that has handled it. If n2 is silent, packets may be
+lost, so n1 repeats the question. If n2 stays silent, its hook may be blocking it with this very
+event, so n1 waits, and passes it over only after `SILENCES_MAX` questions. When n1 stops, it leaves
+its waiting events to its *heirs*: the members that have the plugin, and have not declined.
+"""
 
 from collections import Counter
 from collections.abc import Set
@@ -10,7 +16,7 @@ REPEATS_MAX = 2
 
 
 class Peers:
-    """Forgets the members that no longer live. It has no I/O."""
+    """Records what the living members' questions, answers and silences show. It has no I/O."""
 
     def __init__(self) -> None:
         self.known: set[str] = set()
