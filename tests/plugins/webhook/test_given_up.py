@@ -44,6 +44,7 @@ def test_an_event_is_listed_after_a_long_outage(cluster, receiver, url, tmp_path
     assert (row["state"], row["attempts"]) == ("failed", len(receiver.posts()))
     assert row["error"] == f"http://{receiver.address} did not accept the post: status 503"
     assert cluster.stats().lost == 1
+    assert any("serfctl deliveries webhook" in it.remedy for it in cluster.problems())
     assert [b64decode(it["event"]["payload"]) for it in set_aside(tmp_path)] == [b"v1"] * durable
     assert "SECRET" not in f"{row}{set_aside(tmp_path)}{cluster.log}"
 
