@@ -5,7 +5,7 @@ for their resources, and remembers these two candidates. When both fail, no answ
 any more, so n3 raises the alert from what it remembers.
 
 Living candidates report the lack of a holder as a problem. n3 cannot rely on that: members before
-0.6.0 do not announce their problems, and none does unless a webhook's table has `problems`.
+0.6.0 never announce their problems, and later ones only if some webhook has `problems` in `events`.
 """
 
 from collections.abc import Collection, Mapping
