@@ -3,10 +3,11 @@
 import pytest
 
 from serfd.errors import CommandError
+from serfd.features.rpc_commands import change_delivery
 from serfd.host.delivery import logbook
 from serfd.host.triage import listing
 from serfd.rpc.rights import Right, needed_for
-from tests.host.triage.operating import Operator, refusal
+from tests.host.triage.operating import Operator, refusal, session_on
 
 
 @pytest.mark.usefixtures("both_modes")
@@ -26,8 +27,15 @@ def test_a_failed_event_is_listed_and_retried_for_its_plugin_alone(operate):
     op.retry("all")
     assert op.rows()["v1"] | {"age": 7} == row | {"state": "handled", "attempts": 3, "by": "n1"}
     assert op.done == other.done == ["v1"]
-    with pytest.raises(CommandError, match="no failed, waiting or running event has the id"):
+    with pytest.raises(CommandError, match="has already been handled; to run it again, send"):
         op.retry("v1")
+
+
+def test_an_unknown_id_is_an_error(operate):
+    op = operate()
+    call = change_delivery("skip", session_on(op.cluster._agent_of("n1")), "job", "0a", False, "")
+    with pytest.raises(CommandError, match="no failed, waiting or running event has the id '0a'"):
+        op.cluster._wait.coroutine(call)
 
 
 def test_an_unknown_plugin_is_an_error(operate):
