@@ -26,14 +26,16 @@ def cluster(snapshots, serf_cluster):
 def restart(cluster, serve, monkeypatch):
     """Restarts n1, which misses an event; returns a function that sends one as a new client."""
 
-    def restart(*, is_answered):
+    def restart(*, peer):
         sim, node = cluster.simulation, cluster._hosts["n1"]
         monkeypatch.setattr(plugin_node, "JoinOnce", lambda agent, seeds: JoinOnce(agent, []))
         cluster.stop("n1")
         sim.user_event("n2", "deploy", b"main", coalesce=False)
         cluster.run(5)
-        if not is_answered:
+        if peer == "refuses":
             sim.kill("n2")
+        elif peer == "is silent":
+            sim.pause("n2", 60)
         monkeypatch.setattr(node._wait, "settle", lambda: None)  # it would wait for the join
         node.start(sim.restart("n1", rejoin=False))
         factory = serve(agent=node.daemon.agent)
@@ -56,7 +58,7 @@ def payloads(cluster, name):
 
 def test_an_event_is_not_taken_for_an_equal_one_that_its_member_has_missed(cluster, restart):
     with cluster.simulation.slow("n2", 0.2):
-        client = restart(is_answered=True)()
+        client = restart(peer="answers")()
         cluster.run(1.5)
     assert client.received() == SENT
     cluster.run(3)
@@ -64,7 +66,7 @@ def test_an_event_is_not_taken_for_an_equal_one_that_its_member_has_missed(clust
 
 
 def test_events_share_one_wait_and_keep_their_order(cluster, restart):
-    send = restart(is_answered=False)
+    send = restart(peer="is silent")
     send(b"a")
     cluster.run(JOIN_WAIT_MAX - 0.1)
     assert send(b"b").received() == []
@@ -73,15 +75,32 @@ def test_events_share_one_wait_and_keep_their_order(cluster, restart):
     assert payloads(cluster, "n1") == [b"a", b"b", b"c"]
 
 
+def test_the_wait_ends_when_the_snapshots_members_have_refused(cluster, restart):
+    client = restart(peer="refuses")()
+    assert client.received() == []
+    cluster.run(0.2)
+    assert client.received() == SENT
+
+
+def test_no_event_waits_while_mdns_has_found_nobody(serf_cluster, serve):
+    cluster = serf_cluster(1, discover="site")
+    agent = cluster._hosts["n1"].daemon.agent
+    assert agent.awaits_others
+    client = Client(serve(agent=agent), cluster).shake_hands()
+    client.send({"Command": "event", "Seq": 1}, {"Name": "deploy", "Payload": b""})
+    cluster.run(0.01)
+    assert client.received() == SENT
+
+
 def test_no_event_waits_later_in_the_daemons_life(cluster, restart):
-    send = restart(is_answered=False)
+    send = restart(peer="is silent")
     cluster.run(JOIN_WAIT_UNTIL + 0.1)
     assert send().received() == SENT
 
 
 @pytest.mark.parametrize("ending", ["failed join", "leave", "stop"])
 def test_the_wait_ends_when_no_join_can_be_expected(cluster, restart, ending):
-    client, daemon = restart(is_answered=False)(), cluster._hosts["n1"].daemon
+    client, daemon = restart(peer="is silent")(), cluster._hosts["n1"].daemon
     assert client.received() == []
     if ending == "failed join":
         daemon.agent.join([stopped_node(cluster)]).addErrback(lambda why: why.trap(JoinFailed))
