@@ -65,12 +65,24 @@ def test_with_wait_stderr_is_in_the_list_but_reaches_no_alert(operate):
 
 
 @pytest.mark.parametrize(
-    "argument", ["--token=hunter2", "-phunter2", "-u me:hunter2", "https://example.com/hunter2"]
+    ("argument", "secret"),
+    [
+        ("--token=hunter2", "hunter2"),
+        ("-phunter2", "hunter2"),
+        ("-u me:hunter2", "hunter2"),
+        ("https://example.com/hunter2", "hunter2"),
+        ("--password hunter2>/dev/null", "hunter2"),
+        ("--password hunter2||false", "hunter2"),
+        (r"--password hun\$ter2", "hun$ter2"),
+        ("--password 'hun=t@er&2'", "hun=t@er&2"),
+    ],
 )
-def test_a_secret_argument_is_hidden_even_if_the_program_quotes_it(operate, tmp_path, argument):
+def test_a_secret_argument_is_hidden_even_if_the_program_quotes_it(
+    operate, tmp_path, argument, secret
+):
     (tmp_path / "tool").write_text('echo "unknown option $*" >&2; exit 2')
     op = operate("script", handlers=[f"user=sh {tmp_path}/tool {argument}"])
     send(op, "v1")
     error = op.rows()["v1"]["error"]
     assert "unknown option" in error
-    assert "hunter2" not in error
+    assert secret not in error
