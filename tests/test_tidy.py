@@ -310,3 +310,9 @@ def test_links_to_files_and_headings_lead_somewhere(page: Path) -> None:
         assert path.exists(), f"{target}: there is no such file"
         if anchor and path.suffix == ".md":
             assert anchor in anchors(path), f"{target}: there is no such heading"
+
+
+@pytest.mark.parametrize("page", ["plugins/script.md", "guides/plugins.md", "guides/recipes.md"])
+def test_the_pages_on_writing_handlers_link_to_the_template_plugin(page: str) -> None:
+    text = (ROOT / "docs" / page).read_text(encoding="utf-8")
+    assert re.search(r"\]\((\.\./plugins/)?template\.md[#)]", text)

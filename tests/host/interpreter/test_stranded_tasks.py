@@ -1,6 +1,7 @@
 """The log names a task on a loop that nothing runs, and no task that may yet run."""
 
 import asyncio
+import logging
 
 import pytest
 
@@ -80,3 +81,49 @@ def test_the_remedy_ends_the_warning(warned_lines):
 )
 def test_a_task_that_the_plugin_looks_after_gets_no_warning(warned_lines, body):
     assert warned_lines(body) == []
+
+
+OWN_LOOPS = """\
+import asyncio, threading
+from serfd.hooks import hookimpl
+
+done, may_run = [], threading.Event()
+
+async def work(name):
+    done.append(await asyncio.sleep(0, name))
+
+def run_late(loop, task):
+    may_run.wait(60)
+    loop.run_until_complete(task)
+    loop.close()
+
+@hookimpl
+def start():
+    global thread
+    default = asyncio.get_event_loop()
+    default.run_until_complete(default.create_task(work("default loop")))
+    default.close()
+    own = asyncio.new_event_loop()
+    thread = threading.Thread(target=run_late, args=(own, own.create_task(work("thread"))))
+    thread.start()
+
+@hookimpl
+async def user_event():
+    await asyncio.create_task(work("async hook"))
+"""
+
+
+def test_a_plain_hook_may_close_the_default_loop_and_hand_another_to_a_thread(
+    serf_cluster, tmp_path, caplog, request
+):
+    asyncio.set_event_loop(asyncio.new_event_loop())
+    request.addfinalizer(lambda: asyncio.set_event_loop(None))
+    (file := tmp_path / "probe.py").write_text(OWN_LOOPS)
+    cluster = serf_cluster(1)
+    plugin = cluster.load(file)
+    cluster.user_event("go")
+    cluster.run(10)
+    plugin.may_run.set()
+    plugin.thread.join(60)
+    assert plugin.done == ["default loop", "async hook", "thread"]
+    assert [it.message for it in caplog.records if it.levelno >= logging.WARNING] == []

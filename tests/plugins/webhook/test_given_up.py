@@ -64,6 +64,16 @@ def test_every_kind_of_event_is_kept(cluster, url, tmp_path, once, own_process):
     assert cluster.stats().lost == len(set_aside(tmp_path)) == 3
 
 
+@pytest.mark.parametrize("once", [False, True])
+def test_a_successful_post_is_not_listed_and_a_note_says_so(cluster, receiver, url, once):
+    cluster.load("webhook", url=url, events=["user"], once=once)
+    receiver.answer = (200, {})
+    cluster.user_event("deploy", b"v1")
+    assert (listed(cluster), len(receiver.posts())) == ({}, 1)
+    (note,) = Operator(cluster, "webhook").listing()["Notes"]
+    assert "successful posts are not listed" in note
+
+
 def test_an_alert_that_is_repeated_is_listed_but_not_lost(cluster, url):
     cluster.load("webhook", url=url, events=["member-failed"], format="alertmanager")
     cluster.fail("n2")

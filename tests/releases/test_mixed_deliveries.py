@@ -1,0 +1,103 @@
+"""What `serfctl deliveries` does and stores, beside daemons of earlier releases.
+
+0.13.0 is the last release that lacks the command.
+"""
+
+import json
+import re
+import signal
+
+import pytest
+
+from serfd.client import connect
+from tests.interop.released_nodes import serfctl, start_release
+from tests.releases.sources import LAST
+from tests.system.processes import agents, all_see_exactly, until, until_is
+
+__all__ = ["agents", "start_release"]
+
+pytestmark = [
+    pytest.mark.daemon,
+    pytest.mark.long,
+    pytest.mark.parametrize("release", sorted({"0.13.0", LAST})),
+]
+
+DEPLOYER = """
+from pathlib import Path
+from serfd.hooks import hookimpl
+
+@hookimpl
+async def user_event(agent, event):
+    with open("calls", "a") as calls:
+        print(event.name, "on", agent.name, file=calls)
+    while Path("hold").exists():
+        await agent.sleep(0.1)
+    if event.name == "broken":
+        raise OSError("no such image")
+"""
+
+
+def configuration(folder, **table):
+    (folder / "calls").touch()
+    (folder / "plugin_dir").mkdir()
+    (folder / "plugin_dir/deployer.py").write_text(DEPLOYER)
+    return {"plugin_dirs": [str(folder / "plugin_dir")], "plugins": {"deployer": table}}
+
+
+def send(agent, name):
+    with connect(agent.rpc_addr) as serf:
+        serf.event(name, coalesce=False)
+
+
+def status_of(agent):
+    return serfctl(agent, "status").stdout
+
+
+def rows(agent):
+    listing = json.loads(serfctl(agent, "deliveries -format=json deployer").stdout)
+    return {row["name"]: row for row in listing["deliveries"]}
+
+
+def test_an_older_member_does_not_repeat_an_event_that_another_has_skipped(
+    agents, start_release, tmp_path, release
+):
+    config = configuration(tmp_path, once=True, event_retries=2, hook_timeout="10m")
+    old = start_release(release, "n1", config=config)  # the first name has the first turn
+    new = agents.start("serfd", "n2", config=config)
+    new.join(old)
+    all_see_exactly([old, new], {"n1": "alive", "n2": "alive"})
+    (hold := tmp_path / "hold").touch()
+    send(old, "broken")
+    until("the call begins", (tmp_path / "calls").read_text)
+    send(old, "rollback")
+    until("n2 has both events", lambda: len(rows(new)) == 2)
+
+    skipped = serfctl(new, f"deliveries -skip={rows(new)['broken']['id']} deployer")
+    assert skipped.returncode == 0, skipped.stdout + skipped.stderr
+    hold.unlink()
+    for each in old, new:
+        each.wait_for_log("user_event('rollback') was handled by")
+    first, *later = (tmp_path / "calls").read_text().splitlines()
+    assert first == "broken on n1"
+    assert later in (["rollback on n1"], ["rollback on n2"])
+
+
+def test_an_older_release_is_healthy_with_the_failures_that_today_has_stored(
+    agents, start_release, tmp_path, release
+):
+    state = tmp_path / "state"
+    config = configuration(tmp_path, durable=True) | {"state_dir": str(state)}
+    new = agents.start("serfd", "n1", config=config)
+    send(new, "broken")
+    new.wait_for_log("set-aside.jsonl")
+    new.signal(signal.SIGINT)
+    new.exit_code()
+    files = state / "deliveries.d/deployer.json", state / "deployer/set-aside.jsonl"
+    stored = [each.read_text() for each in files]
+    assert all("no such image" in each for each in stored)
+
+    old = start_release(release, "n1", config=config)
+    until_is("the state", lambda: re.findall("State: +(.*)", status_of(old)), ["healthy"])
+    send(old, "next")
+    until("the plugin works", lambda: "next" in (tmp_path / "calls").read_text())
+    assert [each.read_text() for each in files] == stored
