@@ -14,10 +14,7 @@ FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(5, 35)
 @pytest.mark.parametrize("kind", STORIES)
 def test_the_invariants_hold(kind, seed):
     story = STORIES[kind](seed)
-    violations = story.play()
-    if (kind, seed) == ("once", 19) and {it.judge for it in violations} == {"unlisted_failures"}:
-        pytest.xfail("other members' successes interrupt the three failures of a broken member")
-    assert violations == [], story.diary
+    assert story.play() == [], story.diary
 
 
 @pytest.mark.slow
