@@ -75,12 +75,14 @@ def test_with_wait_stderr_is_in_the_list_but_reaches_no_alert(operate):
         ("--password hunter2||false", "hunter2"),
         (r"--password hun\$ter2", "hun$ter2"),
         ("--password 'hun=t@er&2'", "hun=t@er&2"),
+        ("--password='hu(nt|er<2'", "hu(nt|er<2"),
+        ("-p'hu(nt)er'", "hu(nt)er"),
     ],
 )
 def test_a_secret_argument_is_hidden_even_if_the_program_quotes_it(
     operate, tmp_path, argument, secret
 ):
-    (tmp_path / "tool").write_text('echo "unknown option $*" >&2; exit 2')
+    (tmp_path / "tool").write_text(f"echo unknown option \"$*\", with '{secret}' >&2; exit 2")
     op = operate("script", handlers=[f"user=sh {tmp_path}/tool {argument}"])
     send(op, "v1")
     error = op.rows()["v1"]["error"]
