@@ -197,3 +197,14 @@ def test_the_list_says_what_its_limits_leave_out(operate, monkeypatch, limit, va
             "plugin job: 2 older failures are no longer listed",
         ],
     }
+
+
+def test_a_skipped_calls_failure_is_not_counted_for_an_event_in_a_new_mailbox(operate):
+    op = operate()
+    op.slow, op.broken = {"a"}, {"a"}
+    op.send("a", "b")
+    op.skip("a")
+    op.cluster.simulation.after(1, op.slow.clear)
+    op.cluster.reload(durable=True)
+    op.wait(10)
+    assert {what: it["attempts"] for what, it in op.rows().items()} == {"a": 1, "b": 1}
