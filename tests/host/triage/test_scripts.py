@@ -70,13 +70,13 @@ def test_with_wait_stderr_is_in_the_list_but_reaches_no_alert(operate):
         ("--token=hunter2", "hunter2"),
         ("-phunter2", "hunter2"),
         ("-u me:hunter2", "hunter2"),
-        ("https://example.com/hunter2", "hunter2"),
+        ("https://example.com/hunter2", "https://example.com/hunter2"),
         ("--password hunter2>/dev/null", "hunter2"),
         ("--password hunter2||false", "hunter2"),
         (r"--password hun\$ter2", "hun$ter2"),
         ("--password 'hun=t@er&2'", "hun=t@er&2"),
         ("--password='hu(nt|er<2'", "hu(nt|er<2"),
-        ("-p'hu(nt)er'", "hu(nt)er"),
+        ("-p'hu(n#t)er'", "hu(n#t)er"),
     ],
 )
 def test_a_secret_argument_is_hidden_even_if_the_program_quotes_it(
@@ -88,3 +88,4 @@ def test_a_secret_argument_is_hidden_even_if_the_program_quotes_it(
     error = op.rows()["v1"]["error"]
     assert "unknown option" in error
     assert secret not in error
+    assert "hunter2" not in error
