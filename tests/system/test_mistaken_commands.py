@@ -19,6 +19,9 @@ from tests.system.processes import LOCAL, Agents, all_see
 # alive, and old has left. An empty text stands for a valid question, which gets no notice.
 MISTAKES = [
     ("completion bsh", 1, "bash, zsh, fish"),
+    ("deliveries scrpit", 1, "no plugin is named 'scrpit'"),
+    ("deliveries -retry all", 1, "-retry ID PLUGIN"),
+    ("deliveries -force", 1, "-force needs -retry or -skip"),
     ("deploys shpo", 0, "has a job with drain for such a service"),
     ("deploys -stop shop", 1, "No deploy of shop is running"),
     ("doctor wbe2", 1, "there is no member 'wbe2'"),
