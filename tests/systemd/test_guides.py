@@ -5,7 +5,7 @@ import pytest
 from serfd import __version__
 from tests.system.pages import COMMAND
 from tests.systemd.guides import OFFLINE, Hosts, follow, hosts, share_the_job_secret
-from tests.systemd.machines import PROGRAMS
+from tests.systemd.machines import BOOT_LIMIT, PROGRAMS
 from tests.systemd.units import documented
 
 __all__ = ["hosts"]
@@ -63,7 +63,8 @@ def test_balancing_with_nginx(hosts: Hosts) -> None:
 def test_upgrading_with_pip_and_going_back(hosts: Hosts) -> None:
     host = hosts["host3"]
     for source, version in (("next", "999.0"), ("this", __version__)):
-        host.run(f"{OFFLINE}cd /srv/{source}\n" + documented("upgrading.md", "sh", "pip"))
+        upgrade = f"{OFFLINE}cd /srv/{source}\n" + documented("upgrading.md", "sh", "pip")
+        host.run(upgrade, limit=BOOT_LIMIT)
         assert f"serfd {version} running!" in host.log()
         host.until("serfctl status -all | grep '3 of 3 members answered'")
         host.run(documented("upgrading.md", "sh", "status"))
