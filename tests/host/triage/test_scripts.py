@@ -70,7 +70,12 @@ def test_with_wait_stderr_is_in_the_list_but_reaches_no_alert(operate):
         ("--token=hunter2", "hunter2"),
         ("-phunter2", "hunter2"),
         ("-u me:hunter2", "hunter2"),
-        ("https://example.com/hunter2", "https://example.com/hunter2"),
+        ("https://example.com/hunter2", "hunter2"),
+        ("https://example.com/hooks/T1/hunter2/send", "/hooks/T1/hunter2"),
+        ("'http://[::1]:8080/notify?hunter2#top'", "hunter2"),
+        ("--url=https://example.com/bot12:hunter2/send", "hunter2"),
+        ("https://hunter2@example.com", "hunter2"),
+        ("https://example.com/hunter2%2Bx", "hunter2+x"),
         ("--password hunter2>/dev/null", "hunter2"),
         ("--password hunter2||false", "hunter2"),
         (r"--password hun\$ter2", "hun$ter2"),
@@ -89,3 +94,10 @@ def test_a_secret_argument_is_hidden_even_if_the_program_quotes_it(
     assert "unknown option" in error
     assert secret not in error
     assert "hunter2" not in error
+
+
+def test_the_host_of_a_url_stays_in_the_error_output(operate, tmp_path):
+    (tmp_path / "tool").write_text("echo cannot resolve example.com >&2; exit 6")
+    op = operate("script", handlers=[f"user=sh {tmp_path}/tool https://example.com/hunter2"])
+    send(op, "v1")
+    assert op.rows()["v1"]["error"].endswith("cannot resolve example.com")
