@@ -76,6 +76,10 @@ def test_with_wait_stderr_is_in_the_list_but_reaches_no_alert(operate):
         ("--url=https://example.com/bot12:hunter2/send", "hunter2"),
         ("https://hunter2@example.com", "hunter2"),
         ("https://example.com/hunter2%2Bx", "hunter2+x"),
+        ("https://example.com/to/abc+hunter2==", "abc%2Bhunter2"),
+        ("https://example.com/hunter2$SERF_SELF_NAME", "hunter2n1"),
+        ("example.com/token/hunter2", "/token/hunter2"),
+        ("--auth $BASE/hooks/hunter2", "/hooks/hunter2"),
         ("--password hunter2>/dev/null", "hunter2"),
         ("--password hunter2||false", "hunter2"),
         (r"--password hun\$ter2", "hun$ter2"),
@@ -96,8 +100,9 @@ def test_a_secret_argument_is_hidden_even_if_the_program_quotes_it(
     assert "hunter2" not in error
 
 
-def test_the_host_of_a_url_stays_in_the_error_output(operate, tmp_path):
-    (tmp_path / "tool").write_text("echo cannot resolve example.com >&2; exit 6")
-    op = operate("script", handlers=[f"user=sh {tmp_path}/tool https://example.com/hunter2"])
+def test_a_host_and_the_words_of_a_local_path_stay_in_the_error_output(operate, tmp_path):
+    (tmp_path / "tool").write_text("echo nginx cannot resolve example.com >&2; exit 6")
+    arguments = "--config=/etc/nginx/main https://example.com/hunter2"
+    op = operate("script", handlers=[f"user=sh {tmp_path}/tool {arguments}"])
     send(op, "v1")
-    assert op.rows()["v1"]["error"].endswith("cannot resolve example.com")
+    assert op.rows()["v1"]["error"].endswith("nginx cannot resolve example.com")
