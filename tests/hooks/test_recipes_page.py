@@ -18,9 +18,12 @@ def test_the_page_shows_the_tested_files():
         assert block.text == (DOCS / "examples" / name).read_text()
 
 
-def test_the_page_shows_the_tested_scripts():
-    scripts = [each.text for each in blocks("guides/recipes.md") if each.language == "bash"]
-    assert scripts == [(DOCS / "examples" / it).read_text() for it in ("audit.sh", "deploy.sh")]
+@pytest.mark.parametrize(
+    ("page", "name"), [("plugins/script.md", "audit.sh"), ("guides/recipes.md", "deploy.sh")]
+)
+def test_the_pages_show_the_tested_scripts(page, name):
+    scripts = [each.text for each in blocks(page) if each.language == "bash"]
+    assert scripts == [(DOCS / "examples" / name).read_text()]
 
 
 @pytest.mark.slow

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.pages import COMMAND, SAVED, blocks
+from tests.system.pages import COMMAND, DOCS, SAVED, blocks
 from tests.system.processes import until_is
 from tests.systemd.conftest import installation
 from tests.systemd.guides import OFFLINE, lines, shown
@@ -60,6 +60,8 @@ def hosts(
 
 
 def follow_the_page(hosts: list[Machine]) -> None:
+    for host in hosts:  # The page links to this script instead of showing it.
+        host.write("/usr/local/bin/serfd-audit", (DOCS / "examples/audit.sh").read_text())
     for block in blocks("guides/recipes.md"):
         text = block.text.replace("10.0.0.", "10.9.0.")
         text = text.replace("https://chat.example.com", "http://10.9.0.1:8000")
