@@ -19,8 +19,8 @@ from tests.releases.changed_tests import changed_files
 from tests.releases.sources import ROOT, extract
 
 PRODUCT = ["serfd", "plugins", "client", "conf", "packaging"]
-MENDED = []
-"""Helpers that made the release's tests fail at times, or that do not move a path of today's
+MENDED = ["tests/system/test_hostile.py"]
+"""Files whose helpers made the release's tests fail at times, or do not move a path of today's
 templates into the test's folder. Today's replace them. Each release empties this list."""
 LISTINGS = {
     "docs/plugins/health.md": re.compile(r"^\| `\w+` .*", re.MULTILINE),

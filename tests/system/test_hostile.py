@@ -9,6 +9,7 @@ import threading
 
 import pytest
 
+from scripts.agent_process import command_of
 from serfd.gossip.member_table import MEMBERS_MAX
 from serfd.wire.swim_messages import NodeState, encode_push_pull
 from tests.system import attacks
@@ -32,12 +33,25 @@ GROWTH_MAX = 100 << 20
 KEY = "MDEyMzQ1Njc4OWFiY2RlZg=="
 
 
+def start_in_own_session(agents: Agents, kind: Kind, name: str, *options: str) -> AgentProcess:
+    """Start an agent with a session of its own, as systemd would. It ends with this process.
+
+    Linux's autogroups divide the CPU among sessions first. All tests together get one share, as
+    does each service of a booted machine. With a fraction of that share, a flooded member would
+    refute a suspicion too late.
+    """
+    command = ["setpriv", "--pdeathsig=KILL", "setsid", *command_of(kind)]
+    agent = agents.prepare(kind, name, *options, command=command)
+    agents.launch(agent)
+    return agent
+
+
 class Target:
     """A member under attack, and another member that would notice its failure."""
 
     def __init__(self, agents: Agents, beside: Kind, *options: str) -> None:
-        self.agent = agents.start("serfd", "target", LOCAL, *options)
-        self.beside = agents.start(beside, "beside", LOCAL, *options)
+        self.agent = start_in_own_session(agents, "serfd", "target", LOCAL, *options)
+        self.beside = start_in_own_session(agents, beside, "beside", LOCAL, *options)
         self.beside.join(self.agent)
         self.members = {"target": "alive", "beside": "alive"}
         all_see_exactly([self.agent, self.beside], self.members)
