@@ -10,6 +10,7 @@ import pytest
 import uvloop
 from twisted.internet.defer import Deferred
 from twisted.internet.protocol import DatagramProtocol
+from twisted.internet.task import Clock
 
 from serfd.net.alarm import Alarm
 from serfd.net.asyncio_reactor import AsyncioReactor
@@ -88,12 +89,14 @@ def test_closing_ends_what_is_due_and_drops_the_rest() -> None:
     called: list[str] = []
 
     async def scenario() -> None:
-        reactor = AsyncioReactor(asyncio.get_running_loop())
+        clock = Clock()
+        reactor = AsyncioReactor(asyncio.get_running_loop(), seconds=clock.seconds)
         reactor.callLater(0, called.append, "now")
         later = reactor.callLater(0.01, called.append, "later")
         reactor.close()
         assert not later.active()
-        await asyncio.sleep(0.02)
+        clock.advance(0.02)
+        await asyncio.sleep(0.02)  # The loop's own timers run on real time.
 
     asyncio.run(scenario())
     assert called == ["now"]

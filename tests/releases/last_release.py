@@ -19,8 +19,8 @@ from tests.releases.changed_tests import changed_files
 from tests.releases.sources import ROOT, extract
 
 PRODUCT = ["serfd", "plugins", "client", "conf", "packaging"]
-MENDED = ["tests/system/test_hostile.py"]
-"""Files whose helpers made the release's tests fail at times, or do not move a path of today's
+MENDED = ["tests/net/test_asyncio_reactor.py", "tests/system/test_hostile.py"]
+"""Files whose set-up made the release's tests fail at times, or does not move a path of today's
 templates into the test's folder. Today's replace them. Each release empties this list."""
 LISTINGS = {
     "docs/plugins/health.md": re.compile(r"^\| `\w+` .*", re.MULTILINE),
