@@ -1,5 +1,6 @@
 """docs/guides/recipes.md, followed on hosts that `serfctl init` has set up."""
 
+import re
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -41,6 +42,8 @@ HTTPServer(("10.9.0.1", 8000), Chat).serve_forever()
 """
 STATUS = "sqlite3 /var/lib/serfd/inventory.db 'SELECT name, status FROM members'"
 NOBODY = "setpriv --reuid 65534 --regid 65534 --clear-groups"
+COPIED = re.compile(r"Copy \[.*?\]\(\.\./(.*?)\).* to `(.*?)`")
+"""Matches a step that links to an example instead of showing it: the file, and its destination."""
 
 
 @pytest.fixture(params=[2, 3])
@@ -60,8 +63,9 @@ def hosts(
 
 
 def follow_the_page(hosts: list[Machine]) -> None:
-    for host in hosts:  # The page links to this script instead of showing it.
-        host.write("/usr/local/bin/serfd-audit", (DOCS / "examples/audit.sh").read_text())
+    [(example, path)] = COPIED.findall((DOCS / "guides/recipes.md").read_text())
+    for host in hosts:
+        host.write(path, (DOCS / example).read_text())
     for block in blocks("guides/recipes.md"):
         text = block.text.replace("10.0.0.", "10.9.0.")
         text = text.replace("https://chat.example.com", "http://10.9.0.1:8000")
