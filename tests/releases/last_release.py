@@ -20,8 +20,8 @@ from tests.releases.sources import ROOT, extract
 
 PRODUCT = ["serfd", "plugins", "client", "conf", "packaging"]
 MENDED = ["tests/net/test_asyncio_reactor.py", "tests/system/test_hostile.py"]
-"""Files whose set-up made the release's tests fail at times, or does not move a path of today's
-templates into the test's folder. Today's replace them. Each release empties this list."""
+"""The release's test files that today's versions replace, because their set-up was flaky or leaves
+a template's path outside the test's folder. Each release empties this list."""
 LISTINGS = {
     "docs/plugins/health.md": re.compile(r"^\| `\w+` .*", re.MULTILINE),
     "docs/reference/generated-files.md": re.compile(r"^\| `\w+` .*", re.MULTILINE),

@@ -36,9 +36,9 @@ KEY = "MDEyMzQ1Njc4OWFiY2RlZg=="
 def start_in_own_session(agents: Agents, kind: Kind, name: str, *options: str) -> AgentProcess:
     """Start an agent with a session of its own, as systemd would. It ends with this process.
 
-    Linux's autogroups divide the CPU among sessions first. All tests together get one share, as
-    does each service of a booted machine. With a fraction of that share, a flooded member would
-    refute a suspicion too late.
+    Linux may share the CPU equally among sessions (autogroups). All tests run in one session, while
+    each service in the containers of the systemd tests has its own. In the tests' session, a
+    flooded member would starve, and refute a suspicion too late.
     """
     command = ["setpriv", "--pdeathsig=KILL", "setsid", *command_of(kind)]
     agent = agents.prepare(kind, name, *options, command=command)
