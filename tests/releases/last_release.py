@@ -19,7 +19,7 @@ from tests.releases.changed_tests import changed_files
 from tests.releases.sources import ROOT, extract
 
 PRODUCT = ["serfd", "plugins", "client", "conf", "packaging"]
-MENDED = ["tests/net/test_asyncio_reactor.py", "tests/system/test_hostile.py"]
+MENDED = []
 """The release's test files that today's versions replace, because their set-up was flaky or leaves
 a template's path outside the test's folder. Each release empties this list."""
 LISTINGS = {
