@@ -1,0 +1,98 @@
+"""Finds out what has become of a user event in one plugin, when a member asks for `event -wait`."""
+
+from functools import partial
+
+from serfd.agent.event_intake import EventIntake
+from serfd.agent.event_outcomes import OutcomeState, PluginOutcome
+from serfd.events import UserEvent
+from serfd.host.delivery.runner import PluginRunner
+from serfd.host.loading.building import LoadedPlugin
+from serfd.serf.user_events import event_digest
+from serfd.text import cut, escape_line
+
+DETAIL_MAX = 500
+"""The most characters of an outcome's detail."""
+
+_WITH_HANDLERS = ("script", "webhook")
+"""The bundled plugins that have handlers. Others only pass events on, or start jobs."""
+
+
+def outcome_in(
+    runner: PluginRunner, digest: bytes, name: str, intake: EventIntake
+) -> PluginOutcome | None:
+    """Return the outcome of the event with this digest; None if the plugin has no part in it.
+
+    `name` is the event's name, or empty if that was too long for the question.
+    """
+    plugin = runner.plugin
+    if "user_event" not in plugin.hooks:
+        return None
+    if plugin.is_bundled and plugin.options.plugin not in _WITH_HANDLERS:
+        if plugin.options.plugin == "runner" and name == "run":
+            return PluginOutcome(plugin.name, OutcomeState.UNKNOWN, "for a job, use serfctl run")
+        return None
+    return _Lookup(runner, digest).outcome(name, intake)
+
+
+class _Lookup:
+    """Looks for one event in the places that it passes, from the mailbox back to the node."""
+
+    def __init__(self, runner: PluginRunner, digest: bytes) -> None:
+        self._deliveries = runner.deliveries
+        self._digest = digest
+        self._ltime = int.from_bytes(digest[:8])
+        self._outcome = partial(PluginOutcome, runner.plugin.name, once=_has_once(runner.plugin))
+
+    def outcome(self, name: str, intake: EventIntake) -> PluginOutcome:
+        if found := self._in_mailbox() or self._in_notes():
+            return found
+        is_replaced = any(map(self._is_meant, intake.replaced))
+        if not is_replaced and not intake.is_past(self._digest):
+            return self._outcome(OutcomeState.WAITING, "for the event to arrive or be coalesced")
+        namesake = UserEvent(self._ltime, name, b"", coalesce=False)
+        if name and self._deliveries.has_no_handler(namesake):
+            return self._outcome(OutcomeState.NONE)
+        if is_replaced:
+            return self._outcome(OutcomeState.REPLACED, "by a newer event of its name")
+        why = "no record of the event, as after a restart or with a full mailbox"
+        return self._outcome(OutcomeState.MISSED, why)
+
+    def _in_mailbox(self) -> PluginOutcome | None:
+        deliveries = self._deliveries
+        for place, (key, event) in enumerate(deliveries.queued.items()):
+            if not self._is_meant(event):
+                continue
+            if deliveries.has_no_handler(event):
+                return self._outcome(OutcomeState.NONE)
+            if place:
+                return self._outcome(OutcomeState.WAITING, f"for {place} earlier event(s)")
+            if not deliveries.is_in_call:
+                awaited = deliveries.awaited or "its turn"
+                return self._outcome(OutcomeState.WAITING, f"for {awaited}")
+            failures, _ = deliveries.logbook.failed_calls(event, key)
+            return self._outcome(OutcomeState.RUNNING, f"attempt {failures + 1}")
+        return None
+
+    def _in_notes(self) -> PluginOutcome | None:
+        book = self._deliveries.logbook
+        note = next((note for note in book.outcomes if self._is_meant(note.event)), None)
+        if note is None:
+            return None
+        book.outcomes.keep(note.event)
+        failure = book.failure_of(note.event) if note.state is OutcomeState.FAILED else None
+        return self._outcome(
+            note.state,
+            cut(escape_line(note.detail), DETAIL_MAX),
+            full_error=failure.error if failure else "",
+            age=book.outcomes.age_of(note),
+        )
+
+    def _is_meant(self, event: object) -> bool:
+        if not isinstance(event, UserEvent) or event.ltime != self._ltime:
+            return False
+        return event_digest(event) == self._digest
+
+
+def _has_once(plugin: LoadedPlugin) -> bool:
+    """Return whether one member's call stands for all. `webhook` has a `once` of its own."""
+    return plugin.options.once or (plugin.is_bundled and plugin.table.get("once") is True)
