@@ -7,6 +7,8 @@
 | `hooks.py` | the plugin, and the ways in which it misbehaves |
 | `record.py` | what has happened, which is all that the judges see |
 | `kept.py`, `in_order.py`, `silence.py`, `hold_ups.py` | the judges of one invariant each |
+| `answers.py` | the judges of `serfctl event -wait` |
 
-The recipes are `tests/host/durable/stories.py` and `tests/host/once/order_stories.py`.
+The recipes are `tests/host/durable/stories.py`, `tests/host/once/order_stories.py` and
+`tests/features/overview/wait_stories.py`.
 """

@@ -18,13 +18,14 @@ from serfd.config.load import load
 from serfd.errors import CommandError, JoinFailed, NodeStopped
 from serfd.events import Trust, UserEvent
 from serfd.features import rpc_commands
+from serfd.features.overview.event_wait import EventWait
 from serfd.sim.cluster import Cluster
 from serfd.testing.plugin_files import PluginFiles
 from serfd.testing.virtual_child import as_built
 from serfd.testing.virtual_daemon import JoinOnce, VirtualDaemon
 from serfd.testing.virtual_machine import VirtualMachine
 from tests.host.stories.hooks import PLUGIN, Hooks
-from tests.host.stories.record import Cut, Event, Life, Order, Record, Status
+from tests.host.stories.record import Cut, Event, Life, Order, Record, Status, Wait
 from tests.host.triage.operating import session_on
 
 STATUS_INTERVAL = 2
@@ -120,6 +121,28 @@ class Fleet(ExitStack):
         self.sim.user_event(member, name, b"%d" % event.number, coalesce=coalesces)
         self.record.note(member, "SENDS", event)
         return event
+
+    def send_and_wait(self, member, name, *, coalesces, timeout, plugin=""):
+        """Begin `serfctl event -wait`, and return its `Wait`."""
+
+        async def wait():
+            sender = EventWait(agent, agent.event_survey, plugin, is_admin=True)
+            sent = await sender.send(name, b"%d" % event.number, coalesce=coalesces)
+            await sender.follow(sent, timeout, report)
+
+        def report(reply):
+            if reply["Type"] == "result":
+                asked.ended, asked.result = self.sim.now, reply["Result"]
+                self.record.note(member, "ANSWERS", event, reply["Result"], reply["Members"])
+
+        agent = self._daemons[member].agent
+        event = Event(len(self.record.events), name, coalesces)
+        asked = Wait(event, member, self.sim.now, {member.name for member in agent.members()})
+        self.record.events.append(event)
+        self.record.waits_of_clients.append(asked)
+        self.record.note(member, "SENDS AND WAITS FOR", event)
+        self._begin(wait())
+        return asked
 
     def add(self):
         """Start a member that the cluster has never had."""

@@ -140,11 +140,25 @@ class Order:
     answered: float = inf
 
 
+@dataclass
+class Wait:
+    """One `serfctl event -wait`. It has no result if its daemon has ended first."""
+
+    event: Event
+    member: str
+    began: float
+    listed: set[str]
+    """The members that the sender listed when it sent the event, whatever their status."""
+    ended: float = inf
+    result: str = ""
+
+
 class Record:
     def __init__(self, setup, now):
         self.setup, self.now = setup, now
         self.events, self.lives, self.calls, self.cuts = [], [], [], []
         self.retries, self.skips = [], []
+        self.waits_of_clients = []
         self.losses = []
         """From when to when packets were lost."""
         self.warnings = []

@@ -1,0 +1,250 @@
+"""`OutcomeTally`: decides from the members' answers whether an event has succeeded. It has no I/O.
+
+n1 sends a deploy. n2 runs it, and n3 restarts just as it arrives. Nobody reports a failure, but n3
+still has the old version. So only a member's own report counts as a success, and whatever nobody
+can vouch for makes the result unknown. docs/spec/outcomes.md has the rules.
+"""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+from math import inf
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from serfd.agent.asking import NoAnswer
+from serfd.agent.event_outcomes import OutcomeState as State
+from serfd.agent.event_outcomes import PluginOutcome
+from serfd.features.overview.event_survey import WHY_UNANSWERED, Attendance, state_without
+
+RETURN_TIME = 20.0
+"""Seconds for which a member that has just failed or left is expected back."""
+DRIFT = 1.001
+"""The factor by which another member's clock may be faster than this one's."""
+
+_BAD = {State.FAILED, State.SKIPPED, State.REPLACED}
+_FINAL = {State.HANDLED, *_BAD}
+_UNFINISHED = {State.RUNNING, State.WAITING}
+_NO_HANDLER = {State.NONE, State.IGNORED}
+_GOOD = {State.HANDLED, State.ELSEWHERE, State.NONE, State.JOINED}
+
+_JOINED = PluginOutcome("", State.JOINED, "after the event was sent, so it does not count")
+_JUST_LEFT = PluginOutcome("", State.DOWN, "it has just left, and may be restarting")
+
+
+class WaitResult(StrEnum):
+    """What has become of an event in the whole cluster."""
+
+    SUCCEEDED = "succeeded"
+    FAILED = "failed"
+    UNFINISHED = "unfinished"
+    UNHANDLED = "unhandled"
+    UNKNOWN = "unknown"
+
+
+class OutcomeRow(NamedTuple):
+    """One line of the answer."""
+
+    member: str
+    outcome: PluginOutcome
+
+
+@dataclass
+class _Respondent:
+    """What is known of one member."""
+
+    is_new: bool
+    """Whether it has joined since the send, and has not been seen to get the event."""
+    expected_until: float = -inf
+    """Until when it is awaited if it is not among the living."""
+    outcomes: dict[str, PluginOutcome] = field(default_factory=dict)
+    """By plugin; that of "" is about the whole member."""
+    is_confirmed: bool = False
+    """Whether its last two answers were the same."""
+    is_living: bool = False
+
+
+class OutcomeTally:
+    """Collects the answers about one event, round by round. Times are monotonic seconds."""
+
+    def __init__(self, now: float, *, plugin: str, known: Collection[str] | None) -> None:
+        """Begin at `now`, before the event is sent. Only `plugin` counts, or with "" every plugin.
+
+        `known` has the members so far. It is None if that list may be incomplete: nobody is new.
+        """
+        self._began = now
+        self._now = now
+        self._plugin = plugin
+        self._known = known
+        self._members: dict[str, _Respondent] = {}
+        self._settled: set[str] = set()
+        """The members that have given their last word, and are not asked again."""
+        self.rows: list[OutcomeRow] = []
+        """The outcomes after the last round, sorted by member."""
+        self.is_complete = False
+        """Whether further rounds could not change the result."""
+
+    def to_ask(self, attendance: Attendance) -> set[str]:
+        """Return the members for the next round."""
+        return attendance.living - self._settled
+
+    def take_round(
+        self,
+        now: float,
+        attendance: Attendance,
+        answers: Mapping[str, Sequence[PluginOutcome] | NoAnswer],
+    ) -> None:
+        """Take the answers of the members that `to_ask` has named for this `attendance`."""
+        self._now = now
+        just_left = {name for name, seconds in attendance.left.items() if seconds < RETURN_TIME}
+        for name in (answers.keys() | attendance.down | just_left) - self._members.keys():
+            is_new = self._known is not None and name not in self._known
+            self._members[name] = _Respondent(is_new)
+        for name in self._members.keys() - self._settled:
+            member = self._members[name]
+            member.is_living = name in answers
+            if member.is_living:
+                member.expected_until = now + RETURN_TIME
+                self._take(member, _as_outcomes(answers[name]))
+                continue
+            if name in just_left:
+                member.expected_until = now - attendance.left[name] + RETURN_TIME
+            self._take(member, self._of_absent(member, is_down=name in attendance.down))
+        self.rows = list(self._rows())
+        awaited = {row.member for row in self.rows if self._is_awaited(row)}
+        self._settled |= answers.keys() - awaited
+        self.is_complete = not awaited or self._is_called_once()
+
+    def result(self, *, is_list_trusted: bool) -> WaitResult:
+        """Return the result by the answers so far."""
+        if self._is_called_once():
+            return WaitResult.SUCCEEDED
+        outcomes = [row.outcome for row in self.rows]
+        states = {outcome.state for outcome in outcomes}
+        if states & _BAD:
+            return WaitResult.FAILED
+        if states & _UNFINISHED:
+            return WaitResult.UNFINISHED
+        if not states & {State.HANDLED, State.ELSEWHERE}:
+            return WaitResult.UNHANDLED
+        # A receipt may be that of an earlier or a newer event, so the caller itself must report.
+        by_hearsay = _plugins_in(outcomes, State.ELSEWHERE) - _plugins_in(outcomes, State.HANDLED)
+        if states <= _GOOD and is_list_trusted and not by_hearsay:
+            return WaitResult.SUCCEEDED
+        return WaitResult.UNKNOWN
+
+    # One member.
+
+    def _of_absent(self, member: _Respondent, *, is_down: bool) -> list[PluginOutcome]:
+        if is_down:
+            return [PluginOutcome("", State.DOWN, WHY_UNANSWERED[State.DOWN])]
+        return [_JUST_LEFT] if self._now < member.expected_until else []
+
+    def _take(self, member: _Respondent, answer: Sequence[PluginOutcome]) -> None:
+        outcomes = {}
+        for outcome in answer:
+            if not self._plugin or outcome.plugin in ("", self._plugin):
+                outcomes[outcome.plugin] = self._since_send(outcome)
+        for plugin, earlier in member.outcomes.items():
+            if earlier.state in _FINAL:  # a restart must not make the member forget it
+                outcomes[plugin] = earlier
+            elif plugin and earlier.state in (State.RUNNING, State.UNKNOWN):
+                latest = outcomes.get(plugin)
+                if latest is None or latest.state is State.NONE:  # as after a reload
+                    outcomes[plugin] = _lost_run(earlier)
+        if any(outcome.state in (State.RUNNING, *_FINAL) for outcome in outcomes.values()):
+            member.is_new = False
+        member.is_confirmed = outcomes == member.outcomes
+        member.outcomes = outcomes
+
+    def _since_send(self, outcome: PluginOutcome) -> PluginOutcome:
+        """Disregard what is older than the event. After a cold start, Lamport times recur."""
+        is_older = outcome.age > (self._now - self._began) * DRIFT
+        if is_older and outcome.state not in _NO_HANDLER:
+            why = "it has taken the event for an earlier, equal one"
+            return PluginOutcome(outcome.plugin, State.UNKNOWN, why, once=outcome.once)
+        return replace(outcome, age=0.0)
+
+    def _is_awaited(self, row: OutcomeRow) -> bool:
+        member = self._members[row.member]
+        state = row.outcome.state
+        if row.member in self._settled:
+            return False
+        if state is State.DOWN:
+            return self._now < member.expected_until
+        if state in (State.UNKNOWN, State.JOINED):
+            # A question can overtake the event, if both arrive in one iteration of the reactor.
+            return member.is_living and not member.is_confirmed
+        return state is State.SILENT or state in _UNFINISHED
+
+    # All members.
+
+    def _rows(self) -> Iterator[OutcomeRow]:
+        callers: dict[str, str] = {}
+        ignoring = set()
+        for name, member in sorted(self._members.items()):
+            for outcome in member.outcomes.values():
+                if outcome.once and outcome.state is State.HANDLED:
+                    callers.setdefault(outcome.plugin, name)
+                elif outcome.once and outcome.state is State.IGNORED:
+                    ignoring.add(outcome.plugin)
+        for name, member in sorted(self._members.items()):
+            for outcome in _shown(member, ignoring):
+                caller = callers.get(outcome.plugin) if outcome.once else None
+                if caller is not None and outcome.state is not State.HANDLED:
+                    outcome = _called_by(caller, outcome)
+                yield OutcomeRow(name, outcome)
+
+    def _is_called_once(self) -> bool:
+        """Return whether the only plugin that counts has `once` everywhere, and has succeeded."""
+        outcomes = [row.outcome for row in self.rows if row.outcome.plugin]
+        if not self._plugin or not all(outcome.once for outcome in outcomes):
+            return False
+        return bool(_plugins_in(outcomes, State.HANDLED))
+
+
+def _as_outcomes(answer: Sequence[PluginOutcome] | NoAnswer) -> Sequence[PluginOutcome]:
+    if not isinstance(answer, NoAnswer):
+        return answer
+    state = state_without(answer)
+    return [PluginOutcome("", state, WHY_UNANSWERED[state])]
+
+
+def _lost_run(earlier: PluginOutcome) -> PluginOutcome:
+    if earlier.state is State.UNKNOWN:
+        return earlier
+    return replace(earlier, state=State.UNKNOWN, detail="its run has not reported an end")
+
+
+def _shown(member: _Respondent, ignoring: Collection[str]) -> list[PluginOutcome]:
+    """Return a member's outcomes as clients get them.
+
+    `ignoring` has the plugins with `once` whose one call has said that the event is not theirs.
+    """
+    outcomes = []
+    for outcome in member.outcomes.values():
+        is_ignored_elsewhere = outcome.state is State.ELSEWHERE and outcome.plugin in ignoring
+        if outcome.state not in _NO_HANDLER and not is_ignored_elsewhere:
+            outcomes.append(outcome)
+    states = {outcome.state for outcome in outcomes}
+    if not states:
+        return [PluginOutcome("", State.NONE)] if member.is_living else []
+    if member.is_new and states == {State.MISSED}:
+        return [_JOINED]
+    return [
+        replace(outcome, state=State.UNKNOWN) if outcome.state is State.MISSED else outcome
+        for outcome in outcomes
+    ]
+
+
+def _called_by(caller: str, own: PluginOutcome) -> PluginOutcome:
+    """Return the outcome of a member for which another one has made the call."""
+    detail = f"on {caller}"
+    if own.state is State.FAILED:
+        detail += f"; here: {own.detail}"
+    return PluginOutcome(own.plugin, State.ELSEWHERE, detail, once=True)
+
+
+def _plugins_in(outcomes: Sequence[PluginOutcome], state: State) -> set[str]:
+    return {outcome.plugin for outcome in outcomes if outcome.state is state}

@@ -1,0 +1,140 @@
+"""`serfctl event -wait` and `deliveries -all` with scripts, webhooks and other bundled plugins."""
+
+import pytest
+
+from serfd.features.overview import event_survey
+from tests.features.overview.waiting import Client
+from tests.host.triage.operating import Operator
+from tests.plugins.webhook.receivers import receiver
+
+__all__ = ["receiver"]
+
+LEAKS = "user:deploy=cat >&2; exit 7"
+"""A handler that fails, and prints the payload."""
+
+
+@pytest.fixture
+def cluster(serf_cluster):
+    cluster = serf_cluster(2)
+    _ = cluster._hosts["n2"]  # starts its daemon
+    with cluster.errors_allowed():
+        yield cluster
+        cluster.close()
+
+
+@pytest.fixture
+def client(cluster):
+    return Client(cluster)
+
+
+@pytest.mark.parametrize("table", [{}, {"wait": True}, {"own_process": True}])
+@pytest.mark.parametrize(
+    ("name", "payload", "result", "state"),
+    [
+        ("deploy", "good", "succeeded", "handled"),
+        ("deploy", "bad", "failed", "failed"),
+        ("dpeloy", "good", "unhandled", "none"),
+    ],
+)
+def test_the_scripts_decide_and_not_the_hook(cluster, client, table, name, payload, result, state):
+    handlers = ["user:deploy=true", "user:deploy=grep -q good"]
+    cluster.load("script", on="n2", handlers=handlers, **table)
+    answer = client.wait(name, payload)
+    assert (answer.result, answer.states["n2"]) == (result, state)
+
+
+def test_a_script_that_is_not_executable_makes_the_result_unknown(cluster, client, tmp_path):
+    folder = tmp_path / "handlers/user:deploy"
+    folder.mkdir(parents=True)
+    cluster.load("script", handlers=["user=true"])
+    cluster.load("script", on="n2", handlers_dir=str(folder.parent))
+    (folder / "run.bak").touch()
+    assert client.wait().states["n2"] == "none"
+    (folder / "run").write_text("#!/bin/sh\n")
+    assert client.wait().result == "unknown"
+    (folder / "run").chmod(0o755)
+    assert client.wait().states == {"n1": "handled", "n2": "handled"}
+
+
+def test_a_plugin_without_a_handler_decides_nothing(cluster, client):
+    """`nightly` rests after failures with an event in its mailbox, and has coalesced v1."""
+    cluster.load("script", handlers=["user:deploy=true"])
+    cluster.load("runner", on="n2", jobs={"up": {"command": ["true"], "unsigned": True}})
+    cluster.load("http", on="n2")
+    table = {"handlers": ["user:backup=false"], "wait": True, "event_retries": 99}
+    cluster.load("script", "nightly", on="n2", **table)
+    assert client.wait("backup", timeout=20).result == "unfinished"
+    wait = client.wait()
+    assert (wait.result, wait.states["n2"]) == ("succeeded", "none")
+    assert wait.seconds < 1
+    older = client.begin("deploy", "v1", coalesce=True)
+    client.begin("deploy", "v2", coalesce=True)
+    assert older.finish().states == {"n1": "replaced", "n2": "none"}
+
+
+def test_a_job_of_the_runner_is_no_success(cluster, client):
+    cluster.load("runner", jobs={"up": {"command": ["true"], "unsigned": True}})
+    wait = client.wait("run", "up")
+    assert (wait.result, wait.states["n1"]) == ("unhandled", "unknown")
+    assert "serfctl run" in wait.detail("n1")
+
+
+@pytest.mark.parametrize("table", [{}, {"once": True}, {"once": True, "in_order": True}])
+@pytest.mark.parametrize(("status", "result"), [(204, "succeeded"), (403, "failed")])
+def test_a_webhook_has_succeeded_if_its_post_was_accepted(
+    cluster, client, receiver, table, status, result
+):
+    receiver.answer = status, {}
+    url = f"http://{receiver.address}/"
+    cluster.load("webhook", on=["n1", "n2"], url=url, events=["user:deploy"], **table)
+    cluster.run(5)
+    assert client.wait().result == result
+    assert client.wait("other").result == "unhandled"
+
+
+@pytest.mark.parametrize("wait", [False, True])
+def test_a_scripts_output_leaves_its_host_only_with_share_stderr(cluster, client, wait):
+    def shown(**options):
+        answer = client.wait("deploy", "hunter2", **options)
+        assert all("exit status 7" in answer.detail(member) for member in ("n1", "n2"))
+        return [member for member in ("n1", "n2") if "hunter2" in answer.detail(member)]
+
+    def listed():
+        rows = client.unfinished()["Deliveries"]
+        assert all("exit status 7" in row["error"] for row in rows)
+        return sorted({row["member"] for row in rows if "hunter2" in row["error"]})
+
+    cluster.load("script", on=["n1", "n2"], handlers=[LEAKS], wait=wait)
+    assert (shown(), listed()) == (["n1"], ["n1"])
+    cluster._hosts["n2"].daemon.agent.event_survey.shares_stderr = True
+    assert (shown(), listed()) == (["n1", "n2"], ["n1", "n2"])
+    assert shown(is_admin=False) == []
+
+
+def test_the_list_of_all_members_has_the_unfinished_events(cluster, client):
+    operator = Operator(cluster)
+    operator.broken, operator.slow = {"v1"}, {"v3"}
+    cluster.load(operator.plugin, on="n2")
+    operator.send("v1", "v2", "v3", "v4")
+    listing = client.unfinished()
+    rows = [(row["member"], row["payload"], row["state"]) for row in listing["Deliveries"]]
+    assert rows == [("n2", "v1", "failed"), ("n2", "v3", "running"), ("n2", "v4", "waiting")]
+    assert "cannot do v1" in listing["Deliveries"][0]["error"]
+    assert (listing["Notes"], listing["Unanswered"]) == ([], {})
+    assert client.unfinished("job")["Notes"] == ["n1: no such plugin"]
+    operator.slow.clear()
+
+
+def test_the_list_says_what_it_leaves_out(cluster, client, monkeypatch):
+    operator = Operator(cluster)
+    operator.slow = {"0"}
+    cluster.load(operator.plugin, on="n2")
+    operator.send(*map(str, range(30)), wait=0.1)
+    listing = client.unfinished()
+    assert len(listing["Deliveries"]) == 20
+    assert listing["Notes"] == ["n2: more events; run serfctl deliveries PLUGIN there"]
+    monkeypatch.setattr(event_survey, "ALL_LISTED_MAX", 10)
+    assert client.unfinished() == listing | {"Deliveries": []}
+    with cluster.simulation.partition({"n2"}):
+        assert client.unfinished()["Unanswered"] == {"n2": "silent"}
+    operator.slow.clear()

@@ -1,0 +1,93 @@
+"""The rules of `event -wait` that need answers which a healthy simulated member never gives."""
+
+import pytest
+
+from serfd.agent.asking import NoAnswer, pack, unpack
+from serfd.agent.event_outcomes import OutcomeState as State
+from serfd.agent.event_outcomes import PluginOutcome
+from serfd.features.overview.event_survey import Attendance
+from serfd.features.overview.outcome_tally import RETURN_TIME, OutcomeTally
+
+HANDLED = [PluginOutcome("job", State.HANDLED)]
+
+
+def says(state, **fields):
+    return [PluginOutcome("job", state, **fields)]
+
+
+def after(*rounds, known=("n1", "n2"), pause=1):
+    """Return the tally after these rounds. A member without an answer has left."""
+    tally = OutcomeTally(0, plugin="", known=known)
+    for number, answers in enumerate(rounds):
+        attendance = Attendance(set(answers), set(), {})
+        asked = {name: answers[name] for name in tally.to_ask(attendance)}
+        tally.take_round(number * pause, attendance, asked)
+    return tally
+
+
+def result(tally):
+    assert tally.is_complete
+    return tally.result(is_list_trusted=True)
+
+
+def test_a_state_of_a_later_release_is_unknown():
+    answer = unpack(pack([{"plugin": "job", "state": "exploded"}]), list[PluginOutcome])
+    assert result(after(*[{"n1": HANDLED, "n2": answer}] * 2)) == "unknown"
+
+
+def test_a_question_that_overtakes_the_event_is_asked_again():
+    first = {"n1": HANDLED, "n2": says(State.MISSED)}
+    assert not after(first).is_complete
+    assert result(after(first, {"n1": HANDLED, "n2": HANDLED})) == "succeeded"
+    assert result(after(first, first)) == "unknown"
+
+
+@pytest.mark.parametrize("later", [[], says(State.NONE)])
+def test_a_run_whose_plugin_or_handler_is_removed_is_unknown(later):
+    rounds = [{"n1": HANDLED, "n2": answer} for answer in (says(State.RUNNING), later, later)]
+    assert result(after(*rounds)) == "unknown"
+
+
+@pytest.mark.parametrize(
+    ("state", "expected"), [(State.WAITING, "succeeded"), (State.RUNNING, "unknown")]
+)
+def test_a_member_that_leaves_during_the_wait_counts_only_if_it_had_begun(state, expected):
+    rounds = [{"n1": HANDLED, "n2": says(state)}, {"n1": HANDLED}, {"n1": HANDLED}]
+    assert not after(*rounds).is_complete
+    assert result(after(*rounds, pause=RETURN_TIME / 2)) == expected
+
+
+@pytest.mark.parametrize(
+    ("answer", "expected"),
+    [
+        (says(State.MISSED), "succeeded"),
+        (says(State.FAILED), "failed"),
+        (says(State.UNKNOWN), "unknown"),
+        (NoAnswer.TOO_OLD, "unknown"),
+    ],
+)
+def test_a_new_member_is_excused_only_if_it_says_that_it_never_got_the_event(answer, expected):
+    assert result(after(*[{"n1": HANDLED, "n3": answer}] * 2)) == expected
+
+
+def test_a_member_that_was_down_for_long_also_gets_its_time_when_it_leaves():
+    """The sender's partition heals, and it learns that n2 has just left, perhaps to restart."""
+    tally = after({"n1": says(State.RUNNING)})
+    tally.take_round(1, Attendance({"n1"}, {"n2"}, {}), {"n1": says(State.RUNNING)})
+    tally.take_round(60, Attendance({"n1"}, set(), {"n2": 1}), {"n1": HANDLED})
+    assert not tally.is_complete
+    tally.take_round(80, Attendance({"n1"}, set(), {"n2": 21}), {})
+    assert result(tally) == "succeeded"
+
+
+def test_no_member_is_new_to_a_sender_that_had_not_met_the_cluster():
+    rounds = [{"n1": HANDLED, "n3": says(State.MISSED)}] * 2
+    assert result(after(*rounds, known=None)) == "unknown"
+
+
+def test_a_receipt_is_no_success_unless_the_caller_reports_it():
+    assert result(after({"n1": says(State.ELSEWHERE, once=True)})) == "unknown"
+
+
+def test_a_list_that_is_not_trusted_gives_no_success():
+    assert after({"n1": HANDLED}).result(is_list_trusted=False) == "unknown"

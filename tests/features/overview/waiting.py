@@ -1,0 +1,65 @@
+"""`Client`: does what `serfctl event -wait` and `deliveries -all` do, in a simulated cluster."""
+
+from twisted.internet.defer import Deferred
+
+from serfd.features.overview.event_wait import EventWait
+
+
+class Client:
+    def __init__(self, cluster, member="n1"):
+        self.cluster, self._member = cluster, member
+
+    def begin(self, name="deploy", payload="v1", **options):
+        """Send an event, and return its `Waiting` without letting time pass."""
+        return Waiting(self.cluster, self._agent, name, payload, **options)
+
+    def wait(self, *event, **options):
+        return self.begin(*event, **options).finish()
+
+    def unfinished(self, plugin=""):
+        return self.cluster._wait.coroutine(self._agent.event_survey.unfinished(plugin))
+
+    def pass_time(self, seconds):
+        """Let time pass, without waiting for hooks as the cluster's own steps do."""
+        self.cluster.simulation.pass_time(seconds)
+
+    @property
+    def _agent(self):
+        return self.cluster._hosts[self._member].daemon.agent
+
+
+class Waiting:
+    def __init__(
+        self, cluster, agent, name, payload, *, coalesce=False, timeout=60, plugin="", is_admin=True
+    ):
+        async def wait():
+            sender = EventWait(agent, agent.event_survey, plugin, is_admin=is_admin)
+            event = await sender.send(name, payload.encode(), coalesce=coalesce)
+            await sender.follow(event, timeout, self.records.append)
+            self.seconds = cluster.now - began
+
+        began = cluster.now
+        self._cluster, self._timeout = cluster, timeout
+        self.records = []
+        self.seconds = None
+        self.over = Deferred.fromCoroutine(wait())
+
+    def finish(self):
+        self._cluster._wait.deferred(self.over, takes=self._timeout)
+        return self
+
+    @property
+    def result(self):
+        return self.records[-1]["Result"]
+
+    @property
+    def states(self):
+        """By member, the states of its rows."""
+        states = {}
+        for row in self.records[-1]["Members"]:
+            states.setdefault(row["member"], []).append(row["state"])
+        return {member: " ".join(found) for member, found in states.items()}
+
+    def detail(self, member):
+        rows = self.records[-1]["Members"]
+        return " ".join(row["detail"] for row in rows if row["member"] == member)

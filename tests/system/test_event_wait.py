@@ -1,0 +1,147 @@
+"""`serfctl event -wait` and `serfctl deliveries -all` with real daemons."""
+
+import json
+import os
+import pty
+import re
+import signal
+import subprocess
+
+import pytest
+
+from tests.interop.released_nodes import serfctl, start_release
+from tests.system.processes import SERFCTL, agents, all_see_exactly, until
+
+__all__ = ["agents", "start_release"]
+
+pytestmark = pytest.mark.daemon
+
+DEPLOY = """
+read -r version
+touch "began.$SERF_SELF_NAME"
+while [ -e "hold.$version" ]; do sleep 0.05; done
+[ "$version" != bad ] || { echo "login with hunter2-$SERF_SELF_NAME refused" >&2; exit 7; }
+"""
+HANDLER = {"event_handlers": ["user:deploy=sh deploy.sh", "query=touch queried"]}
+
+
+@pytest.fixture
+def pair(agents, tmp_path):
+    """n1 has no handler. n2 runs the script in the background, from a process of its own."""
+    (tmp_path / "deploy.sh").write_text(DEPLOY)
+    first = agents.start("serfd", "n1")
+    second = agents.start(
+        "serfd", "n2", config=HANDLER | {"plugins": {"script": {"own_process": True}}}
+    )
+    second.join(first)
+    all_see_exactly([first, second], {"n1": "alive", "n2": "alive"})
+    return first, second
+
+
+def wait(agent, arguments):
+    return serfctl(agent, f"event -wait -coalesce=false {arguments}")
+
+
+def begin_wait(agent, *arguments, **streams):
+    command = [SERFCTL, "event", f"-rpc-addr={agent.rpc_addr}", "-wait", "-coalesce=false"]
+    return subprocess.Popen([*command, *arguments], text=True, **streams)
+
+
+def edit_and_reload(agent, path, old, new):
+    path.write_text(path.read_text().replace(old, new, 1))
+    assert serfctl(agent, "reload").returncode == 0
+
+
+def test_each_result_has_its_text_and_its_exit_status(pair, tmp_path):
+    first, _ = pair
+    good = wait(first, "deploy v1")
+    assert (good.returncode, good.stderr) == (0, "")
+    assert good.stdout == (
+        "MEMBER  PLUGIN  STATE\n"
+        "n2      script  handled\n"
+        "No handler on n1\n"
+        "Succeeded: 1 handled, 1 without a handler\n"
+    )
+    bad = wait(first, "deploy bad")
+    assert (bad.returncode, bad.stderr) == (1, "Failed: 1 failed, 1 without a handler\n")
+    assert "n2      script  failed  script 'sh': exit status 7\n" in bad.stdout
+    assert wait(first, "dpeloy v1").returncode == 1
+    (tmp_path / "hold.slow").touch()
+    slow = wait(first, "-format=json -timeout=1s deploy slow")
+    (tmp_path / "hold.slow").unlink()
+    answer = json.loads(slow.stdout)
+    assert (slow.returncode, answer["event"], answer["result"]) == (2, "deploy", "unfinished")
+    assert answer["members"][0] == {"member": "n1", "plugin": "", "state": "none", "detail": ""}
+
+
+@pytest.mark.slow
+def test_a_reload_applies_share_stderr(pair, tmp_path):
+    first, second = pair
+    assert "hunter2" not in wait(first, "deploy bad").stdout
+    listed = serfctl(first, "deliveries -all").stdout
+    assert re.search(r"^MEMBER +PLUGIN .*\nn2 +script .* failed .*exit status 7$", listed, re.M)
+    edit_and_reload(second, tmp_path / "n2.toml", "", "share_stderr = true\n")
+    second.wait_for_log("share_stderr is on without a key")
+    assert "hunter2-n2" in wait(first, "deploy bad").stdout
+    assert "hunter2-n2" in serfctl(first, "deliveries -all").stdout
+
+
+@pytest.mark.slow
+def test_a_run_is_unknown_when_the_process_that_follows_it_ends(pair, tmp_path):
+    first, second = pair
+    (tmp_path / "hold.v1").touch()
+    with begin_wait(first, "deploy", "v1", stdout=subprocess.PIPE) as client:
+        until("the script runs", (tmp_path / "began.n2").exists)
+        edit_and_reload(second, tmp_path / "n2.toml", "own_process = true", "own_process = false")
+        (tmp_path / "hold.v1").unlink()
+        assert "unknown  the plugin's process ended" in client.communicate()[0]
+    assert client.returncode == 1  # no other handler has succeeded
+
+
+@pytest.mark.slow
+def test_a_terminal_shows_the_progress_and_a_stopped_agent_is_no_success(pair, tmp_path):
+    first, _ = pair
+    (tmp_path / "hold.v1").touch()
+    screen, terminal = pty.openpty()
+    with begin_wait(first, "deploy", "v1", stderr=terminal) as client, open(screen) as lines:
+        os.close(terminal)
+        assert "So far: 1 without a handler, 1 running\n" in lines
+        first.signal(signal.SIGKILL)
+        assert next(lines) == "Not finished: the agent has stopped reporting\n"
+    (tmp_path / "hold.v1").unlink()
+    assert client.returncode == 2
+
+
+@pytest.mark.parametrize(
+    ("command", "error"),
+    [
+        ("event -timeout=1s deploy", "-timeout and -plugin need -wait."),
+        ("event -plugin=script deploy", "-timeout and -plugin need -wait."),
+        ("event -wait -timeout=0s deploy", "-timeout must be longer than 0."),
+        ("deliveries -all -skip=all script", "-all only lists events."),
+    ],
+)
+def test_a_wrong_option_is_refused_before_anything_is_sent(command, error):
+    refused = subprocess.run([SERFCTL, *command.split()], capture_output=True, text=True)
+    assert (refused.returncode, refused.stderr[: len(error)]) == (1, error)
+
+
+@pytest.mark.long
+@pytest.mark.interop("serf")
+def test_serf_and_an_older_release_run_the_event_but_cannot_tell(agents, start_release, tmp_path):
+    (tmp_path / "deploy.sh").write_text(DEPLOY)
+    today = agents.start("serfd", "n1", config=HANDLER)
+    older = start_release("0.14.0", "n2", config=HANDLER)
+    serf = agents.start("serf", "n3", config=HANDLER)
+    for agent in older, serf:
+        agent.join(today)
+    all_see_exactly([today, older, serf], dict.fromkeys(["n1", "n2", "n3"], "alive"))
+    for agent in older, serf:
+        assert wait(agent, "deploy never").returncode == 1
+    assert not list(tmp_path.glob("began.*"))
+    answer = wait(today, "-format=json deploy v1")
+    states = [row["state"] for row in json.loads(answer.stdout)["members"]]
+    assert (answer.returncode, states) == (3, ["handled", "older", "older"])
+    assert "n2, n3: Serf, or a serfd that is too old" in serfctl(today, "deliveries -all").stdout
+    until("all have run the script", lambda: len(list(tmp_path.glob("began.*"))) == 3)
+    assert not (tmp_path / "queried").exists()
