@@ -338,6 +338,21 @@ def test_a_program_reads_its_input_from_a_pipe():
     assert results == {"kind": "one", "opened again": "1 2\n", "polled": "1\n"}
 
 
+@pytest.mark.parametrize("size", [5, 1 << 20])
+def test_a_program_has_its_input_even_if_the_daemon_never_runs_again(size, tmp_path):
+    counted = child(
+        f"""
+        running = sh("wc -c > {tmp_path}/new; mv {tmp_path}/new {tmp_path}/n", stdin=b"x" * {size})
+        end = time.monotonic() + 20
+        while not os.path.exists("{tmp_path}/n") and time.monotonic() < end:
+            time.sleep(0.01)  # the reactor does not run meanwhile
+        print(open("{tmp_path}/n").read())
+        await running
+        """
+    )
+    assert counted == size
+
+
 def test_unread_input_delays_nothing_and_leaves_no_file_open():
     results = child(
         """
