@@ -284,6 +284,7 @@ class SerfCluster:
         if node:
             node.start(process)
         self._meet(process)
+        self._wait.stored_events()
         if new_address or tags:
             self._wait.until(
                 lambda: self._nodes.all_see_address_and_tags(process),

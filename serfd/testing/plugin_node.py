@@ -97,7 +97,9 @@ class PluginNode:
         if name in self._tables:
             raise ValueError(f"[plugins.{name}] exists already: reload it, or choose another name")
         table = settings if name == file else {"plugin": file, **settings}
-        return self._change(name, table)
+        plugin = self._change(name, table)
+        self._wait.stored_events()
+        return plugin
 
     def reload(self, name: str, settings: Mapping[str, Any]) -> Any:
         """Replace a plugin's settings if there are any given, and return its instance."""
@@ -225,6 +227,7 @@ class PluginNodes:
             name, self._simulation, self._nodes, self._wait, config, self._folders
         )
         node.start(process)
+        self._wait.stored_events()
 
     def _without_plugins(self, name: str) -> Config:
         folder = self._config.state_dir
