@@ -112,6 +112,11 @@ class SnapshotFile:
         if not self._is_closed:
             self._appender.write_soon()
 
+    def rewrite(self) -> None:
+        """Write the file again, as soon as possible, because a failed sync may have left a hole."""
+        if not self._is_closed:
+            self._write_again()
+
     def close(self) -> Deferred[None]:
         """Write and sync everything, and close the file; fires when that is done or has failed."""
         if self._is_closed:

@@ -33,3 +33,19 @@ def test_a_deleted_snapshot_comes_back_while_nothing_happens(hand_turned, tmp_pa
     wait_for(path.exists)
     assert path.read_text().startswith(before)
     node.stop()
+
+
+def test_a_snapshot_whose_sync_has_failed_is_replaced_by_a_copy(hand_turned, tmp_path):
+    path = tmp_path / "snapshot"
+    path.write_text("clock: 7\n")
+    config = Config(node_name="n1", bind="127.0.0.1:0", snapshot_path=str(path))
+    node = LocalNode(Agent, config, hand_turned, Metrics(), stop=print)
+    node.start()
+    inode = path.stat().st_ino
+    node.agent.event_intake.rewrite_snapshot()
+    for _ in range(round(LIMIT / 0.01)):
+        if path.stat().st_ino == inode:
+            hand_turned.iterate(0.01)
+    assert path.stat().st_ino != inode
+    assert path.read_text().startswith("clock: 7\n")
+    node.stop()
