@@ -5,6 +5,7 @@ from random import Random
 from typing import Any
 
 from twisted.internet.address import IPv4Address
+from twisted.internet.defer import succeed
 from twisted.internet.error import ConnectionDone, ConnectionRefusedError
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
@@ -33,6 +34,8 @@ class Network(Clock):
         self.looked_up: Counter[str] = Counter()
         self.connected: Counter[str] = Counter()
         self.nameResolver = self
+        self.snapshots: dict[str, SnapshotLines] = {}
+        """The snapshots of the agents that have a `snapshot_path`, by that path."""
 
     def agent(self, name: str, host: str, **settings: Any) -> tuple[Agent, ClusterJoin]:
         """Start a node, and return it with its `ClusterJoin`, which has not started."""
@@ -41,11 +44,15 @@ class Network(Clock):
         flags |= {"reconnect_interval": "24h", "gossip": {"push_pull_interval": "0s"}}
         config = load([], flags={**flags, **settings})
         addr = bytes(map(int, (config.advertise or host).split(".")))
+        snapshot = None
+        if config.snapshot_path:
+            snapshot = self.snapshots.setdefault(config.snapshot_path, SnapshotLines())
         node = Node(
             config, name=name, addr=addr, port=PORT, keyring=Keyring(),
             now=self.seconds(), rng=Random(host), nonce=lambda: bytes(12),
+            remembered=snapshot and list(snapshot.lines),
         )  # fmt: skip
-        driver = Driver(node, self)
+        driver = Driver(node, self, snapshot=snapshot)
         agent = self.agent_class(config, node, driver, self, port=PORT, shut_down=lambda: None)
         driver.start(Udp(self, host), agent.publish, is_ipv6=False)  # type: ignore[arg-type]
         self.drivers[host] = driver
@@ -87,6 +94,25 @@ class Network(Clock):
         near, far = Wire(self, ours, theirs), Wire(self, theirs, ours)
         theirs.makeConnection(far)
         ours.makeConnection(near)
+
+
+class SnapshotLines:
+    """A snapshot's file on a disk that answers at once."""
+
+    def __init__(self) -> None:
+        self.lines: list[str] = []
+
+    def append(self, lines: Any) -> None:
+        self.lines += lines
+
+    def replace(self, lines: Any) -> None:
+        self.lines = list(lines)
+
+    def flush(self, *, sync: bool) -> Any:
+        return succeed("")
+
+    def close(self) -> Any:
+        return succeed(None)
 
 
 class Udp:

@@ -20,6 +20,12 @@ def test_warnings_of_settings_have_serfs_words(caplog: pytest.LogCaptureFixture)
     assert "'RejoinAfterLeave' enabled without snapshot file" in caplog.messages
 
 
+@pytest.mark.parametrize("snapshot_path", ["", "snapshot"])
+def test_a_replay_at_a_restart_needs_a_snapshot(caplog, snapshot_path):
+    setup.warn_of_settings(Config(replay_on_join="restart", snapshot_path=snapshot_path))
+    assert ("no effect without snapshot_path" in caplog.text) == (not snapshot_path)
+
+
 def test_the_banner_names_addresses_and_plugins(capsys: pytest.CaptureFixture[str]) -> None:
     setup.show_banner(
         Config(discover="lab"),

@@ -1,0 +1,109 @@
+"""With `replay_on_join = "restart"`, a member catches up, but a new host runs no old event."""
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from serfd.config.load import load
+from serfd.errors import ConfigError
+from serfd.events import UserEvent
+from tests.agent.network import Network
+
+HOST = "10.0.0.2"
+
+
+class Site:
+    """n1 sends the events, and n2 comes and goes."""
+
+    def __init__(self, **settings):
+        self.network = Network()
+        self.sender, _ = self.network.agent("n1", "10.0.0.1")
+        self.settings = {
+            "replay_on_join": "restart",
+            "snapshot_path": "snapshot",
+            "retry_join": ["10.0.0.1"],
+            **settings,
+        }
+        self.handled = []
+
+    def start(self, **changed):
+        self.agent, joining = self.network.agent("n2", HOST, **{**self.settings, **changed})
+        self.agent.subscribe(self.note)
+        Deferred.fromCoroutine(joining.in_background())
+        self.network.run(10)
+
+    def note(self, event):
+        if isinstance(event, UserEvent):
+            self.handled.append(event.name)
+
+    def send(self, name):
+        self.sender.user_event(name, b"", coalesce=False)
+        self.network.run(20)
+
+    def kill(self):
+        self.network.fail(HOST)
+
+    def leave(self):
+        self.agent.leave()
+        self.network.run(10)
+        self.kill()
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ({}, ["first", "missed"]),
+        ({"replay_on_join": True}, ["old", "first", "missed"]),
+        ({"replay_on_join": False}, ["first"]),
+        ({"snapshot_path": ""}, ["first"]),
+    ],
+)
+def test_a_member_gets_what_it_has_missed_but_nothing_from_before_its_time(settings, expected):
+    site = Site(**settings)
+    site.send("old")
+    site.start()
+    site.send("first")
+    site.kill()
+    site.send("missed")
+    site.start()
+    assert site.handled == expected
+
+
+def test_a_restart_before_the_first_join_replays_nothing():
+    site = Site()
+    site.send("old")
+    site.start(retry_join=["10.0.0.7"])
+    site.kill()
+    site.start()
+    site.send("new")
+    assert site.handled == ["new"]
+
+
+def test_a_member_that_was_cut_off_before_its_restart_catches_up():
+    site = Site(reconnect_timeout="24h")
+    site.start()
+    driver = site.network.drivers.pop("10.0.0.1")
+    site.network.run(60)
+    site.kill()
+    assert "not-alive: n1" in site.network.snapshots["snapshot"].lines
+    site.network.drivers["10.0.0.1"] = driver
+    site.send("missed")
+    site.start()
+    assert site.handled == ["missed"]
+
+
+@pytest.mark.parametrize("rejoin_after_leave", [False, True])
+def test_a_leave_prevents_the_replay_only_until_the_member_is_back(rejoin_after_leave):
+    site = Site(rejoin_after_leave=rejoin_after_leave)
+    site.start()
+    site.leave()
+    site.send("while it had left")
+    site.start()
+    site.kill()
+    site.send("missed")
+    site.start()
+    assert site.handled == ["missed"]
+
+
+def test_another_string_is_refused_with_the_possible_values():
+    with pytest.raises(ConfigError, match=r"replay_on_join.* expected one of true, false, restart"):
+        load([], flags={"replay_on_join": "always"})
