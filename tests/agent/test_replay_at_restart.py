@@ -105,5 +105,5 @@ def test_a_leave_prevents_the_replay_only_until_the_member_is_back(rejoin_after_
 
 
 def test_another_string_is_refused_with_the_possible_values():
-    with pytest.raises(ConfigError, match=r"replay_on_join.* expected one of true, false, restart"):
-        load([], flags={"replay_on_join": "always"})
+    with pytest.raises(ConfigError, match='must be true, false or "restart", not the string'):
+        load([], flags={"replay_on_join": "true"})

@@ -16,7 +16,7 @@ class Refuser:
 
     @hookimpl
     def user_event(self):
-        raise OSError("400 Bad Request: " + "the field customer is missing. " * 30)
+        raise OSError("400 Bad Request: " + "顧客の項目がありません。 " * 30)
 
 
 class Site:
