@@ -3,6 +3,8 @@
 import base64
 import json
 import os
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -179,3 +181,23 @@ def test_an_escape_hides_no_depth(monkeypatch, string):
 def test_a_message_does_not_repeat_a_huge_value():
     with pytest.raises(ConfigError, match=r"log_level 'x{,500}…x{,500}' .* WARN, ERR"):
         load([], flags={"log_level": "x" * 100_000})
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root: it changes the user")
+@pytest.mark.parametrize("closed", ["etc", "etc/a.toml"])
+@pytest.mark.parametrize("given", ["etc", "etc/a.toml"])
+def test_a_denial_names_the_user_and_what_is_closed(given, closed):
+    # The folders above the test's own are closed to other users.
+    with TemporaryDirectory() as folder:
+        Path(folder, "etc").mkdir()
+        Path(folder, "etc/a.toml").touch()
+        for name in ("", "etc", "etc/a.toml"):
+            Path(folder, name).chmod(0o700 if name == closed else 0o755)
+        os.seteuid(4711)
+        try:
+            with pytest.raises(ConfigError) as raised:
+                files.read([Path(folder, given)])
+        finally:
+            os.seteuid(0)
+    remedy = f"check the group and mode of {folder}/{closed}"
+    assert str(raised.value).endswith(f"Permission denied for the user 4711; {remedy}")

@@ -67,6 +67,24 @@ class Machine:
             return pwd.getpwnam(self.user)
         return None
 
+    def is_only_for_root(self, path: str) -> bool:
+        """Whether a file or directory is root's, and serfd's user certainly cannot read it.
+
+        The unit may add the user to any group but root's, and an access list may let it in.
+        """
+        account = self.account()
+        try:
+            status = os.stat(self.at(path))
+            has_access_list = "system.posix_acl_access" in os.listxattr(self.at(path))
+        except OSError:
+            return False
+        if account is None or account.pw_uid == 0 or status.st_uid != 0 or has_access_list:
+            return False
+        needed = stat.S_IROTH | (stat.S_IXOTH if stat.S_ISDIR(status.st_mode) else 0)
+        may_be_in_group = status.st_gid != 0 or 0 in os.getgrouplist(self.user, account.pw_gid)
+        granted = status.st_mode | (status.st_mode >> 3 if may_be_in_group else 0)
+        return granted & needed != needed
+
     def has_group(self, name: str) -> bool:
         """Whether a group exists."""
         with suppress(KeyError):

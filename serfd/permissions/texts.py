@@ -1,8 +1,11 @@
 """A plan as files for systemd and polkit, and as a report. No name can become syntax in them."""
 
 import json
+import shlex
 from collections.abc import Iterable, Iterator
 
+from serfd.denials import DECLARE_PATH
+from serfd.permissions.machine import USER
 from serfd.permissions.plan import DOCKER, PODMAN, Plan
 from serfd.permissions.values import (
     AddressFamily,
@@ -79,6 +82,8 @@ def warnings(plan: Plan) -> str:
         for each, reasons in plan.granted.items()
         if isinstance(each, Obstacle)
     ]
+    for path in map(shlex.quote, plan.only_for_root):
+        left.append(f"only root can read {path}: run `chgrp {USER} {path} && chmod g+rX {path}`")
     if plan.unread_rules:
         left.append(plan.unread_rules)
     return _section("This amounts to root", plan.as_root) + _section("Left to you", left)
@@ -88,6 +93,8 @@ def unknown_programs(plan: Plan, user: str) -> str:
     """Return the programs whose needs are not known, and which the operator must try."""
     lines = [f"{name}: {', and '.join(reasons)}" for name, reasons in plan.unknown.items()]
     title = f"Their needs are unknown; see that these work for the user {user}, under serfd's unit"
+    if lines:
+        lines.append(f"If one of them writes to a file, {DECLARE_PATH}.")
     return _section(title, lines)
 
 

@@ -2,7 +2,9 @@
 
 import os
 import pwd
+import re
 import socket
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -253,8 +255,31 @@ def test_a_configuration_with_an_unknown_program_is_not_said_to_need_nothing(sit
     assert main(["permissions", "-dir", str(site.config)]) == 0
     shown = capsys.readouterr().out
     assert "    promote: [plugins.owner] runs a program of db\n" in shown
+    assert "needed_permissions" in shown
     assert "no further" not in shown
     assert "s3cret" not in shown
+
+
+@pytest.mark.parametrize("closed", ["", "a.toml", "plugins.d", "plugins.d/mine.py"])
+def test_what_only_root_can_read_is_named_with_a_command_that_opens_it(
+    site, capsys, monkeypatch, closed
+):
+    monkeypatch.setattr("serfd.ctl.commands.permissions.Machine", lambda: Machine("", USER.pw_name))
+    (site.config / "plugins.d").mkdir()
+    (site.config / "a.toml").write_text('drop_in_dir = "plugins.d"')
+    (site.config / "plugins.d/mine.py").write_text(
+        "from serfd.hooks import hookimpl\n@hookimpl\ndef start(): pass"
+    )
+    for path in (site.config, *site.config.rglob("*")):
+        path.chmod(0o750 if path == site.config / closed else 0o755)
+    for never_read in ("a.toml.bak", ".#a.toml", "plugins.d/mine.py.off"):
+        (site.config / never_read).touch(0o600)
+    assert main(["permissions", "-dir", str(site.config)]) == 0
+    [(path, command)] = re.findall("only root can read (.*): run `(.*)`", capsys.readouterr().out)
+    assert Path(path) == site.config / closed
+    subprocess.run(command.replace("chgrp serfd", f"chgrp {USER.pw_gid}"), shell=True, check=True)
+    assert main(["permissions", "-dir", str(site.config)]) == 0
+    assert capsys.readouterr().out == "This configuration needs no further permissions.\n"
 
 
 @pytest.mark.parametrize(

@@ -129,3 +129,14 @@ def test_a_file_in_handlers_dir_is_named_in_full(serf_cluster, handler, tmp_path
     cluster = serf_cluster(1)
     cluster.load("script", handlers_dir=str(tmp_path))
     assert f"script '{path}' keeps" in causes_after(cluster, NOISY, NOISY, NOISY)[0]
+
+
+@pytest.mark.parametrize("event", ["user", "query"])
+def test_a_read_only_path_under_systemd_gets_its_remedy(serf_cluster, monkeypatch, caplog, event):
+    monkeypatch.setenv("INVOCATION_ID", "1")
+    cluster = serf_cluster(1)
+    cluster.load("script", handlers=[f"{event}=echo Read-only file system >&2; exit 2"])
+    with cluster.errors_allowed():
+        cluster.user_event("write")
+        cluster.query("write")
+    assert caplog.text.count("exit status 2; under systemd, declare the path") == 1
