@@ -17,7 +17,7 @@ from serfd.config.durations import Seconds
 from serfd.errors import ConfigError
 from serfd.events import Status
 from serfd.http import client as http_post
-from tests.certificates import Authority
+from tests.certificates import DAY, Authority
 from tests.plugins.agents import built
 from tests.plugins.values import member
 from tests.plugins.webhook.webhook_host import PAGE, Hosted, webhook
@@ -404,6 +404,29 @@ def test_over_tls_the_receiver_must_show_its_certificate(
     assert len(receiver.requests) == (problem is None)
     if problem is not None:
         assert problem in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("certified", "days", "ca_file", "remedy"),
+    [
+        ("127.0.0.1", 1, "other.crt", "set ca_file in [plugins.webhook]"),
+        ("127.0.0.2", 1, "authority.crt", "set url in [plugins.webhook]"),
+        ("127.0.0.1", -1, "authority.crt", "renew the receiver's certificate"),
+    ],
+)
+def test_the_remedy_for_a_rejected_certificate_fits_the_reason(
+    certified, days, ca_file, remedy, serf_cluster, receiver, tmp_path
+):
+    Authority(tmp_path, "other")
+    signed = Authority(tmp_path).sign("r", certified, valid=days * DAY)
+    receiver.socket = _encrypted(receiver.socket, *signed)
+    cluster = serf_cluster(1)
+    cluster.load("webhook", url=f"https://{receiver.address}", ca_file=str(tmp_path / ca_file))
+    with cluster.errors_allowed():
+        cluster.join("n2")
+        cluster.run(10)
+    [problem] = [problem for problem in cluster.problems() if problem.kind == "webhook"]
+    assert problem.remedy.startswith(remedy)
 
 
 # Secrets and invalid settings
