@@ -29,6 +29,7 @@ def test_the_plugin_logs_a_leave_a_join_and_a_failure(reader: Reader, tmp_path: 
         for step in steps:
             shell.follow(step)
         assert "hello: failed: web3 at 127.0.0.1:7948" in (tmp_path / "web1.log").read_text()
+        assert "the handler" not in (tmp_path / "web1.log").read_text()
         assert shell.type("jobs -r") == ""
 
 

@@ -64,6 +64,35 @@ def machine(can_boot: None, tmp_path: Path) -> Iterator[Machine]:
         yield machine
 
 
+def the_script_runs_when_a_member_fails(machine: Machine) -> None:
+    assert "the handler" not in machine.log()
+    assert "the handler" not in machine.run("serfd --check --config-dir /etc/serfd")
+    machine.run("systemd-run --unit web2 serfd --config ~/serfd/web2.toml")
+    machine.until("serfctl members | grep 'web2.*alive'")
+    machine.run("systemctl kill --signal=KILL web2")
+    machine.until("grep -x web2 /var/lib/serfd/paged.txt")
+
+
+def common_mistakes_get_their_remedy(machine: Machine) -> None:
+    handlers = '["member-failed=./page.sh", "member-failed=/home/page.sh", "user=>/srv/a"]'
+    machine.run("install ~/serfd/page.sh /home")
+    machine.write("/etc/serfd/more.toml", f"event_handlers = {handlers}")
+    relative = "does not exist as /var/lib/serfd/page.sh"
+    assert relative in machine.run("cd ~/serfd; serfd --check --config-dir /etc/serfd")
+    machine.run("systemctl reload serfd")
+    machine.until("journalctl -u serfd | grep 'home/page.sh.*unit hides it'")
+    assert relative in machine.log()
+    machine.until(
+        "serfctl event write && serfctl deliveries | grep 'needed_permissions.*Read-only'"
+    )
+
+    machine.run("chmod 600 /etc/serfd/more.toml")
+    machine.fails("systemctl reload serfd")
+    machine.until("journalctl -u serfd | grep 'for the user serfd.*mode of /etc/serfd/more.toml'")
+    [remedy] = re.findall("run `(chgrp .*)`", machine.run("serfctl permissions"))
+    machine.run(f"{remedy}; systemctl reload serfd")
+
+
 def test_a_newcomer_gets_from_the_clone_to_a_service_and_can_remove_it(machine: Machine) -> None:
     machine.fails("test -e /bin/kill")
     assert machine.run("systemctl is-enabled serfd") == "enabled\n"
@@ -79,6 +108,9 @@ def test_a_newcomer_gets_from_the_clone_to_a_service_and_can_remove_it(machine: 
     # git and ssh look for their settings in the home that the user database names.
     machine.run("touch ~serfd/.gitconfig")
     machine.run(f"{in_service} test -e ~serfd/.gitconfig")
+
+    the_script_runs_when_a_member_fails(machine)
+    common_mistakes_get_their_remedy(machine)
 
     machine.run(installing("systemctl disable") + installing("rm -rf /etc/serfd"))
     assert machine.run("find /etc /opt /run /usr/bin /var/lib -name 'serf*'") == ""
