@@ -84,13 +84,19 @@ def remember_secrets(node: str, values: Iterable[str], *, is_reload: bool = Fals
     A reload keeps the earlier values, which plugins use until they have been replaced.
     """
     forms = dict.fromkeys(
-        form
-        for value in values
-        if len(value) >= LENGTH_MIN
-        for form in (value, quote(value), quote_plus(value), repr(value)[1:-1])
+        form for value in values if len(value) >= LENGTH_MIN for form in _forms_of(value)
     )
     former = [each for each in _secrets.get(node, ()) if is_reload and each not in forms]
     _secrets[node] = [*former[-FORMER_MAX:], *forms]
+
+
+def _forms_of(value: str) -> list[str]:
+    # A command line, or a file of Serf's, may have bytes that are not UTF-8.
+    try:
+        raw = value.encode(errors="surrogateescape")
+    except UnicodeEncodeError:  # half of a surrogate pair, from JSON
+        raw = value.encode(errors="surrogatepass")
+    return [value, quote(raw), quote_plus(raw), repr(value)[1:-1]]
 
 
 def known_secrets() -> Mapping[str, list[str]]:
