@@ -20,7 +20,7 @@ _SETTING = re.compile(r"#?([a-z0-9_]+ = .*)")
 _GROUP = re.compile(r"# --- (.*) ---")
 _CODE = re.compile(r"(`[^`]*`)")
 _LANGUAGES = {".py": "python", ".service": "ini", ".j2": "jinja"}
-_OTHER_TABLES = ("docs/concepts/deploys.md", "docs/concepts/services.md", "docs/guides/plugins.md")
+_OTHER_TABLES = ("docs/concepts/services.md", "docs/guides/deploys.md", "docs/guides/plugins.md")
 """Pages whose tables of settings are not generated."""
 
 _SERFD = f"""\

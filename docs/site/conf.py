@@ -19,6 +19,8 @@ ROOT = Path(__file__).parents[2]
 HOME = "docs/README"
 SUBINDEXES = {"docs/internals/README", "docs/spec/README"}
 """The pages whose tables list further pages, which become their submenus."""
+MOVED = {"docs/concepts/deploys", "docs/concepts/maintenance", "docs/concepts/ownership"}
+"""The pages that only keep old links working. The menu leaves them out."""
 REFERENCE = {"conf/serfd": reference_pages.settings}
 
 project = "serfd"
@@ -76,6 +78,8 @@ def page(app, name, text):
         text[0] = REFERENCE[name](text[0])
     elif path.suffix != ".md":
         text[0] = "---\norphan: true\n---\n" + reference_pages.source(path, text[0])
+    elif name in MOVED:
+        text[0] = "---\norphan: true\nnosearch: true\n---\n" + text[0]
     else:
         # Files are pages here: [docs/upgrading.md](...) becomes a link to "upgrading".
         text[0] = re.sub(r"\[(?:docs/)?([\w/-]+)\.md\]\(", r"[\1](", text[0])

@@ -1,5 +1,7 @@
 """Deploy the version that a user event names; answer a query about the result, and send one."""
 
+from types import NotImplementedType
+
 from serfd.hooks import Agent, Query, UserEvent, hookimpl
 
 
@@ -9,13 +11,18 @@ class Plugin:
         self._state = "nothing"
 
     @hookimpl
-    async def user_event(self, event: UserEvent) -> None:
+    async def user_event(self, event: UserEvent) -> NotImplementedType | None:
         if event.name == "deploy":
             version = event.payload.decode()
             done = await self._agent.run(["/usr/local/bin/deploy", version], timeout=20)
             self._state = f"{version}: {done.status_text}"
+            if done.status != 0:  # or `serfctl event -wait` would report a success
+                raise OSError(self._state)
         elif event.name == "deploy-report":
             await self._report()
+        else:
+            return NotImplemented
+        return None
 
     @hookimpl
     def query(self, query: Query) -> str | None:

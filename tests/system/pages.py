@@ -6,7 +6,7 @@ import signal
 import subprocess
 from collections.abc import Mapping
 from contextlib import closing, suppress
-from itertools import dropwhile
+from itertools import dropwhile, takewhile
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
@@ -67,6 +67,7 @@ class Reader:
         skipped: Mapping[str, str],
         here: Mapping[str, str] | None = None,
         after: str = "",
+        before: str = "\0",
     ) -> None:
         """Run each command of a page, and save each file that its text says to save.
 
@@ -75,11 +76,12 @@ class Reader:
             skipped: how the blocks begin that are not run, and why not.
             here: what is different on this machine, such as a directory, by its name on the page.
             after: a text of the page; the blocks before it are left out.
+            before: a text of the page; the blocks after it are left out.
         """
         left = set(skipped)
         steps = list(dropwhile(lambda it: after not in it.before, blocks(page)))
         assert steps, f"{page} has no block after {after!r}"
-        for block in steps:
+        for block in takewhile(lambda step: before not in step.before, steps):
             begins = next((start for start in skipped if block.text.startswith(start)), None)
             if begins is not None:
                 left.discard(begins)

@@ -17,7 +17,8 @@ pytestmark = pytest.mark.interop(
 
 def test_balancing_a_service_deploying_it_and_running_other_jobs(hosts: Hosts) -> None:
     share_the_job_secret(hosts)
-    follow("guides/deploys.md", hosts)  # first, because it must work without a balancer
+    # This comes first, because it must work without a balancer. system/test_pages.py has the rest.
+    follow("guides/deploys.md", hosts, end="## Rolling deploys")
     follow("guides/load-balancer.md", hosts, end="## A file that nginx includes")
     follow("guides/jobs.md", hosts)
     ((deploy, _),) = COMMAND.findall(documented("guides/deploys.md", "console", "serfctl run"))
