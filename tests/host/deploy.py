@@ -1,7 +1,5 @@
 """Deploy the version that a user event names; answer a query about the result, and send one."""
 
-from types import NotImplementedType
-
 from serfd.hooks import Agent, Query, UserEvent, hookimpl
 
 
@@ -11,7 +9,7 @@ class Plugin:
         self._state = "nothing"
 
     @hookimpl
-    async def user_event(self, event: UserEvent) -> NotImplementedType | None:
+    async def user_event(self, event: UserEvent) -> object:
         if event.name == "deploy":
             version = event.payload.decode()
             done = await self._agent.run(["/usr/local/bin/deploy", version], timeout=20)
