@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import compress
 from pathlib import Path
+from typing import NamedTuple
 
 from twisted.internet.defer import Deferred
 
@@ -13,6 +14,14 @@ from serfd.hooks import Member, Query, QueuedRun, ServiceChange, ServiceEvent, U
 from .handlers import SERVICE_UPDATED
 
 _ESCAPES = str.maketrans({"\t": "\\t", "\n": "\\n"})
+
+
+class FailedOutput(NamedTuple):
+    """What `serfctl deliveries` shows of a failed run's output."""
+
+    program: str
+    """The script's program, or empty if `text` begins with the script's path."""
+    text: str
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
@@ -34,6 +43,8 @@ class Run(QueuedRun):
     """The file in which the script's success is noted, even if serfd has ended by then."""
     error: str = ""
     """The script's name and why it has failed, without secrets."""
+    failed_outputs: list["FailedOutput"] = field(default_factory=list)
+    """Shared by the runs for which one hook waits. Only administrators may see it."""
     after: list["Run"] = field(default_factory=list)
     """The runs for earlier changes of the same members that must end before this one starts.
 

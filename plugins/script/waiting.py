@@ -46,6 +46,7 @@ class Waiter:
                 progress = Progress()
             self._progress = progress
             for run in runs:
+                run.failed_outputs = runs[0].failed_outputs
                 await self._complete(run, keys[run], progress)
             if errors := [run.error for run in runs if not run.has_succeeded]:
                 await self._receipts.store(progress)
