@@ -15,6 +15,7 @@ from serfd.agent.surveys import LongTopic, SharedSurvey
 from serfd.bounded import BoundedMap
 from serfd.events import Status
 from serfd.features.overview.deploys import DeploySurvey
+from serfd.features.overview.reminders import ReminderSurvey
 from serfd.features.overview.reports import DeployStep, MemberReport, conclude, own_report
 from serfd.features.overview.values import ClusterProblem, ClusterStatus
 from serfd.features.services.registry import Registry
@@ -44,6 +45,7 @@ class Overview:
         self._past_deploys = DeploySurvey(agent)
         self.read_deploys = self._past_deploys.read
         self.report_deploys = self._past_deploys.report
+        self.read_reminders = ReminderSurvey(agent).read
 
     def report_deploy(self, run: str, job: str, step: str) -> Callable[[], None]:
         """List this node's step in a deploy until the result is called."""

@@ -90,3 +90,9 @@ class Operator:
 def refusal(reply):
     (why,) = reply["Refused"].values()
     return why
+
+
+def notes(op, *, on="n1"):
+    """Return the notes that end `serfctl status` on a member."""
+    reply = rpc_commands.problems(op._session(on))
+    return [reminder["text"] for reminder in reply.get("Reminders", ())]

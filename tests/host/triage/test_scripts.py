@@ -1,8 +1,10 @@
-"""The failed runs of scripts are listed with their exit status and the end of stderr."""
+"""The failed runs of scripts are listed with their exit status and the reason that they give."""
 
 import pytest
 
 from serfd.errors import CommandError
+from serfd.hooks import _bundled
+from serfd.host.delivery.script_link import ScriptLink
 from tests.host.triage.operating import refusal
 
 pytestmark = pytest.mark.usefixtures("both_modes")
@@ -24,7 +26,7 @@ def test_only_the_failed_runs_of_plain_handlers_are_listed(operate):
     assert op.states() == dict.fromkeys(["bad", "query", "member-leave"], "failed")
     assert rows["bad"]["error"] == "script 'grep': exit status 1"
     assert (rows["query"]["name"], rows["member-leave"]["members"]) == ("load", ["n3"])
-    assert rows["member-leave"]["error"].startswith("script 'sh': exit status 3: …")
+    assert rows["member-leave"]["error"].startswith("script 'sh': exit status 3: 1 | 2 | 3")
     assert rows["member-leave"]["error"].endswith("999 | 1000")
     assert "set wait = true in [plugins.script]" in op.listing(is_brief=True)["Notes"][0]
     with pytest.raises(CommandError, match="wait = true"):
@@ -106,3 +108,95 @@ def test_a_host_and_the_words_of_a_local_path_stay_in_the_error_output(operate, 
     op = operate("script", handlers=[f"user=sh {tmp_path}/tool {arguments}"])
     send(op, "v1")
     assert op.rows()["v1"]["error"].endswith("nginx cannot resolve example.com")
+
+
+@pytest.mark.parametrize("wait", [False, True])
+@pytest.mark.parametrize(
+    ("script", "shown", "left_out"),
+    [
+        ("echo reason; echo PLAY RECAP", "tool: reason | PLAY RECAP", "…"),
+        ("seq 1000; echo reason", "1000 | reason", " 1 | 2 "),
+        ("echo chatter; echo reason >&2", "tool: reason", "chatter"),
+        ("{ echo reason; seq 1000; } >&2", "tool: reason | 1 | 2", " 500 "),
+        ("{ seq 5000; echo reason; } >&2", "tool: …", " 3500 "),
+        ("echo reason: $1 $2", "tool: reason: <hidden> <hidden>", "hunter2"),
+    ],
+)
+def test_the_list_shows_the_part_of_the_output_that_has_the_reason(
+    operate, tmp_path, wait, script, shown, left_out
+):
+    (tmp_path / "tool").write_text(f"{script}; exit 2")
+    op = operate("script", handlers=[f"user=sh {tmp_path}/tool --token hunter2"], wait=wait)
+    send(op, "v1")
+    error = op.rows()["v1"]["error"]
+    assert shown in error
+    assert left_out not in error
+    assert "reason" not in f"{op.cluster.problems()}{op.cluster.stats().last_error}"
+
+
+@pytest.mark.parametrize("wait", [False, True])
+def test_the_output_of_each_failed_script_is_kept(operate, tmp_path, wait):
+    for name in "abc":
+        (tmp_path / name).write_text(f"{{ echo no {name}; seq 1000; }} >&2; exit 2")
+    handlers = [f"user=sh -e {tmp_path}/{name}" for name in "abc"]
+    op = operate("script", handlers=[*handlers, "user=cat >&2; false"], wait=wait)
+    send(op, "v1")
+    error = op.rows()["v1"]["error"]
+    for name in "abc":
+        assert f"{tmp_path}/{name}: no {name}" in error
+    assert error.endswith("cat: v1" if wait else "script 'cat': exit status 1: v1")
+
+
+def test_a_script_keeps_its_path_in_the_messages_of_its_shell(operate, tmp_path):
+    (tmp_path / "tool").write_text("no-such-program")
+    op = operate("script", handlers=[f"user=sh {tmp_path}/tool --token hunter2"])
+    send(op, "v1")
+    error = op.rows()["v1"]["error"]
+    assert error.startswith(f"script 'sh': exit status 127: {tmp_path}/tool: ")
+    assert (error.count("/tool"), "<hidden>" in error) == (1, False)
+
+
+@pytest.mark.parametrize(
+    ("table", "can_retry"),
+    [
+        ({"handlers": ["user=exit 126"]}, False),
+        ({"handlers": ["user=exit 126"], "wait": True}, True),
+        ({"handlers": ["member-join=exit 126"], "wait": True, "resync_members": True}, False),
+    ],
+)
+def test_a_remedy_names_a_retry_only_where_that_works(operate, table, can_retry):
+    op = operate("script", **table)
+    for version in "123":
+        send(op, version)
+    remedies = [problem.remedy for problem in op.cluster.problems()]
+    assert {"-retry ID script" in remedy for remedy in remedies} == {can_retry}
+
+
+@pytest.mark.parametrize("source", ["handlers", "handlers_dir", "once"])
+def test_events_without_a_script_are_the_first_to_leave_the_list(operate, tmp_path, source):
+    table = {"handlers": ["user:deploy=true"], "wait": True, "once": source == "once"}
+    if source == "handlers_dir":
+        (tmp_path / "d/user:deploy").mkdir(parents=True)
+        (tmp_path / "d/user:deploy/run").symlink_to("/bin/true")
+        table = {"handlers_dir": str(tmp_path / "d"), "wait": True}
+    op = operate("script", **table)
+    send(op, "v1")
+    for page in range(12):
+        op.cluster.user_event("invalidate", str(page))
+    assert list(op.states()) == ["v1", *map(str, range(3, 12))]
+
+
+def test_a_daemon_of_0_13_runs_a_failing_script(operate, monkeypatch):
+    for name in ("HIDDEN", "URL", "as_one_line", "script_path_of"):
+        monkeypatch.delattr(_bundled, name)
+    monkeypatch.delattr(ScriptLink, "note_stderr")
+    op = operate("script", handlers=["user=cat >&2; false"], wait=True)
+    send(op, "v1")
+    assert op.cluster.stats().last_error.endswith("script 'cat': exit status 1")
+
+
+def test_a_daemon_of_0_14_lists_the_output(operate, monkeypatch):
+    monkeypatch.delattr(_bundled, "script_path_of")
+    op = operate("script", handlers=["user=cat >&2; false"])
+    send(op, "v1")
+    assert op.rows()["v1"]["error"] == "script 'cat': exit status 1: v1"

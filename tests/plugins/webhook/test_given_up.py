@@ -6,6 +6,7 @@ from base64 import b64decode
 
 import pytest
 
+from serfd.errors import CommandError
 from serfd.host.delivery.script_link import ScriptLink
 from tests.host.triage.operating import Operator
 
@@ -94,3 +95,25 @@ def test_a_daemon_that_keeps_no_list_does_not_disturb_the_plugin(cluster, url, m
     cluster.user_event("deploy", b"v1")
     assert listed(cluster) == {}
     assert "gave up user event 'deploy'" in cluster.stats().last_error
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+def test_a_reload_ends_the_warning_of_a_member_that_may_never_post_again(cluster, url, own_process):
+    table = {"url": url, "events": ["user"], "once": True, "own_process": own_process}
+    cluster.load("webhook", **table)
+    cluster.user_event("deploy", b"v1")
+    cluster.run(10)
+    assert [problem.kind for problem in cluster.problems()] == ["webhook"]
+    with pytest.raises(CommandError, match="its posts cannot be retried or skipped"):
+        Operator(cluster, "webhook").retry("all")
+    cluster.reload(**table)
+    assert cluster.problems() == []
+
+
+def test_a_reload_keeps_the_warning_while_posts_of_problems_fail(cluster, url):
+    table = {"url": url, "events": ["problems"], "once": True}
+    cluster.load("webhook", **table)
+    cluster.fail("n2")
+    cluster.run(120)
+    cluster.reload(**table)
+    assert "webhook" in [problem.kind for problem in cluster.problems()]

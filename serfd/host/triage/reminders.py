@@ -1,0 +1,54 @@
+"""The notes with which `serfctl status` points to a plugin's events that wait for a person.
+
+They are derived from the logbook at each request, so they last exactly as long as their cause.
+"""
+
+from collections.abc import Iterator
+from itertools import islice
+
+from serfd.agent.host_link import Reminder
+from serfd.events import UserEvent
+from serfd.host.delivery.deliveries import Deliveries
+from serfd.host.delivery.hold_up import HOLD_UP_MAX
+from serfd.host.delivery.logbook import SUPERSEDED, Logged, Occasion, identity_of
+from serfd.host.delivery.runner import PluginRunner
+from serfd.host.hook_calls import hook_of
+from serfd.host.triage.triage import Triage
+
+
+def reminders_of(runner: PluginRunner, triage: Triage) -> Iterator[Reminder]:
+    """Yield a note about a plugin's failed events, and one about those behind a long call."""
+    plugin = runner.plugin
+    advice = f"see serfctl deliveries {plugin.name}"
+    # With `once`, the other members may yet succeed with an event that has failed here.
+    passed_on = set(map(identity_of, triage.shared))
+    given_up = [event for event in triage.failed if identity_of(event) not in passed_on]
+    count = sum(_is_worth_a_retry(event, runner, triage) for event in given_up)
+    if count:
+        text = f"plugin {plugin.name} has {count} failed event(s) to retry or skip; {advice}"
+        yield Reminder(text, is_among_lost_events=bool(runner.lost_events))
+    if _keeps_event_waiting(runner.deliveries, plugin.agent.wall_clock()):
+        text = f"plugin {plugin.name} has kept an event waiting for over a minute; {advice}"
+        yield Reminder(text)
+
+
+def _is_worth_a_retry(event: Logged, runner: PluginRunner, triage: Triage) -> bool:
+    """Return whether a failed event can be retried, and nothing newer has made up for it."""
+    if isinstance(event, Occasion) or hook_of(event) not in runner.plugin.hooks:
+        return False
+    if isinstance(event, UserEvent):
+        failure = triage.logbook.failure_of(event)
+        return failure is not None and failure.outdated != SUPERSEDED
+    return not runner.deliveries.makes_up_for(event) and not triage.why_outdated(event)
+
+
+def _keeps_event_waiting(deliveries: Deliveries, now: float) -> bool:
+    """Return whether an event that has a handler has waited too long behind a running call."""
+    if not deliveries.is_in_call:
+        return False
+    book = deliveries.logbook
+    for key, event in islice(deliveries.queued.items(), 1, None):
+        if not deliveries.has_no_handler(event):
+            arrived_at = book.arrived_at(key) or book.mailbox_opened_at
+            return now - arrived_at > HOLD_UP_MAX
+    return False
