@@ -20,7 +20,7 @@ class FailedOutput(NamedTuple):
     """What `serfctl deliveries` shows of a failed run's output."""
 
     program: str
-    """The script's program, or empty if `text` begins with the script's path."""
+    """The name of the script or of its program; empty if `text` begins with the script's path."""
     text: str
 
 

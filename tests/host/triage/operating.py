@@ -7,6 +7,8 @@ from twisted.internet.defer import succeed
 from serfd.features import rpc_commands
 from serfd.hooks import RetryLater, hookimpl
 
+MEMBERS = ("n1", "n2", "n3")
+
 
 def session_on(agent):
     return SimpleNamespace(agent=agent, author=succeed)
@@ -96,3 +98,9 @@ def notes(op, *, on="n1"):
     """Return the notes that end `serfctl status` on a member."""
     reply = rpc_commands.problems(op._session(on))
     return [reminder["text"] for reminder in reply.get("Reminders", ())]
+
+
+def fail_everywhere(op, *payloads, **options):
+    op.broken = set(payloads)
+    op.send(*payloads, wait=15, **options)
+    op.broken.clear()

@@ -4,8 +4,7 @@ import pytest
 
 from serfd.host.once.deliveries import OnceDeliveries
 from serfd.host.once.poller import Poller
-from tests.host.triage.operating import notes, refusal
-from tests.host.triage.test_once import MEMBERS, fail_everywhere
+from tests.host.triage.operating import MEMBERS, fail_everywhere, notes, refusal
 
 
 @pytest.fixture

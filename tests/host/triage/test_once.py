@@ -2,15 +2,7 @@
 
 import pytest
 
-from tests.host.triage.operating import refusal
-
-MEMBERS = ("n1", "n2", "n3")
-
-
-def fail_everywhere(op, *payloads, **options):
-    op.broken = set(payloads)
-    op.send(*payloads, wait=15, **options)
-    op.broken.clear()
+from tests.host.triage.operating import MEMBERS, fail_everywhere, refusal
 
 
 @pytest.mark.parametrize("on", MEMBERS)
