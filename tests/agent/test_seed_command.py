@@ -79,3 +79,12 @@ def test_consuls_providers_point_to_exec(join):
 def test_a_command_that_hangs_is_given_up(join, monkeypatch):
     monkeypatch.setattr("serfd.agent.seed_command.TIMEOUT", 0.1)
     assert "longer than 0.1 s" in join("exec=sleep 60 | cat").getErrorMessage()
+
+
+@pytest.mark.slow
+def test_a_slow_command_is_not_taken_for_an_address_when_its_seed_answers(nodes, join, caplog):
+    caplog.set_level("INFO")
+    delay = Config().gossip.probe_timeout + 0.1
+    assert join(f"exec=TOKEN=s3cr3t sleep {delay}; echo {nodes[1].bound}") is None
+    assert "error joining" not in caplog.text
+    assert "s3cr3t" not in caplog.text

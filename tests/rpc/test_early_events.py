@@ -3,6 +3,7 @@
 import pytest
 from twisted.internet.defer import Deferred
 
+from serfd.agent.agent import SEED_ANSWER_TIME
 from serfd.errors import JoinFailed
 from serfd.events import UserEvent
 from serfd.rpc.commands import JOIN_WAIT_MAX, JOIN_WAIT_UNTIL
@@ -10,7 +11,7 @@ from serfd.testing import plugin_node
 from serfd.testing.virtual_daemon import JoinOnce
 from tests.host.snapshots import snapshots
 from tests.rpc.client import Client
-from tests.rpc.cluster import stopped_node
+from tests.rpc.cluster import address_of, stopped_node
 
 __all__ = ["snapshots"]
 
@@ -40,10 +41,13 @@ def restart(cluster, serve, monkeypatch):
         node.start(sim.restart("n1", rejoin=False))
         factory = serve(agent=node.daemon.agent)
 
-        def send(payload=b"main"):
+        def send(*sent):
             client = Client(factory, cluster).shake_hands()
-            body = {"Name": "deploy", "Payload": payload, "Coalesce": False}
-            client.send({"Command": "event", "Seq": 1}, body)
+            requests = []
+            for payload in sent or [b"main"]:
+                body = {"Name": "deploy", "Payload": payload, "Coalesce": False}
+                requests += [{"Command": "event", "Seq": 1}, body]
+            client.send(*requests)
             return client
 
         return send
@@ -73,6 +77,31 @@ def test_events_share_one_wait_and_keep_their_order(cluster, restart):
     cluster.run(0.2)
     assert send(b"c").received() == SENT
     assert payloads(cluster, "n1") == [b"a", b"b", b"c"]
+
+
+@pytest.mark.parametrize("first", ["event", "join"])
+def test_a_silent_seed_holds_an_event_for_less_than_a_second(cluster, restart, first):
+    send = restart(peer="is silent")
+    client = None
+    if first == "event":
+        client = send()
+    joining = cluster._hosts["n1"].daemon.agent.join([address_of(cluster, "n2")])
+    joining.addErrback(lambda why: None)  # the test ends before the join
+    client = client or send()
+    cluster.run(SEED_ANSWER_TIME - 0.1)
+    assert client.received() == []
+    cluster.run(0.2)
+    assert client.received() == SENT
+    assert SEED_ANSWER_TIME + 0.1 < 1
+
+
+def test_events_behind_a_waiting_one_are_sent_although_their_client_has_gone(cluster, restart):
+    client = restart(peer="is silent")(b"a", b"b", b"c")
+    if client.transport.producerState == "producing":  # a socket shows its end only when it is read
+        client.hang_up()
+    cluster.run(JOIN_WAIT_MAX + 0.2)
+    assert payloads(cluster, "n1") == [b"a", b"b", b"c"]
+    assert client.transport.producerState == "producing"
 
 
 def test_the_wait_ends_when_the_snapshots_members_have_refused(cluster, restart):
