@@ -164,7 +164,11 @@ async def _connect(loop: asyncio.AbstractEventLoop, host: str, port: str) -> soc
         raise lookup_failure(host, port, error) from None
     failure = lookup_failure(host, port, OSError())
     for family, kind, protocol, _, where in found:
-        connection = socket.socket(family, kind, protocol)
+        try:
+            connection = socket.socket(family, kind, protocol)
+        except OSError as error:  # no file descriptor is free, or the kernel lacks IPv6
+            failure = tcp_failure(where, error)
+            continue
         try:
             connection.settimeout(0)
             await loop.sock_connect(connection, where)

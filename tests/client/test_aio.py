@@ -1,5 +1,8 @@
 """How asyncio's client connects; tests/client/test_sessions.py has what it does then."""
 
+import errno
+import os
+import socket
 import ssl
 from pathlib import Path
 
@@ -31,6 +34,22 @@ def test_an_unusable_address_is_reported(
             await aio.connect(address).members()
         assert caught.value.reason == reason
         assert caught.value.advice
+
+    run(work())
+
+
+@pytest.mark.parametrize("address", ["127.0.0.1:1", "unix:none"])
+def test_a_client_that_gets_no_socket_cannot_connect(
+    address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def no_socket(*_: object) -> None:
+        raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
+
+    async def work() -> None:
+        with monkeypatch.context() as patch:
+            patch.setattr(socket, "socket", no_socket)
+            with pytest.raises(CannotConnect, match="too many open files"):
+                await aio.connect(address).members()
 
     run(work())
 
