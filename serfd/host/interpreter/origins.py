@@ -2,7 +2,8 @@
 
 A thread's own stack does not tell: that of an MQTT client runs only the library's code. So the two
 `start` methods are wrapped as soon as a user's plugin is loaded, and look at who calls them.
-The same wrapper sends a thread's traceback to the log, which hides secrets.
+The same wrapper sends a thread's traceback to the log, which hides secrets, and logs the error
+that ends a `LoopingCall`.
 """
 
 import logging
@@ -16,7 +17,9 @@ from functools import partial, wraps
 from typing import Any
 from weakref import WeakSet
 
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import LoopingCall
+from twisted.python.failure import Failure
 
 from serfd.host.interpreter import patches, plugin_code
 from serfd.host.interpreter.plugin_code import Origin, PluginCode, callers, module_of
@@ -100,6 +103,29 @@ def _thread_raised(show: Callable[[threading.Thread], None], thread: threading.T
         log.error("Exception in thread %s", thread.name, exc_info=error)
 
 
+def _log_unhandled_end(loop: LoopingCall, ended: Any, plugin: str) -> None:
+    """Log the error that ends a loop, unless the plugin handles it. `ended` is the loop's Deferred.
+
+    Twisted reports that error only when the Deferred is freed, so never if the plugin keeps it.
+    """
+
+    def failed(failure: Failure) -> Failure:
+        if not failure.check(CancelledError):
+            loop.clock.callLater(0, report)  # after the plugin's own errbacks
+        return failure
+
+    def report() -> None:
+        unhandled = getattr(ended._debugInfo, "failResult", None)
+        if unhandled is not None:
+            ended._debugInfo.failResult = None  # so that Twisted does not report it again
+            logging.getLogger(f"serfd.plugins.{plugin}").error(
+                "a LoopingCall has failed and will not run again; agent.every goes on after errors",
+                extra={"details": unhandled},
+            )
+
+    ended.addErrback(failed)
+
+
 def _recording(original: Callable[..., object]) -> Callable[..., object]:
     @wraps(original)
     def start(self: Any, *args: object, **kwargs: object) -> object:
@@ -109,6 +135,9 @@ def _recording(original: Callable[..., object]) -> Callable[..., object]:
             looping_calls.add(self)
         if hasattr(self, "_invoke_excepthook"):
             self._invoke_excepthook = partial(_thread_raised, self._invoke_excepthook)
-        return original(self, *args, **kwargs)
+        started = original(self, *args, **kwargs)
+        if origin is not None and isinstance(started, Deferred):
+            _log_unhandled_end(self, started, origin.plugin)
+        return started
 
     return start
