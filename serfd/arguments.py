@@ -31,6 +31,7 @@ from serfd.config.durations import parse_duration
 from serfd.errors import ArgumentError
 from serfd.events import Member
 from serfd.problems import NodeProblem
+from serfd.text import without_half_characters
 
 C = TypeVar("C", bound=type)
 F = TypeVar("F", bound=Callable[..., Any])
@@ -41,7 +42,8 @@ _DURATIONS = frozenset({
 })  # fmt: skip
 """The names of the arguments that are numbers of seconds."""
 _NEED_NO_LOOK = (str, bytes, bool, int, float, Member)
-"""The types whose values are all valid, so that an argument of just that type is passed on."""
+"""The types whose values are all valid, so that an argument of just that type is passed on.
+That is true of a string only if it is ASCII."""
 _NO = frozenset({"false", "no", "off", "0"})
 """Strings that are true for Python, although their author means the opposite."""
 
@@ -109,12 +111,12 @@ def checked(method: F) -> F:
         index = 0
         for parameter in positional[: len(args)]:
             given = args[index]
-            if type(given) is not parameter.usual:
+            if type(given) is not parameter.usual or (type(given) is str and not given.isascii()):
                 args = (*args[:index], converted(parameter, given), *args[index + 1 :])
             index += 1  # noqa: SIM113 - enumerate takes longer
-        for name in kwargs:
-            if name in named and type(kwargs[name]) is not named[name].usual:
-                kwargs[name] = converted(named[name], kwargs[name])
+        for name, given in kwargs.items():
+            if name in named and (type(given) is not named[name].usual or type(given) is str):
+                kwargs[name] = converted(named[name], given)
         return method(self, *args, **kwargs)
 
     call.__dict__["checks_arguments"] = True
@@ -211,7 +213,7 @@ def _unchanged(value: object) -> object:
 
 def _text(value: object) -> str:
     if isinstance(value, str):
-        return value
+        return without_half_characters(value)  # which no message or file could hold
     if isinstance(value, os.PathLike):
         return os.fsdecode(value)
     if isinstance(value, bytes | bytearray):

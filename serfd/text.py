@@ -3,6 +3,8 @@
 An escaped string can neither forge another line nor control a terminal.
 """
 
+import codecs
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -10,6 +12,10 @@ if TYPE_CHECKING:
 SHOWN_MAX = 128
 """Characters of an untrusted name that the log shows."""
 
+ANY_TEXT = "serfd.any_text"
+"""An error handler for encoding UTF-8: `surrogateescape`, with U+FFFD for half a character."""
+
+_HALF_CHARACTERS = dict.fromkeys([*range(0xD800, 0xDC80), *range(0xDD00, 0xE000)], "\ufffd")
 _NOT_PRINTABLE = (
     (0x0000, 0x001F),  # control characters
     (0x007F, 0x009F),  # more of them
@@ -55,11 +61,20 @@ def escape_lines(text: str) -> str:
 
 
 def readable(text: str) -> str:
-    """Return a string from the network with U+FFFD for bytes that are not UTF-8.
+    """Return a string with U+FFFD for bytes that are not UTF-8, and for halves of characters.
 
-    JSON and Prometheus refuse strings with such bytes.
+    JSON and Prometheus refuse strings with either.
     """
-    return text.encode("utf-8", "surrogateescape").decode("utf-8", "replace")
+    return text.encode("utf-8", ANY_TEXT).decode("utf-8", "replace")
+
+
+def without_half_characters(text: str) -> str:
+    r"""Return a string with U+FFFD for each lone surrogate that does not hold a byte.
+
+    `json.loads` makes one of `"\ud83d"`, which JavaScript writes when it cuts an emoji in half.
+    Even `surrogateescape` cannot encode it.
+    """
+    return text if text.isascii() else text.translate(_HALF_CHARACTERS)
 
 
 def error_message(error: object) -> str:
@@ -99,3 +114,16 @@ def _escaped(char: str) -> str:
     if "\udc80" <= char <= "\udcff":
         return f"\\x{ord(char) - 0xDC00:02x}"
     return char.encode("unicode_escape").decode()
+
+
+def _encode_rest(error: UnicodeError) -> tuple[bytes, int]:
+    """Return the bytes of a string from its first lone surrogate on, and the string's length.
+
+    One call for each surrogate would take quadratic time.
+    """
+    assert isinstance(error, UnicodeEncodeError)
+    rest = without_half_characters(error.object[error.start :])
+    return rest.encode("utf-8", "surrogateescape"), len(error.object)
+
+
+codecs.register_error(ANY_TEXT, _encode_rest)

@@ -15,6 +15,7 @@ from serfd.errors import SerfdError
 from serfd.events import Instance, Member, MemberEvent, Query, QueryAnswer, UserEvent
 from serfd.serf.coordinates import Coordinate
 from serfd.serf.keys import LIST, KeyResult
+from serfd.text import ANY_TEXT
 
 Reader: TypeAlias = Callable[[object], Any]
 """Converts a decoded value to the right type; None becomes the zero value."""
@@ -145,7 +146,7 @@ def pack(value: Mapping[str, object]) -> bytes:
     try:
         packed = _pack(value)
     except UnicodeEncodeError:
-        # A name from the network is not UTF-8. Always allowing for that takes 1.5 times as long.
+        # A peer's or plugin's text is not UTF-8. Always allowing for that takes 1.5 times as long.
         packed = _pack_any_text(value)
     return packed
 
@@ -274,7 +275,7 @@ def log_body(line: str) -> bytes:
 
 # `default` turns a mapping of another type into a dict.
 _pack: Final = msgpack.Packer(default=dict).pack
-_pack_any_text: Final = msgpack.Packer(default=dict, unicode_errors="surrogateescape").pack
+_pack_any_text: Final = msgpack.Packer(default=dict, unicode_errors=ANY_TEXT).pack
 
 
 DONE: Final = pack({"From": "", "Payload": None, "Type": "done"})

@@ -217,7 +217,9 @@ class Interpreter:
             case Notify(listener):
                 listener()
             case Finish(command, result):
-                record.effect(process, b"f", f"{command!r} {result!r}".encode())
+                record.effect(
+                    process, b"f", f"{command!r} {result!r}".encode(errors="backslashreplace")
+                )
                 self._finish(process, command, result)
             case Answer(command, answer):
                 record.effect(process, b"a", repr(answer).encode())

@@ -16,6 +16,7 @@ from serfd.features.services.node_health import NodeHealth
 from serfd.features.services.provisions import Provisions
 from serfd.features.services.services_file import StoredMaintenance
 from serfd.features.services.withdrawals import WHOLE_NODE, Scope, Withdrawal, WithdrawalSet
+from serfd.text import readable
 
 _log = logging.getLogger("serfd.services")
 
@@ -93,7 +94,9 @@ class Maintenance:
             if not withdrawal.is_lasting:
                 return
             self.withdrawals.add(Withdrawal(author="operator"))
-        withdrawal = replace(withdrawal, reason=one_line(withdrawal.reason))
+        withdrawal = replace(
+            withdrawal, reason=one_line(withdrawal.reason), by=readable(withdrawal.by)
+        )
         before = [it.reason for it in self.withdrawals.of(scope) if it.author == withdrawal.author]
         self.withdrawals.add(withdrawal)
         if withdrawal.author != "deploy" or before != [withdrawal.reason]:
