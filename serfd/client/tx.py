@@ -154,6 +154,8 @@ class _Driver:
                 await UNIXClientEndpoint(self._reactor, path).connect(factory)
             except error.ConnectError as failure:
                 raise unix_failure(path, _os_error(failure)) from None
+            except OSError as failure:  # no file descriptor is free
+                raise unix_failure(path, failure) from None
             return
         host, port = split_address(address)
         try:

@@ -159,3 +159,23 @@ run(main)
 """
     with RecordedAgent(HELLO) as agent:
         assert run(code, agent.address, str(step)) == "True\n"
+
+
+def test_a_client_that_gets_no_socket_cannot_connect(tmp_path: Path) -> None:
+    out = run(
+        """
+import resource
+
+async def main(reactor):
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))
+    try:
+        await tx.connect(reactor, "unix:none").members()
+    except CannotConnect as error:
+        print(error.reason)
+    resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+run(main)
+""",
+        cwd=tmp_path,
+    )
+    assert out == "dial unix none: connect: too many open files\n"
