@@ -82,9 +82,21 @@ def test_a_command_that_hangs_is_given_up(join, monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_slow_command_is_not_taken_for_an_address_when_its_seed_answers(nodes, join, caplog):
+def test_a_slow_command_is_not_taken_for_an_address_when_its_seed_answers(
+    nodes, reactor, run_until, caplog
+):
     caplog.set_level("INFO")
     delay = Config().gossip.probe_timeout + 0.1
-    assert join(f"exec=TOKEN=s3cr3t sleep {delay}; echo {nodes[1].bound}") is None
+    command = f"exec=TOKEN=s3cr3t sleep {delay}; echo {nodes[1].bound}"
+    config = Config(node_name="new", bind="127.0.0.1:0", start_join=[command])
+    node = LocalNode(Agent, config, reactor, Metrics(), stop=pytest.fail)
+    nodes.append(node)
+    node.start()
+    joining = ClusterJoin(node.agent, config, reactor, rng=Random(1))
+    joined = []
+    Deferred.fromCoroutine(joining.at_start()).addBoth(joined.append)
+    run_until(lambda: joined)
+    joining.stop()
+    assert joined == [None]
     assert "error joining" not in caplog.text
     assert "s3cr3t" not in caplog.text
