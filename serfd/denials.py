@@ -6,7 +6,7 @@ import re
 
 _COMMAND = "`serfctl permissions` shows what serfd needs, and with `-install` grants it"
 REMEDY = f"under systemd, {_COMMAND}"
-DECLARE_PATH = "declare the path with needed_permissions (docs/operate/permissions.md)"
+_DECLARE_PATH = "declare the path with needed_permissions (docs/operate/permissions.md)"
 """The remedy for a user's script or plugin, whose needs `serfctl permissions` cannot find."""
 
 _DENIED = (errno.EACCES, errno.EPERM, errno.EROFS)
@@ -26,7 +26,7 @@ def permission_hint(cause: BaseException | bytes | None) -> str:
         if _REFUSED_BY_SYSTEMD.search(cause):
             return f"; systemd has refused: {_COMMAND}"
         if _READ_ONLY.search(cause) and is_under_systemd():
-            return f"; under systemd, {DECLARE_PATH}"
+            return f"; under systemd, {_DECLARE_PATH}"
         return ""
     return f"; {REMEDY}" if isinstance(cause, OSError) and cause.errno in _DENIED else ""
 

@@ -4,7 +4,6 @@ import json
 import shlex
 from collections.abc import Iterable, Iterator
 
-from serfd.denials import DECLARE_PATH
 from serfd.permissions.machine import USER
 from serfd.permissions.plan import DOCKER, PODMAN, Plan
 from serfd.permissions.values import (
@@ -94,7 +93,7 @@ def unknown_programs(plan: Plan, user: str) -> str:
     lines = [f"{name}: {', and '.join(reasons)}" for name, reasons in plan.unknown.items()]
     title = f"Their needs are unknown; see that these work for the user {user}, under serfd's unit"
     if lines:
-        lines.append(f"If one of them writes to a file, {DECLARE_PATH}.")
+        lines.append("If one of them writes to a file, declare the path with needed_permissions.")
     return _section(title, lines)
 
 

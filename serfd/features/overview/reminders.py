@@ -10,7 +10,7 @@ from msgspec import Meta, Struct
 
 from serfd.agent.agent import Agent
 from serfd.agent.asking import NoAnswer
-from serfd.agent.host_link import Reminder
+from serfd.agent.reminder import Reminder
 from serfd.agent.surveys import LongTopic, SharedSurvey
 from serfd.events import Status
 from serfd.text import cut

@@ -6,7 +6,7 @@ They are derived from the logbook at each request, so they last exactly as long 
 from collections.abc import Iterator
 from itertools import islice
 
-from serfd.agent.host_link import Reminder
+from serfd.agent.reminder import Reminder
 from serfd.events import UserEvent
 from serfd.host.delivery.deliveries import Deliveries
 from serfd.host.delivery.hold_up import HOLD_UP_MAX
