@@ -1,9 +1,11 @@
 """Just after the daemon's start, the command `event` waits for a join that is under way."""
 
+from contextlib import ExitStack
+
 import pytest
 from twisted.internet.defer import Deferred
 
-from serfd.agent.agent import SEED_ANSWER_TIME
+from serfd.agent.view.join_wait import SEED_ANSWER_TIME
 from serfd.errors import JoinFailed
 from serfd.events import UserEvent
 from serfd.rpc.commands import JOIN_WAIT_MAX, JOIN_WAIT_UNTIL
@@ -37,6 +39,8 @@ def restart(cluster, serve, monkeypatch):
             sim.kill("n2")
         elif peer == "is silent":
             sim.pause("n2", 60)
+        elif callable(peer):
+            peer()
         monkeypatch.setattr(node._wait, "settle", lambda: None)  # it would wait for the join
         node.start(sim.restart("n1", rejoin=False))
         factory = serve(agent=node.daemon.agent)
@@ -79,20 +83,32 @@ def test_events_share_one_wait_and_keep_their_order(cluster, restart):
     assert payloads(cluster, "n1") == [b"a", b"b", b"c"]
 
 
-@pytest.mark.parametrize("first", ["event", "join"])
-def test_a_silent_seed_holds_an_event_for_less_than_a_second(cluster, restart, first):
-    send = restart(peer="is silent")
-    client = None
-    if first == "event":
-        client = send()
+def join_and_send(cluster, send, first):
+    client = send() if first == "event" else None
     joining = cluster._hosts["n1"].daemon.agent.join([address_of(cluster, "n2")])
     joining.addErrback(lambda why: None)  # the test ends before the join
-    client = client or send()
-    cluster.run(SEED_ANSWER_TIME - 0.1)
-    assert client.received() == []
-    cluster.run(0.2)
-    assert client.received() == SENT
+    return client or send()
+
+
+@pytest.mark.parametrize("first", ["event", "join"])
+def test_a_seed_that_is_down_holds_an_event_for_less_than_a_second(cluster, restart, first):
+    with ExitStack() as stack:
+        send = restart(peer=lambda: stack.enter_context(cluster.simulation.partition({"n2"})))
+        client = join_and_send(cluster, send, first)
+        cluster.run(SEED_ANSWER_TIME - 0.1)
+        assert client.received() == []
+        cluster.run(0.2)
+        assert client.received() == SENT
     assert SEED_ANSWER_TIME + 0.1 < 1
+
+
+@pytest.mark.parametrize("first", ["event", "join"])
+def test_an_event_waits_for_a_slow_seed_that_has_accepted_the_connection(cluster, restart, first):
+    send = restart(peer=lambda: cluster.simulation.pause("n2", 1.5))
+    client = join_and_send(cluster, send, first)
+    cluster.run(10)
+    assert client.received() == SENT
+    assert payloads(cluster, "n2") == [b"main", b"main"]
 
 
 def test_events_behind_a_waiting_one_are_sent_although_their_client_has_gone(cluster, restart):
