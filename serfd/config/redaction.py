@@ -10,13 +10,15 @@ import re
 from collections.abc import Iterable, Mapping
 from urllib.parse import quote, quote_plus
 
-HIDDEN = "<hidden>"
+from serfd.config.outside import OutsideText
+from serfd.config.outside_secrets import HIDDEN as HIDDEN
+from serfd.config.outside_secrets import LENGTH_MIN as LENGTH_MIN
+from serfd.config.outside_secrets import set_outside_secrets, without_outside_secrets
+
 URL = re.compile(r"://([^\s/?#]*@)?([^\s/?#]*)(\S*)")
 """Matches a URL from the end of its scheme; the groups are the user, the host and the rest."""
 SECRET_NAME = re.compile(r"token|secret|passw|key|auth(?!ority)", re.IGNORECASE)
 """What the name of a setting or an option contains if its value is probably a secret."""
-LENGTH_MIN = 8
-"""Characters of the shortest value that is hidden. Shorter ones occur in texts by chance."""
 FORMER_MAX = 4096
 """The most secrets of earlier configurations that stay hidden after a reload."""
 
@@ -73,7 +75,8 @@ def public_command(command: str) -> str:
     # In `sh /opt/rotate-keys.sh`, no value follows the word that suggests a secret.
     without_last_path = re.sub(r"\s\.?/[\w./-]+$", "", command)
     has_login = _LOGIN_OPTION.search(_HARMLESS_OPTION.sub(" ", command))
-    if "://" in command or SECRET_NAME.search(without_last_path) or has_login:
+    is_outside = without_outside_secrets(command) != command
+    if "://" in command or SECRET_NAME.search(without_last_path) or has_login or is_outside:
         return URL.sub(_host_in_sentence, program_of(command))
     return command
 
@@ -81,13 +84,18 @@ def public_command(command: str) -> str:
 def remember_secrets(node: str, values: Iterable[str], *, is_reload: bool = False) -> None:
     """Make `redacted` hide these values, also where they are escaped for a URL or by `repr`.
 
-    A reload keeps the earlier values, which plugins use until they have been replaced.
+    A reload keeps the earlier values, which plugins use until they have been replaced. An
+    `OutsideText` among the values is hidden by `without_outside_secrets` too.
     """
     forms = dict.fromkeys(
-        form for value in values if len(value) >= LENGTH_MIN for form in _forms_of(value)
+        OutsideText(form) if isinstance(value, OutsideText) else form
+        for value in values
+        if len(value) >= LENGTH_MIN
+        for form in _forms_of(value)
     )
     former = [each for each in _secrets.get(node, ()) if is_reload and each not in forms]
     _secrets[node] = [*former[-FORMER_MAX:], *forms]
+    set_outside_secrets(_secrets.values())
 
 
 def _forms_of(value: str) -> list[str]:
@@ -107,6 +115,7 @@ def known_secrets() -> Mapping[str, list[str]]:
 def adopt_secrets(secrets: Mapping[str, list[str]]) -> None:
     """Make `redacted` hide what it hides in the daemon, given the daemon's `known_secrets`."""
     _secrets.update(secrets)
+    set_outside_secrets(_secrets.values())
 
 
 def host_only(user: str | None, host: str, rest: str) -> str:

@@ -9,6 +9,7 @@ from typing import Final
 
 from twisted.python.failure import Failure
 
+from serfd.config.outside_secrets import without_outside_secrets
 from serfd.config.redaction import redacted
 from serfd.config.settings import LOG_LEVELS
 from serfd.text import error_message, escape_line, escape_lines
@@ -116,6 +117,8 @@ def message_of(record: logging.LogRecord) -> str:
     except (TypeError, ValueError, KeyError, IndexError):
         # A wrong format is a bug in serfd or a plugin, but logging must never interrupt the caller.
         text = f"{record.msg!r} does not fit its arguments {record.args!r}"
+    if record.name.startswith("serfd.plugins"):
+        text = without_outside_secrets(text)
     for value in (record.msg, *(record.args or ())):
         if isinstance(value, _ERRORS):
             return redacted(text)

@@ -30,6 +30,7 @@ from twisted.python.failure import Failure
 from serfd.agent.view.selection import NOT_WELL, lacks_tags
 from serfd.arguments import checked, checks_arguments
 from serfd.config.durations import Seconds
+from serfd.config.outside_secrets import without_outside_secrets
 from serfd.config.redaction import redacted
 from serfd.denials import permission_hint
 from serfd.events import Member
@@ -354,7 +355,7 @@ class GeneratedFile:
         self._agent.metrics.count("failures")
         self._agent.failed(cause := f"{self._settings.target}: {redacted(error_message(error))}")
         if isinstance(error, ProgramError) and error.output:
-            cause += f"; it printed: {error.output}"
+            cause += f"; it printed: {without_outside_secrets(error.output)}"
         self._has_failed = True
         self._progress.run_failed(cause)
         remedy = f"correct that; serfd keeps trying{permission_hint(error)}"

@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from tests.system.pages import SAVED, blocks
 from tests.systemd.machines import PROGRAMS, Machine
 
 pytestmark = pytest.mark.interop(*PROGRAMS)
@@ -126,20 +125,17 @@ def test_a_reload_whose_check_times_out_is_a_problem(one: Machine) -> None:
 
 
 def test_a_reload_is_checked_although_secrets_come_from_credentials(one: Machine) -> None:
-    unit, keys, restart = blocks("start/systemd.md")[-3:]
-    assert "LoadCredential" in unit.text
     rpc = "LoadCredential=rpc.toml:/etc/credstore/rpc.toml"
-    one.configure("", unit=f"[Service]\n{rpc}\n")
+    one.configure("", unit=f"[Service]\n{rpc}\nLoadCredential=keys:/etc/credstore/serfd-keys\n")
     one.write("/etc/credstore/rpc.toml", 'rpc_addr = "127.0.0.1:7400"\nrpc_auth = "secret"')
     one.run("""echo "[\\"$(serfctl keygen)\\"]" > /etc/credstore/serfd-keys""")
     one.run("chmod 600 /etc/credstore/*")
     one.run("ln -s /run/credentials/serfd.service/rpc.toml /etc/serfd")
-    files = {SAVED.search(block.before)[1]: block.text for block in (unit, keys)}
+    keys = 'keyring_file = "/run/credentials/serfd.service/keys"\nkeys_from_file_only = true'
     serfctl = "SERF_RPC_ADDR=127.0.0.1:7400 SERF_RPC_AUTH=secret serfctl"
     try:
-        for path, text in files.items():
-            one.write(path, text)
-        one.run(restart.text)
+        one.write("/etc/serfd/keys.toml", keys)
+        one.run("systemctl restart serfd")
         one.run(f"{serfctl} info | grep 'encrypted = true'")
         one.write("/etc/serfd/serfd.toml", f'bind = "{one.address}"\ntags.role = "db"')
         one.run("systemctl reload serfd")
@@ -149,7 +145,7 @@ def test_a_reload_is_checked_although_secrets_come_from_credentials(one: Machine
         one.until(f"{serfctl} status | grep 'the last reload has failed: .*eth99'")
         one.run(f"{serfctl} members | grep role=db")
     finally:
-        one.run(f"rm -r /etc/credstore /etc/serfd/rpc.toml {' '.join(files)}")
+        one.run("rm -r /etc/credstore /etc/serfd/rpc.toml /etc/serfd/keys.toml")
 
 
 def test_serfs_unit_can_call_the_agent_after_its_start_with_type_notify(one: Machine) -> None:

@@ -5,6 +5,7 @@ import pwd
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from serfd.config.outside_types import typed
 from serfd.config.settings import Config
 from serfd.problems import NodeProblem
 
@@ -60,7 +61,7 @@ def _is_open_for_writing(table: Mapping[str, Any]) -> bool:
     """Whether a table of the plugin `http` gives the right `write` to every user of this host."""
     if table.get("anonymous") != "write":
         return False
-    listen = table.get("listen")
+    listen = typed(table.get("listen"), list[str])
     has_only_sockets = isinstance(listen, list) and all(
         str(it).startswith("unix:") for it in listen
     )

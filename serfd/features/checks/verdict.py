@@ -2,6 +2,7 @@
 
 from typing import Final, Literal, NamedTuple
 
+from serfd.config.outside_secrets import without_outside_secrets
 from serfd.events import HEALTHS
 from serfd.text import is_printable
 from serfd.text_enums import NumberedTextEnum
@@ -104,8 +105,8 @@ class Verdict:
 
 
 def one_line(text: str) -> str:
-    """Return the text without control characters, at most `NOTE_MAX` characters."""
-    text = text[: NOTE_MAX + 1]
+    """Return the text without control characters and secrets, at most `NOTE_MAX` characters."""
+    text = without_outside_secrets(text)[: NOTE_MAX + 1]
     if not is_printable(text):
         text = "".join(c if is_printable(c) else " " for c in text)
     text = text.strip()

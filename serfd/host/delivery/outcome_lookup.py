@@ -4,6 +4,7 @@ from functools import partial
 
 from serfd.agent.event_intake import EventIntake
 from serfd.agent.event_outcomes import OutcomeState, PluginOutcome
+from serfd.config.outside_types import typed
 from serfd.events import UserEvent
 from serfd.host.delivery.runner import PluginRunner
 from serfd.host.loading.building import LoadedPlugin
@@ -95,4 +96,6 @@ class _Lookup:
 
 def _has_once(plugin: LoadedPlugin) -> bool:
     """Return whether one member's call stands for all. `webhook` has a `once` of its own."""
-    return plugin.options.once or (plugin.is_bundled and plugin.table.get("once") is True)
+    if plugin.options.once:
+        return True
+    return plugin.is_bundled and typed(plugin.table.get("once"), bool) is True

@@ -1,0 +1,111 @@
+"""Keeps the values of [from_env] and [from_file] out of errors, and names their lines instead.
+
+The checks of serfd, of libraries and of plugins quote a value in many ways: whole, shortened,
+escaped, or one entry of it. So this module knows no message. It takes an error apart at its quotes
+and ellipses, and hides each piece that occurs in a value.
+"""
+
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+
+from serfd.config.files import with_line
+from serfd.config.instance_fields import texts_in
+from serfd.config.outside import OutsideText, outside_texts
+from serfd.config.redaction import HIDDEN, LENGTH_MIN
+from serfd.errors import ConfigError, InvalidTable
+
+_PIECE = rf"""{HIDDEN}|(?:(?!{HIDDEN})[^'"`…])+"""
+"""Matches what is hidden already, or the text up to that, a quote or an ellipsis."""
+_BARE_WORD = r"(?<=, not )[\w.+-]*\w|[^\s,;()[\]$]*[^\s,;()[\]$.:]"
+"""Matches the number in `at most 5, not 9`, or any other word without its punctuation."""
+
+
+@contextmanager
+def hiding_outside_values(*tables: object) -> Iterator[None]:
+    """Apply `hide_outside_values` to a ConfigError that the block raises."""
+    try:
+        yield
+    except ConfigError as error:
+        hide_outside_values(error, *tables)
+        raise
+
+
+def hide_outside_values(error: ConfigError, *tables: object) -> bool:
+    """Change an error so that it quotes no secret from outside that the tables have.
+
+    If the error quotes such a value or names its setting, it then ends with the file and the line
+    of that setting. Returns whether it does.
+    """
+    texts = list(outside_texts(*tables))
+    if not texts:
+        return False
+    message = str(error)
+    suspects = [text for text in texts if _is_within(text, error)]
+    quoted = [text for text in suspects if without_values(message, [text], tables) != message]
+    blamed = quoted or [text for text in suspects if _is_named(text, message)]
+    if not blamed and HIDDEN in message:  # `redacted` has been here before
+        blamed = suspects
+    secrets = [text for text in texts if text.may_be_secret]
+    message = without_values(message, secrets, tables)
+    lines = dict.fromkeys(with_line(text.source, ".".join(text.keys)) for text in blamed)
+    if lines:
+        message += f" ({' + '.join(lines)})"
+    error.args = (message, *error.args[1:])
+    return bool(lines)
+
+
+def without_values(message: str, values: Iterable[OutsideText], tables: object = ()) -> str:
+    """Return a message without what it quotes of some values.
+
+    The keys and the ordinary values of `tables` stay, even if one of the values contains them.
+    """
+    public = {text for text in texts_in(tables) if not isinstance(text, OutsideText)}
+    forms = []
+    for value in values:
+        public.update(value.keys)
+        forms += [value, repr(value)[1:-1]]
+        with suppress(ValueError):
+            forms.append(repr(float(value)))
+    known = "\0".join(forms).lower()
+
+    def shown_piece(found: re.Match[str]) -> str:
+        piece = found[0]
+        if piece == HIDDEN or piece in public:
+            return piece
+        return HIDDEN if _occurs(piece, known) else re.sub(_BARE_WORD, shown_word, piece)
+
+    def shown_word(found: re.Match[str]) -> str:
+        word = found[0]
+        is_value = len(word) >= LENGTH_MIN or found.string.endswith(", not ", 0, found.start())
+        return HIDDEN if is_value and word not in public and _occurs(word, known) else word
+
+    for form in sorted(forms, key=len, reverse=True):
+        if len(form) >= LENGTH_MIN and form not in public:
+            message = message.replace(form, HIDDEN)
+    return re.sub(_PIECE, shown_piece, message)
+
+
+def _is_within(text: OutsideText, error: ConfigError) -> bool:
+    """Whether a text is in that part of a plugin's table which an error is about, if it has one."""
+    if not (isinstance(error, InvalidTable) and error.key):
+        return True
+    place = re.sub(r"\[\d+\]", "", error.key)
+    return f"{'.'.join(text.keys[2:])}.".startswith(f"{place}.")
+
+
+def _is_named(text: OutsideText, message: str) -> bool:
+    """Whether an error has the key of a text's setting, and the name of its plugin or service."""
+    keys = (*text.keys[1:2], *text.keys[-1:])
+    return all(_has_word(message, key) for key in keys)
+
+
+def _occurs(piece: str, known: str) -> bool:
+    """Whether a piece of a message is part of the values. A short one must be whole words there."""
+    if len(piece) >= LENGTH_MIN:
+        return piece.lower() in known
+    return any(map(str.isalnum, piece)) and _has_word(known, piece.lower())
+
+
+def _has_word(text: str, word: str) -> bool:
+    return re.search(rf"(?<!\w){re.escape(word)}(?!\w)", text) is not None

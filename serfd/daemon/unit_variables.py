@@ -1,0 +1,96 @@
+"""The variables that the daemon gets, for the commands that read its configuration beside it.
+
+A command in a shell lacks what the unit sets. The check of `systemctl reload` has the unit's
+present variables, but the daemon that will reload still has those of its start.
+"""
+
+import glob
+import os
+import re
+import subprocess
+from collections.abc import Callable, Iterator, Sequence
+from functools import cache
+from pathlib import Path
+
+from serfd.daemon.failed_check import daemon_pid
+from serfd.daemon.packaged_unit import stands_in_for_unit
+from serfd.errors import ConfigError
+from serfd.user_files import why_unreadable
+
+SYSTEMCTL_TIMEOUT = 10.0
+"""Seconds to wait for `systemctl show`."""
+
+_SHOW = ("systemctl", "show", "serfd.service", "--property=Environment,EnvironmentFiles")
+_QUOTED = r"""'([^']*)'|"((?:\\.|[^"\\])*)\""""
+_ASSIGNMENT = (
+    r"(?ms)^[ \t]*(?P<name>\w+)[ \t]*=[ \t]*"
+    rf"(?P<quoted>(?:(?:{_QUOTED})[ \t]*)*)(?P<bare>(?:[ \t]*(?:\\.|[^\s\\]))*)"
+)
+"""Matches an assignment in an `EnvironmentFile=`. Quotes count only before any other character."""
+_CONTROLS = {"a": "\a", "b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v"}
+
+
+def variables_for(files: Sequence[str]) -> Callable[[str], str | None]:
+    """Return a function that finds a variable as the daemon that reads `files` would.
+
+    Only a variable that is asked for causes any work. The function raises ConfigError if the unit
+    cannot tell.
+    """
+    of_unit = cache(_variables_of_unit)
+
+    def variable(name: str) -> str | None:
+        pid = daemon_pid()
+        if pid is not None:
+            return _variables_of_process(pid).get(name)
+        if name not in os.environ and stands_in_for_unit(files):
+            return of_unit().get(name)
+        return os.environ.get(name)
+
+    return variable
+
+
+def _variables_of_process(pid: int) -> dict[str, str]:
+    """Return the variables with which a process has started; this one's if that is private."""
+    try:
+        content = Path(f"/proc/{pid}/environ").read_bytes()
+    except OSError:
+        return dict(os.environ)
+    return dict(re.findall(r"([^\0=]+)=([^\0]*)", os.fsdecode(content)))
+
+
+def _variables_of_unit() -> dict[str, str]:
+    """Return what `Environment=` and `EnvironmentFile=` will give the unit at its next start."""
+    try:
+        ended = subprocess.run(_SHOW, capture_output=True, timeout=SYSTEMCTL_TIMEOUT, check=True)
+    except (OSError, subprocess.SubprocessError) as error:
+        raise ConfigError(f"cannot ask systemd for the unit's variables: {error}") from None
+    shown = os.fsdecode(ended.stdout)
+    variables = {}
+    for line in re.findall(r"(?m)^Environment=(.*)", shown):
+        for quoted, bare in re.findall(r'"((?:\\.|[^"\\])*)"|(\S+)', line):
+            assignment = bare or re.sub(r"\\(.)", _unescaped, quoted)
+            name, _, value = assignment.partition("=")
+            variables[name] = value
+    for pattern in re.findall(r"(?m)^EnvironmentFiles=(.*) \(", shown):
+        for path in sorted(glob.glob(pattern)):
+            variables.update(_assignments(path))
+    return variables
+
+
+def _unescaped(escape: re.Match[str]) -> str:
+    return _CONTROLS.get(escape[1], escape[1])
+
+
+def _assignments(path: str) -> Iterator[tuple[str, str]]:
+    """Yield the names and values in an `EnvironmentFile=` (systemd.exec(5)). Raises ConfigError."""
+    try:
+        text = os.fsdecode(Path(path).read_bytes())
+    except OSError as error:
+        raise ConfigError(f"cannot read the unit's {path}: {why_unreadable(error)}") from None
+    for found in re.finditer(_ASSIGNMENT, text):
+        value = ""
+        # A backslash at the end of a line continues that line.
+        for in_single, in_double in re.findall(_QUOTED, found["quoted"], re.DOTALL):
+            value += in_single + re.sub(r'\\(?:\n|(["\\`$]))', r"\1", in_double)
+        value += re.sub(r"\\(?:\n|(.))", r"\1", found["bare"])
+        yield found["name"], value
