@@ -11,11 +11,12 @@ import re
 from typing import TYPE_CHECKING, Any
 
 from serfd import user_files
-from serfd.config.files import with_line
 from serfd.config.outside import FROM_ENV, OUTSIDE_TABLES, OutsideText
 from serfd.errors import ConfigError, UnavailableError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from serfd.config.outside import Variables
 
 _PROTECTIONS = ("encrypt_key", "keyring_file", "rpc_auth")
@@ -30,13 +31,23 @@ _IF_VALUE = ". If that is the value itself, move it above the first [table] of t
 class OutsideTable:
     """The table [from_env] or [from_file] of one configuration file."""
 
-    def __init__(self, file: str, name: str, variables: Variables) -> None:
-        """`name` is that of the table, and `file` the path of the file that has it."""
+    def __init__(
+        self, file: str, name: str, variables: Variables, with_line: Callable[[str, str], str]
+    ) -> None:
+        """Prepare to fetch the values.
+
+        Args:
+            file: the path of the file that has the table.
+            name: the name of the table.
+            variables: finds the variables.
+            with_line: returns `FILE:LINE` for a file and a place in it.
+        """
         self.source = f"{file} [{name}]"
         """The name of the source that the table stands for."""
         self._file = file
         self._name = name
         self._variables = variables
+        self._with_line = with_line
 
     def fetch(self, origins: object, keys: tuple[str, ...] = ()) -> Any:
         """Return the table, or its part at `keys`, with an `OutsideText` in place of each name.
@@ -54,7 +65,8 @@ class OutsideTable:
             text = self._text(origins, keys)
         except ConfigError as error:
             place = ".".join((self._name, *keys))
-            raise type(error)(f"{with_line(self._file, place)}: {place}: {error}") from None
+            line = self._with_line(self._file, place)
+            raise type(error)(f"{line}: {place}: {error}") from None
         text.keys = keys
         text.source = self.source
         return text

@@ -18,6 +18,7 @@ DISCOVER_SIZE_MAX = 57
 
 Network: TypeAlias = IPv4Network | IPv6Network
 
+_KEYGEN = "`serfctl keygen` prints a good key"
 _SOCKET_MODE = re.compile(r"0?[0-7]{3}", re.ASCII)
 _LINE_ENDS = dict.fromkeys(map(ord, "\r\n"))
 
@@ -108,10 +109,9 @@ def decode_key(text: str, *, what: str) -> bytes:
     try:
         key = binascii.a2b_base64(trimmed(text).translate(_LINE_ENDS), strict_mode=True)
     except ValueError:
-        raise ValueError(f"{what} is not base64; `serfctl keygen` prints a good key") from None
+        has_outer_spaces = text.strip() != text.strip("\r\n")
+        advice = "remove the spaces around it" if has_outer_spaces else _KEYGEN
+        raise ValueError(f"{what} is not base64; {advice}") from None
     if len(key) not in KEY_SIZES:
-        raise ValueError(
-            f"{what} holds {len(key)} bytes, expected 16, 24 or 32; `serfctl keygen` prints a "
-            "good key"
-        )
+        raise ValueError(f"{what} holds {len(key)} bytes, expected 16, 24 or 32; {_KEYGEN}")
     return key

@@ -147,7 +147,8 @@ def result_of(coroutine):
 
 def all_that_is_shown(file, keys, idle_daemon, caplog):
     """Return the log and the listings of a daemon that reloads a file. Raises ConfigError."""
-    tables = files.read([file])
+    state = {"state_dir": str(file.parent / "state")} if keys[0] == "plugins" else {}
+    tables = files.read([file], flags=state)
     config = check(tables)
     if PUBLIC.fullmatch(".".join(keys)) or COUNTS.fullmatch(".".join(keys)):
         return ""
@@ -171,8 +172,10 @@ def all_that_is_shown(file, keys, idle_daemon, caplog):
 @pytest.fixture(scope="module")
 def idle_daemon():
     """Checks configurations and applies none, which saves a cluster for each that is refused."""
-    with SerfCluster(1) as cluster:
+    # It sees the failures in the other clusters too, since the log belongs to the process.
+    with SerfCluster(1) as cluster, cluster.errors_allowed():
         yield cluster._hosts["n1"].daemon
+        cluster.stop()
 
 
 @pytest.fixture(autouse=True)

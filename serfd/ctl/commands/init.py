@@ -17,7 +17,6 @@ from serfd.config.toml import value_text
 from serfd.config.value_checks import chosen_network, decode_key
 from serfd.ctl.invocation import Failure, Misuse, complain, read_secret, wants_json
 from serfd.ctl.output import json_text
-from serfd.daemon.unit_variables import variables_for
 from serfd.errors import ConfigError
 from serfd.net import interfaces
 from serfd.net.peer_user import reports_tcp_users
@@ -79,8 +78,7 @@ def _existing_settings(folder: str) -> dict[str, Any]:
     """Return what the directory's files set. Raises ConfigError if the node is set up already."""
     if os.path.lexists(own := os.path.join(folder, CONFIG_FILE)):
         raise ConfigError(f"{own} already exists")
-    paths = [folder] if os.path.isdir(folder) else []
-    tables = files.read(paths, variables=variables_for(paths))
+    tables = files.read([folder] if os.path.isdir(folder) else [])
     for file, table in tables.single:
         if table.get("encrypt_key") or table.get("keyring_file"):
             raise ConfigError(f"{file} already has this node's key")
