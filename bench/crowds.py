@@ -148,8 +148,8 @@ def merge(quick: bool) -> None:
         runs = {kind: pool.map(_learn, [kind] * MERGES, [size] * MERGES) for kind in KINDS}
         packets, cpu = by_field({kind: list(each) for kind, each in runs.items()})
     what = f"merge of {size:,} members"
-    row(f"{what}: packets until quiet", *packets, "", "≤ 1")
-    row(f"{what}: CPU until quiet", *cpu, "s", "≤ 1")
+    row(f"{what}: packets until quiet", *packets, "", "≤ 0.5")
+    row(f"{what}: CPU until quiet", *cpu, "s", "≤ 0.8")
 
 
 def _learn(kind: str, size: int) -> Gossip:

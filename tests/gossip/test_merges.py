@@ -156,6 +156,52 @@ def test_when_two_clusters_meet_members_of_each_are_gossiped_to_the_other() -> N
     assert {m.node for _, m in one.take(Alive)} >= {"n2", "n3"}
 
 
+def state_of(size: int, *, dead: int = 0) -> bytes:
+    states = [node_state(f"n{number}") for number in range(10, 10 + size + dead)]
+    states[size:] = [entry._replace(state=State.DEAD) for entry in states[size:]]
+    return encode_push_pull(states, b"", join=True)
+
+
+def gossiped_by(one: OneNode) -> set[str]:
+    one.run_until(0.4)
+    return {rumour.node for _, rumour in one.take(Alive)} - {"n1", "n2"}
+
+
+def with_since(one: OneNode) -> set[str]:
+    return {member.name for member in one.node.members() if member.since is not None}
+
+
+def test_a_join_through_three_seeds_finds_no_news_in_a_large_cluster() -> None:
+    one = OneNode()
+    one.node.join(0.0, [address(name) for name in ("n10", "n11", "n12")])
+    for stream, _ in one.connects():
+        one.reply(stream, state_of(600))
+    assert gossiped_by(one) == set()
+    assert one.node.member_count == 601
+    assert with_since(one) == {"n1"}
+
+
+@pytest.mark.parametrize("known", [[], ["n2"]])
+def test_a_far_larger_cluster_that_contacts_a_node_is_news_but_is_not_gossiped(known) -> None:
+    one = OneNode(*known)
+    one.accept(state_of(600))
+    assert gossiped_by(one) == set()
+    assert with_since(one) >= {f"n{number}" for number in range(10, 610)}
+
+
+@pytest.mark.parametrize(("size", "is_gossiped"), [(128, True), (129, False)])
+def test_only_living_members_make_a_cluster_far_larger(size, is_gossiped) -> None:
+    one = OneNode("n2")
+    one.accept(state_of(size, dead=50))
+    assert bool(gossiped_by(one)) == is_gossiped
+
+
+def test_without_regular_state_exchanges_a_far_larger_cluster_is_gossiped() -> None:
+    one = OneNode("n2", gossip={"push_pull_interval": 0.0})
+    one.accept(state_of(600))
+    assert gossiped_by(one)
+
+
 def test_a_state_is_taken_in_order() -> None:
     reader = StreamReader(Envelope(), accepting=False)
     exchange = Exchange(1, address("n2"), reader, PushPull(None), 0.0)
