@@ -396,7 +396,13 @@ class Plan:
                 rng.uniform(0, 10), "spoil_file", (rng.choice(victims), rng.random() < 0.5)
             )
         if len(others) > 3 and not self.is_gentle and rng.random() < 0.3:
-            yield Action(rng.uniform(0, 10), "lose_rack", tuple(others[1:]))
+            yield Action(rng.uniform(0, 10), "lose_rack", self._draw_rack(others[1:]))
+
+    def _draw_rack(self, bystanders):
+        """Return these machines, or the third that has started first or last."""
+        third = len(self.names) // 3
+        racks = bystanders, bystanders, self.names[:third], self.names[-third:]
+        return tuple(Random(f"{self.seed} rack").choice(racks))
 
     def settings(self, name, folder, edits):
         """Return a machine's configuration; `edits` counts the changes of each plugin's table."""
