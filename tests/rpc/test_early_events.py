@@ -1,19 +1,17 @@
 """Just after the daemon's start, the command `event` waits for a join that is under way."""
 
-from contextlib import ExitStack
-
 import pytest
 from twisted.internet.defer import Deferred
 
-from serfd.agent.view.join_wait import SEED_ANSWER_TIME
+from serfd.agent.agent import Agent
 from serfd.errors import JoinFailed
 from serfd.events import UserEvent
-from serfd.rpc.commands import JOIN_WAIT_MAX, JOIN_WAIT_UNTIL
+from serfd.rpc.commands import JOIN_WAIT_MAX, JOIN_WAIT_UNTIL, REPLY_WITHIN
 from serfd.testing import plugin_node
 from serfd.testing.virtual_daemon import JoinOnce
 from tests.host.snapshots import snapshots
 from tests.rpc.client import Client
-from tests.rpc.cluster import address_of, stopped_node
+from tests.rpc.cluster import stopped_node
 
 __all__ = ["snapshots"]
 
@@ -83,32 +81,25 @@ def test_events_share_one_wait_and_keep_their_order(cluster, restart):
     assert payloads(cluster, "n1") == [b"a", b"b", b"c"]
 
 
-def join_and_send(cluster, send, first):
-    client = send() if first == "event" else None
-    joining = cluster._hosts["n1"].daemon.agent.join([address_of(cluster, "n2")])
-    joining.addErrback(lambda why: None)  # the test ends before the join
-    return client or send()
-
-
-@pytest.mark.parametrize("first", ["event", "join"])
-def test_a_seed_that_is_down_holds_an_event_for_less_than_a_second(cluster, restart, first):
-    with ExitStack() as stack:
-        send = restart(peer=lambda: stack.enter_context(cluster.simulation.partition({"n2"})))
-        client = join_and_send(cluster, send, first)
-        cluster.run(SEED_ANSWER_TIME - 0.1)
-        assert client.received() == []
-        cluster.run(0.2)
-        assert client.received() == SENT
-    assert SEED_ANSWER_TIME + 0.1 < 1
-
-
-@pytest.mark.parametrize("first", ["event", "join"])
-def test_an_event_waits_for_a_slow_seed_that_has_accepted_the_connection(cluster, restart, first):
-    send = restart(peer=lambda: cluster.simulation.pause("n2", 1.5))
-    client = join_and_send(cluster, send, first)
+def test_a_client_need_not_wait_for_a_slow_seed_but_its_event_does(cluster, restart, monkeypatch):
+    monkeypatch.setattr(Agent, "has_seeds", True)
+    client = restart(peer=lambda: cluster.simulation.pause("n2", 1.5))()
+    cluster.run(REPLY_WITHIN - 0.1)
+    assert client.received() == []
+    cluster.run(0.2)
+    assert (client.received(), payloads(cluster, "n1")) == (SENT, [])
+    assert REPLY_WITHIN + 0.1 < 1
+    client.hang_up()
     cluster.run(10)
-    assert client.received() == SENT
     assert payloads(cluster, "n2") == [b"main", b"main"]
+
+
+def test_no_early_reply_accepts_an_event_that_is_too_long(cluster, restart, monkeypatch):
+    monkeypatch.setattr(Agent, "has_seeds", True)
+    client = restart(peer="is silent")(b"x" * 1000)
+    cluster.run(JOIN_WAIT_MAX + 0.2)
+    (reply,) = client.received()
+    assert "exceeds" in reply["Error"]
 
 
 def test_events_behind_a_waiting_one_are_sent_although_their_client_has_gone(cluster, restart):
