@@ -26,23 +26,3 @@ def test_only_a_denial_names_the_command(number, is_named):
 def test_the_status_of_a_program_names_the_command_if_systemd_has_refused(stderr, is_named):
     result = ProcessResult(1, b"", stderr, timed_out=False, seconds=Seconds(0))
     assert ("`serfctl permissions`" in result.status_text) == is_named
-
-
-@pytest.mark.parametrize(
-    ("status", "stderr", "is_under_systemd", "is_named"),
-    [
-        (1, b"sh: 1: cannot create /srv/log: Read-only file system\n", True, True),
-        (1, b"open /srv/log: read-only file system\n", True, True),
-        (1, b"sh: 1: cannot create /srv/log: Read-only file system\n", False, False),
-        (0, b"sh: 1: cannot create /srv/log: Read-only file system\n", True, False),
-        (255, b"Permission denied (publickey).\n", True, False),
-    ],
-)
-def test_a_program_that_fails_on_the_units_read_only_paths_gets_the_remedy(
-    monkeypatch, status, stderr, is_under_systemd, is_named
-):
-    monkeypatch.delenv("INVOCATION_ID", raising=False)
-    if is_under_systemd:
-        monkeypatch.setenv("INVOCATION_ID", "1")
-    result = ProcessResult(status, b"", stderr, timed_out=False, seconds=Seconds(0))
-    assert ("needed_permissions" in result.status_text) == is_named

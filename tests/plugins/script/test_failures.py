@@ -131,12 +131,24 @@ def test_a_file_in_handlers_dir_is_named_in_full(serf_cluster, handler, tmp_path
     assert f"script '{path}' keeps" in causes_after(cluster, NOISY, NOISY, NOISY)[0]
 
 
-@pytest.mark.parametrize("event", ["user", "query"])
-def test_a_read_only_path_under_systemd_gets_its_remedy(serf_cluster, monkeypatch, caplog, event):
-    monkeypatch.setenv("INVOCATION_ID", "1")
+@pytest.mark.parametrize(
+    ("event", "output", "is_under_systemd", "remedies"),
+    [
+        ("user", "Read-only file system", True, 1),
+        ("query", "open /srv/log: read-only file system", True, 1),
+        ("user", "Read-only file system", False, 0),
+        ("user", "Permission denied", True, 0),
+    ],
+)
+def test_a_read_only_path_under_systemd_gets_its_remedy(
+    serf_cluster, monkeypatch, caplog, event, output, is_under_systemd, remedies
+):
+    monkeypatch.delenv("INVOCATION_ID", raising=False)
+    if is_under_systemd:
+        monkeypatch.setenv("INVOCATION_ID", "1")
     cluster = serf_cluster(1)
-    cluster.load("script", handlers=[f"{event}=echo Read-only file system >&2; exit 2"])
+    cluster.load("script", handlers=[f"{event}=echo {output} >&2; exit 2"])
     with cluster.errors_allowed():
         cluster.user_event("write")
         cluster.query("write")
-    assert caplog.text.count("exit status 2; under systemd, declare the path") == 1
+    assert caplog.text.count("exit status 2; if serfd's systemd unit") == remedies
