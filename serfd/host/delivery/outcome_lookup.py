@@ -80,13 +80,18 @@ class _Lookup:
         if note is None:
             return None
         book.outcomes.keep(note.event)
-        failure = book.failure_of(note.event) if note.state is OutcomeState.FAILED else None
         return self._outcome(
             note.state,
             cut(escape_line(note.detail), DETAIL_MAX),
-            full_error=failure.error if failure else "",
+            full_error=self._full_error(note.event) if note.state is OutcomeState.FAILED else "",
             age=book.outcomes.age_of(note),
         )
+
+    def _full_error(self, event: UserEvent) -> str:
+        book = self._deliveries.logbook
+        errors = [error for failed, _, error in book.silent_exits if self._is_meant(failed)]
+        failure = book.failure_of(event)
+        return "; ".join([failure.error, *errors] if failure else errors)
 
     def _is_meant(self, event: object) -> bool:
         if not isinstance(event, UserEvent) or event.ltime != self._ltime:

@@ -1,11 +1,15 @@
 """`serfctl event -wait` and `deliveries -all` with scripts, webhooks and other bundled plugins."""
 
+import shutil
+
 import pytest
 
 from serfd.features.overview import event_survey
 from tests.features.overview.waiting import Client
 from tests.host.triage.operating import Operator
 from tests.plugins.webhook.receivers import receiver
+from tests.releases.sources import ROOT
+from tests.system.processes import free_port
 
 __all__ = ["receiver"]
 
@@ -48,9 +52,13 @@ def test_a_script_that_is_not_executable_makes_the_result_unknown(cluster, clien
     folder.mkdir(parents=True)
     cluster.load("script", handlers=["user=true"])
     cluster.load("script", on="n2", handlers_dir=str(folder.parent))
-    (folder / "run.bak").touch()
+    (folder / "run.bak").write_text("#!/bin/sh\n")
+    (folder / "README").write_text("These scripts deploy.\n")
+    (folder / "lib").mkdir()
     assert client.wait().states["n2"] == "none"
-    (folder / "run").write_text("#!/bin/sh\n")
+    for script in ("other", "run"):
+        (folder / script).write_text("#!/bin/sh\n")
+    (folder / "other").chmod(0o755)
     assert client.wait().result == "unknown"
     (folder / "run").chmod(0o755)
     assert client.wait().states == {"n1": "handled", "n2": "handled"}
@@ -109,6 +117,35 @@ def test_a_scripts_output_leaves_its_host_only_with_share_stderr(cluster, client
     cluster._hosts["n2"].daemon.agent.event_survey.shares_stderr = True
     assert (shown(), listed()) == (["n1", "n2"], ["n1", "n2"])
     assert shown(is_admin=False) == []
+
+
+def test_a_copy_of_the_script_plugin_is_judged_like_the_original(cluster, client, tmp_path):
+    copy = shutil.copytree(ROOT / "plugins/script", tmp_path / "myscript")
+    cluster.load(copy, on="n2", handlers=[LEAKS])
+    assert client.wait("deploy", "hunter2").result == "failed"
+    cluster.reload("myscript", on="n2", handlers=[LEAKS], wait=True)
+    client.wait("deploy", "hunter2")
+    error = client.unfinished()["Deliveries"][-1]["error"]
+    assert error.endswith("script 'cat': exit status 7")
+
+
+def test_the_reason_on_stdout_is_shown_too(cluster, client):
+    cluster.load("script", handlers=["user:deploy=cat; exit 2"])
+    assert "disk full" in client.wait("deploy", "disk full").detail("n1")
+
+
+def test_a_post_that_another_member_takes_over_is_awaited(cluster, client, receiver):
+    """The member whose turn it is cannot connect. The other one's first attempt is refused."""
+    url = f"http://{receiver.address}/"
+    cluster.load("webhook", on="n1", url=url, events=["user"], once=True)
+    cluster.load(
+        "webhook", on="n2", url=f"http://127.0.0.1:{free_port()}/", events=["user"], once=True
+    )
+    cluster.run(5)
+    for number in range(6):
+        receiver.answers = [(503, {"Retry-After": "3"})]
+        assert client.wait("deploy", str(number)).result == "succeeded"
+    assert "Leaving a post to 'n1'" in cluster.log
 
 
 def test_the_list_of_all_members_has_the_unfinished_events(cluster, client):
