@@ -65,6 +65,8 @@ def test_every_command_of_the_vectors_is_served():
         "problems",
         "reload",
         "cluster-status",
+        "cluster-deliveries",
+        "event-and-wait",
         "deploys",
         "doctor",
         "history",
