@@ -202,6 +202,14 @@ def test_without_regular_state_exchanges_a_far_larger_cluster_is_gossiped() -> N
     assert gossiped_by(one)
 
 
+def test_without_regular_state_exchanges_a_node_that_joins_two_clusters_bridges_them() -> None:
+    one = OneNode(gossip={"push_pull_interval": 0.0})
+    one.node.join(0.0, [address("n10"), address("n700")])
+    for (stream, _), size in zip(one.connects(), (600, 700), strict=True):
+        one.reply(stream, state_of(size))
+    assert gossiped_by(one)
+
+
 def test_a_state_is_taken_in_order() -> None:
     reader = StreamReader(Envelope(), accepting=False)
     exchange = Exchange(1, address("n2"), reader, PushPull(None), 0.0)
