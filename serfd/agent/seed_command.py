@@ -5,6 +5,7 @@ from typing import Any
 from twisted.internet.process import reapAllProcesses
 
 from serfd.config.durations import Seconds
+from serfd.config.redaction import redacted
 from serfd.net.alarm import repeat
 from serfd.net.resolve import ADDRESSES_MAX
 from serfd.subprocesses.process import LookUp, inherited_environment, last_lines, run_process
@@ -41,5 +42,6 @@ async def printed_addresses(reactor: Any, command: str, look_up: LookUp) -> list
     words = decode(result.stdout).replace(",", " ").split()
     if result.status or not words:
         why = result.status_text if result.status else "it printed no address"
-        raise ValueError(": ".join([why, *map(cut, list(last_lines(result.stderr))[-1:])]))
+        last_line = list(last_lines(result.stderr))[-1:]  # it may quote the command's arguments
+        raise ValueError(": ".join([why, *(cut(redacted(line)) for line in last_line)]))
     return list(dict.fromkeys(words))[:ADDRESSES_MAX]

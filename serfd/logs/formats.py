@@ -117,7 +117,8 @@ def message_of(record: logging.LogRecord) -> str:
     except (TypeError, ValueError, KeyError, IndexError):
         # A wrong format is a bug in serfd or a plugin, but logging must never interrupt the caller.
         text = f"{record.msg!r} does not fit its arguments {record.args!r}"
-    if record.name.startswith("serfd.plugins"):
+    is_serfds = record.name.partition(".")[0] == "serfd"
+    if record.name.startswith("serfd.plugins") or not is_serfds:  # a plugin, or its library
         text = without_outside_secrets(text)
     for value in (record.msg, *(record.args or ())):
         if isinstance(value, _ERRORS):

@@ -5,6 +5,7 @@ import threading
 
 import pytest
 
+from serfd.config.outside import OutsideText
 from serfd.config.settings import Config
 from serfd.daemon.advice import missing_programs as advice
 from tests.system.processes import LIMIT, until
@@ -145,3 +146,14 @@ def test_a_disk_that_hangs_holds_up_only_a_limited_number_of_threads(monkeypatch
         thread.join(LIMIT)
     advice.warn_of_missing_programs(config)
     until("all searches have ended", lambda: len(caplog.messages) == advice.SEARCHES_MAX + 1)
+
+
+@pytest.mark.parametrize("handler", ["TOKEN=s3cret /bin/true", "curl -d token=s3cret URL"])
+def test_what_follows_an_invalid_filter_is_not_taken_for_a_program(handler):
+    assert list(advice.missing_programs(Config(event_handlers=[handler]), is_daemon=True)) == []
+
+
+@pytest.mark.parametrize("filters", ["", "=", "*=", "user:a b,query,member-join="])
+def test_a_single_handler_from_a_variable_is_judged_too(filters):
+    config = Config(plugins={"script": {"handlers": OutsideText(f"{filters}/no/page.sh")}})
+    assert len(list(advice.missing_programs(config, is_daemon=True))) == 1
