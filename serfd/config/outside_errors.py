@@ -11,9 +11,9 @@ from contextlib import contextmanager, suppress
 
 from serfd.config.files import with_line
 from serfd.config.instance_fields import texts_in
-from serfd.config.outside import OutsideText, outside_texts
+from serfd.config.outside import OUTSIDE_TABLES, OutsideText, outside_texts
 from serfd.config.redaction import HIDDEN, LENGTH_MIN
-from serfd.errors import ConfigError, InvalidTable
+from serfd.errors import ConfigError, InvalidTable, SerfdError
 
 _PIECE = rf"""{HIDDEN}|(?:(?!{HIDDEN})[^'"`…])+"""
 """Matches what is hidden already, or the text up to that, a quote or an ellipsis."""
@@ -53,6 +53,26 @@ def hide_outside_values(error: ConfigError, *tables: object) -> bool:
         message += f" ({' + '.join(lines)})"
     error.args = (message, *error.args[1:])
     return bool(lines)
+
+
+@contextmanager
+def naming_outside_lines(*tables: object) -> Iterator[None]:
+    """End the block's error with the lines of those of serfd's own settings that it names.
+
+    Such an error comes when a value is used, as for an address that cannot be resolved.
+    """
+    try:
+        yield
+    except SerfdError as error:
+        message = str(error)
+        lines = {}
+        for text in outside_texts(*tables):
+            is_named = _has_word(message.lower(), text.keys[0]) or _has_word(message, text)
+            if is_named and text.keys[0] not in ("plugins", "services"):
+                lines[with_line(text.source, ".".join(text.keys))] = None
+        if lines and not any(f"[{table}]" in message for table in OUTSIDE_TABLES):
+            error.args = (f"{message} ({' + '.join(lines)})", *error.args[1:])
+        raise
 
 
 def without_values(message: str, values: Iterable[OutsideText], tables: object = ()) -> str:

@@ -264,6 +264,7 @@ def test_an_error_names_the_file_the_key_the_value_and_what_was_expected(
         ("\r\n\r\n'protocol' = 9\r\n", 3),
         ("[services.a]\nport = 1\n[services.b]\nport = '2'\n[services.c]\nport = 3", 4),
         ("[[services.a.checks]]\ntcp = 'a:1'\n[[services.a.checks]]\ntcp = 1", 4),
+        ("[services.web--2]\nport = 'x'", 2),
         ("\nservices.a = { check = { htp = '/' } }", 2),
         ("\nretry_join = [\n'a',\n5]", 2),
         ("\n[plugin.a]\n[plugin.b]", 2),

@@ -260,13 +260,14 @@ def test_a_configuration_with_an_unknown_program_is_not_said_to_need_nothing(sit
     assert "s3cret" not in shown
 
 
-@pytest.mark.parametrize("closed", ["", "a.toml", "plugins.d", "plugins.d/mine.py"])
+@pytest.mark.parametrize("closed", ["", "a.toml", "token", "plugins.d", "plugins.d/mine.py"])
 def test_what_only_root_can_read_is_named_with_a_command_that_opens_it(
     site, capsys, monkeypatch, closed
 ):
     monkeypatch.setattr("serfd.ctl.commands.permissions.Machine", lambda: Machine("", USER.pw_name))
     (site.config / "plugins.d").mkdir()
-    (site.config / "a.toml").write_text('drop_in_dir = "plugins.d"')
+    (site.config / "a.toml").write_text('drop_in_dir = "plugins.d"\nfrom_file.rpc_auth = "token"')
+    (site.config / "token").write_text("open sesame")
     (site.config / "plugins.d/mine.py").write_text(
         "from serfd.hooks import hookimpl\n@hookimpl\ndef start(): pass"
     )

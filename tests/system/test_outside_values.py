@@ -118,3 +118,38 @@ def test_a_plugin_gets_typed_values_and_a_rotated_secret_that_nothing_shows(
         with direct.open(f"http://{listen}/v1/{page}") as response:
             shown[f"/v1/{page}"] = response.read().decode()
     assert {where: text for where, text in shown.items() if "sesame" in text} == {}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("setting", "value"),
+    [("tags.role", "x" * 600), ("interface", "none0"), ("keyring_file", "/no/keys")],
+    ids=["tags", "interface", "keyring_file"],
+)
+def test_a_value_that_fails_when_it_is_used_is_named_with_its_line(tmp_path, setting, value):
+    addresses = f'bind = "127.0.0.1:{free_port()}"\nrpc_addr = "127.0.0.1:{free_port()}"'
+    (tmp_path / "a.toml").write_text(f'{addresses}\nfrom_env.{setting} = "VALUE"')
+    ended = run(*command_of("serfd"), "--config", "a.toml", cwd=tmp_path, env={"VALUE": value})
+    assert ended.returncode != 0
+    assert ended.stderr.endswith("(a.toml:3 [from_env])\n")
+
+
+@pytest.mark.slow
+def test_neither_a_seed_command_nor_a_library_logs_a_secret(agents, tmp_path):
+    (tmp_path / "plugins.d").mkdir()
+    (tmp_path / "plugins.d/sms.py").write_text(
+        "import logging\n"
+        "from serfd.hooks import Struct, hookimpl\n"
+        "class Settings(Struct):\n    account: str\n"
+        "@hookimpl\n"
+        "def start(settings): logging.getLogger('urllib3').warning('GET %s', settings.account)"
+    )
+    (tmp_path / "account").write_text("first-sesame")
+    (tmp_path / "join").write_text("exec=ls seeds-sesame1234")
+    from_file = {"retry_join": "join", "plugins": {"sms": {"account": "account"}}}
+    daemon = agents.start(
+        "serfd", "n1", config={"drop_in_dir": "plugins.d", "from_file": from_file}
+    )
+    daemon.wait_for_log("GET ")
+    daemon.wait_for_log("cannot access")
+    assert "sesame" not in daemon.log() + serfctl(daemon, "status")
