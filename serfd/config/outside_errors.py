@@ -65,7 +65,7 @@ def naming_outside_lines(*tables: object) -> Iterator[None]:
         yield
     except SerfdError as error:
         message = str(error)
-        lines = {}
+        lines: dict[str, None] = {}
         for text in outside_texts(*tables):
             is_named = _has_word(message.lower(), text.keys[0]) or _has_word(message, text)
             if is_named and text.keys[0] not in ("plugins", "services"):
