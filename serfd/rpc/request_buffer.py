@@ -53,6 +53,11 @@ class RequestBuffer:
         self._maps: list[bool] = []
         """For each of these, whether it is a map."""
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether all bytes have been taken."""
+        return not self._data
+
     def feed(self, data: bytes) -> None:
         """Add bytes from the client. Raises Undecodable if there are too many."""
         self._data += data

@@ -94,6 +94,16 @@ def test_a_client_need_not_wait_for_a_slow_seed_but_its_event_does(cluster, rest
     assert payloads(cluster, "n2") == [b"main", b"main"]
 
 
+def test_a_client_that_has_sent_several_events_gets_no_early_reply(cluster, restart, monkeypatch):
+    """It may have closed its socket, so that the reply would fail, and end the connection."""
+    monkeypatch.setattr(Agent, "has_seeds", True)
+    client = restart(peer="is silent")(b"a", b"b", b"c")
+    cluster.run(JOIN_WAIT_MAX - 0.2)
+    assert client.received() == []
+    cluster.run(0.4)
+    assert payloads(cluster, "n1") == [b"a", b"b", b"c"]
+
+
 def test_no_early_reply_accepts_an_event_that_is_too_long(cluster, restart, monkeypatch):
     monkeypatch.setattr(Agent, "has_seeds", True)
     client = restart(peer="is silent")(b"x" * 1000)
