@@ -5,7 +5,6 @@ import pwd
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from serfd.config.outside_types import typed
 from serfd.config.settings import Config
 from serfd.problems import NodeProblem
 
@@ -61,6 +60,8 @@ def _is_open_for_writing(table: Mapping[str, Any]) -> bool:
     """Whether a table of the plugin `http` gives the right `write` to every user of this host."""
     if table.get("anonymous") != "write":
         return False
+    from serfd.config.outside_types import typed  # which a daemon without plugins is spared
+
     listen = typed(table.get("listen"), list[str])
     has_only_sockets = isinstance(listen, list) and all(
         str(it).startswith("unix:") for it in listen

@@ -79,7 +79,7 @@ class _Lookup:
         note = next((note for note in book.outcomes if self._is_meant(note.event)), None)
         if note is None:
             return None
-        book.outcomes.keep(note.event)
+        book.outcomes.keep(note)
         return self._outcome(
             note.state,
             cut(escape_line(note.detail), DETAIL_MAX),

@@ -1,18 +1,18 @@
 """`OutcomeNotes`: the last known state of a plugin's recent user events, for `event -wait`."""
 
-from collections import OrderedDict
+from collections import deque
 from collections.abc import Callable, Iterator
 
 from msgspec import Struct
 
 from serfd.agent.event_outcomes import OutcomeState
+from serfd.bounded import BoundedMap
 from serfd.events import UserEvent
 
 NOTES_MAX = 1024
-"""A plugin has notes on this many user events, and forgets the oldest first."""
+"""A plugin knows this many events for which its hook has returned, and has as many other notes."""
 
-_HANDLED = OutcomeState.HANDLED
-_NONE = OutcomeState.NONE
+_RETURNED = "its hook has returned; unless it returns NotImplemented, it takes every event"
 
 
 class OutcomeNote(Struct, gc=False):
@@ -31,11 +31,22 @@ class OutcomeNotes:
     def __init__(self, seconds: Callable[[], float]) -> None:
         """`seconds` is a monotonic clock."""
         self._seconds = seconds
-        # Each user event passes here, and a `BoundedMap` would double the cost.
-        self._notes: OrderedDict[tuple[int, str, bytes], OutcomeNote] = OrderedDict()
+        self._notes: BoundedMap[tuple[int, str, bytes], OutcomeNote] = BoundedMap(NOTES_MAX)
+        # Nearly every event ends here, and a whole note would add a tenth to its CPU time.
+        self._returned: deque[UserEvent] = deque(maxlen=NOTES_MAX)
+        self._returned_at: deque[float] = deque(maxlen=NOTES_MAX)
 
     def __iter__(self) -> Iterator[OutcomeNote]:
-        return iter(self._notes.values())
+        """Yield the notes, those of successes by `hook_returned` first."""
+        for event, time in zip(self._returned, self._returned_at, strict=True):
+            yield OutcomeNote(event, OutcomeState.HANDLED, _RETURNED, time)
+        yield from self._notes.values()
+
+    def hook_returned(self, event: object) -> None:
+        """Note that a hook has handled an event, if it is a user event."""
+        if type(event) is UserEvent:
+            self._returned.append(event)
+            self._returned_at.append(self._seconds())
 
     def note(self, event: object, state: OutcomeState, detail: str = "") -> None:
         """Note the state of an event, if it is a user event.
@@ -45,18 +56,14 @@ class OutcomeNotes:
         """
         if type(event) is not UserEvent:
             return
-        notes = self._notes
-        key = event.ltime, event.name, event.payload
-        note = OutcomeNote(event, state, detail, self._seconds())
-        earlier = notes.setdefault(key, note)
-        if len(notes) > NOTES_MAX:
-            notes.popitem(last=False)
-        if earlier is not note and earlier.state is not _HANDLED and state is not _NONE:
-            notes[key] = note
+        earlier = self._notes.get(_key_of(event))
+        if earlier and (earlier.state is OutcomeState.HANDLED or state is OutcomeState.NONE):
+            return
+        self._notes[_key_of(event)] = OutcomeNote(event, state, detail, self._seconds())
 
-    def keep(self, event: UserEvent) -> None:
-        """Let an event's note be the last to make room, because somebody is waiting for it."""
-        self._notes.move_to_end((event.ltime, event.name, event.payload))
+    def keep(self, note: OutcomeNote) -> None:
+        """Let a note be the last to make room, because somebody is waiting for its event."""
+        self._notes.renew(_key_of(note.event), note)
 
     def age_of(self, note: OutcomeNote) -> float:
         """Return the seconds since a note was made."""
@@ -64,7 +71,11 @@ class OutcomeNotes:
 
     def lose_runs(self) -> None:
         """Note that the process has ended which would have reported the end of running scripts."""
-        for note in self:
+        for note in self._notes.values():
             if note.state is OutcomeState.RUNNING:
                 note.state = OutcomeState.UNKNOWN
                 note.detail = "the plugin's process ended during the run"
+
+
+def _key_of(event: UserEvent) -> tuple[int, str, bytes]:
+    return event.ltime, event.name, event.payload

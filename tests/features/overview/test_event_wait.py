@@ -175,7 +175,7 @@ def test_a_forgotten_outcome_is_unknown(start, monkeypatch):
     client = start()
     wait = client.begin()
     for number in range(3):
-        client.cluster.simulation.user_event("n1", "other", b"%d" % number, coalesce=False)
+        client.cluster.simulation.user_event("n1", "deploy", b"%d" % number, coalesce=False)
     assert wait.finish().result != "succeeded"
     assert wait.states["n1"] == "unknown"
 
