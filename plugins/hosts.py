@@ -42,7 +42,8 @@ class Plugin(FilePlugin):
                 )
 
     def renderer(self, settings: Settings) -> "Block":
-        name, log = self.agent.plugin, self.agent.logger
+        name = self.agent.plugin
+        log = self.agent.logger
         return Block(name, settings.domain, allow_empty=settings.allow_empty, log=log)
 
 

@@ -375,7 +375,8 @@ class Found:
 
     def put(self, family: str, labels: Labels, value: float) -> None:
         """Add a value. Values whose labels look the same are summed up."""
-        key, values = tuple(map(readable, labels)), self._numbers[family]
+        key = tuple(map(readable, labels))
+        values = self._numbers[family]
         values[key] = values.get(key, 0) + value
 
     def put_histogram(self, family: str, labels: Labels, value: Histogram) -> None:

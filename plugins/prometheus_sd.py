@@ -66,7 +66,8 @@ class Targets:
         left_out: dict[str, str] = {}
         if self._settings.port is None and not self._settings.port_tag:
             instances = self._catalog().instances(members, self._settings.service)
-            groups, members = [*prometheus_instances(instances)], ()
+            groups = [*prometheus_instances(instances)]
+            members = ()
         for member in members:
             try:
                 groups.append(

@@ -133,22 +133,35 @@ class Original:
 
     def __init__(self, instance: Instance, weight: int, *, has_siblings: bool) -> None:
         """`has_siblings`: whether its member has further instances of the service."""
-        self.instance, self.has_siblings = instance, has_siblings
-        service, host, address = instance.service, instance.host, instance.address
+        self.instance = instance
+        self.has_siblings = has_siblings
+        service = instance.service
+        host = instance.host
+        address = instance.address
         self._fields: dict[str, Any] = {
-            "id": service.id, "name": service.name, "member": None, "host": host,
-            "port": service.port, "address": address, "tags": service.tags, "meta": service.meta,
-            "weight": weight, "health": instance.health,
+            "id": service.id,
+            "name": service.name,
+            "member": None,
+            "host": host,
+            "port": service.port,
+            "address": address,
+            "tags": service.tags,
+            "meta": service.meta,
+            "weight": weight,
+            "health": instance.health,
             **{name: getattr(service, name) for name in _LATER_FIELDS},
-        }  # fmt: skip
+        }
         # One test for all texts, which nearly always pass it.
         texts = service.id, service.name, host, *service.tags, *service.meta, *service.meta.values()
         if not is_printable("".join(texts)):
             self._fields.update(
-                id=printable(service.id), name=printable(service.name), host=printable(host),
-                address=printable(address), tags=list(map(printable, service.tags)),
+                id=printable(service.id),
+                name=printable(service.name),
+                host=printable(host),
+                address=printable(address),
+                tags=list(map(printable, service.tags)),
                 meta=labels(service.meta),
-            )  # fmt: skip
+            )
 
     def copy(self, members: Mapping[str, Shown]) -> ShownInstance:
         """Return it for a rendering that has these members."""
@@ -269,9 +282,13 @@ class Plugin(FilePlugin):
     def renderer(self, settings: Settings) -> Callable[..., bytes]:
         self._path, self._seen = settings.template, version(settings.template)
         self._template = Template(
-            settings.template, self.agent.logger, lambda: self.agent.catalog,
-            service=settings.service, backends=self._backends, has_digest=bool(settings.verify),
-        )  # fmt: skip
+            settings.template,
+            self.agent.logger,
+            lambda: self.agent.catalog,
+            service=settings.service,
+            backends=self._backends,
+            has_digest=bool(settings.verify),
+        )
         return self._template.render
 
     @hookimpl
@@ -510,7 +527,8 @@ class Template:
 
     def render(self, members: Sequence[Member], me: Member, old: bytes | None) -> bytes:
         """Render these members. Raises RenderError with the template's file and line."""
-        own, as_shown = shown(me), [shown(member) for member in members]
+        own = shown(me)
+        as_shown = [shown(member) for member in members]
         services = Services(self._catalog(), members, as_shown, self._originals)
         variables = {
             "members": as_shown,
@@ -518,8 +536,10 @@ class Template:
             "service": self._services[0] if self._services else NOT_SET,
             "service_names": list(self._services),
             "digest": self._digest,
-            "me": own, "name": own.name, "tags": own.tags,
-        }  # fmt: skip
+            "me": own,
+            "name": own.name,
+            "tags": own.tags,
+        }
         self._words, self._no_ports = Words(), set()
         self._backends.begin()
         self._originals.begin()
@@ -557,7 +577,8 @@ class Template:
 
     def _as_backends(self, given: Iterable[object], default_port: int = 0) -> list[ShownInstance]:
         """The filter `backends`."""
-        instances, shown_as = [], {}
+        instances = []
+        shown_as = {}
         for each in given:
             if not isinstance(each, ShownInstance):
                 raise TypeError("backends expects instances, such as services.web")
@@ -573,7 +594,8 @@ class Template:
         return found
 
     def _label(self, original: Original) -> str:
-        member, instance = original.instance.member.name, original.instance.service.id
+        member = original.instance.member.name
+        instance = original.instance.service.id
         if original.has_siblings:
             return self._words.word(f"{member}:{instance}", (member, instance))
         return self._words.word_for_instance(member, instance)
@@ -691,11 +713,13 @@ class Words:
         if found is None:
             if (plain := self._plain.get(value)) is None:
                 plain = self._plain[value] = _NO_WORD.sub("_", value)[:WORD_MAX] or "_"
-            found, number = plain, self._numbers.get(plain, 1)
+            found = plain
+            number = self._numbers.get(plain, 1)
             while found in self._taken:
                 number += 1
                 found = f"{plain}_{number}"
-            self._words[key], self._numbers[plain] = found, number
+            self._words[key] = found
+            self._numbers[plain] = number
             self._taken.add(found)
         return found
 

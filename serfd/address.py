@@ -33,7 +33,8 @@ def split_address(text: str, *, default_port: int, key: str) -> tuple[str, int]:
 
 def split_service(text: str, *, key: str) -> tuple[str, str]:
     """Split like `split_address`, but the port may be the name of a service, or empty."""
-    host, port = text, ""
+    host = text
+    port = ""
     if text.startswith("["):
         host, closed, rest = text[1:].partition("]")
         if not closed or (rest and not rest.startswith(":")):

@@ -53,7 +53,9 @@ class _Refused(Exception):
 
     def __init__(self, value: object, expected: str, place: str = "") -> None:
         """`place` is where the value is within the argument, such as `['load']`."""
-        self.value, self.expected, self.place = value, expected, place
+        self.value = value
+        self.expected = expected
+        self.place = place
 
 
 _Convert = Callable[[Any], object]
@@ -160,7 +162,9 @@ def _hints(method: Any) -> dict[str, Any]:
 
 def _parameters(method: Any) -> tuple[list[_Parameter], dict[str, _Parameter]]:
     """Return the parameters that can be given by position, and all parameters by name."""
-    hints, positional, named = _hints(method), [], {}
+    hints = _hints(method)
+    positional = []
+    named = {}
     for each in list(inspect.signature(method).parameters.values())[1:]:
         if each.kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY):
             hint, is_duration = hints.get(each.name, Any), each.name in _DURATIONS
@@ -175,7 +179,8 @@ def _parameters(method: Any) -> tuple[list[_Parameter], dict[str, _Parameter]]:
 
 
 def _conversion(hint: Any, *, is_duration: bool = False) -> _Convert:
-    origin, parts = get_origin(hint) or hint, get_args(hint)
+    origin = get_origin(hint) or hint
+    parts = get_args(hint)
     if origin in (Union, UnionType):
         options = [_conversion(it, is_duration=is_duration) for it in parts if it is not NoneType]
         if [get_origin(it) for it in parts] == [Mapping, Iterable]:  # pairs may repeat a key

@@ -93,7 +93,8 @@ class ConfigError(SerfdError):
 
     def __str__(self) -> str:
         """Return the message; if it quotes a huge value, without the middle."""
-        text, half = super().__str__(), _MESSAGE_MAX // 2
+        text = super().__str__()
+        half = _MESSAGE_MAX // 2
         return text if len(text) <= _MESSAGE_MAX else f"{text[:half]}…{text[1 - half :]}"
 
 

@@ -129,7 +129,8 @@ def derived(tags: Mapping[str, str], derive: Callable[[Mapping[str, str]], T]) -
     if not isinstance(tags, Tags):
         return derive(tags)
     if tags._derive != derive:
-        tags._derived, tags._derive = derive(tags), derive
+        tags._derived = derive(tags)
+        tags._derive = derive
     result: T = tags._derived
     return result
 
@@ -210,7 +211,8 @@ class Instance(Struct, frozen=True):
     @property
     def address(self) -> str:
         """The instance's host and port, such as `10.0.0.7:8080` or `[fd00::7]:8080`."""
-        host, port = self.host, self.service.port
+        host = self.host
+        port = self.service.port
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
     @property

@@ -226,7 +226,8 @@ def _layout(kind: Any, *, is_map: bool) -> tuple[dict[str, Any] | None, Any]:
     Returns the types of its fields if it is a record, and the type of its elements if it is a
     collection. Both are None if the value can only be converted as a whole.
     """
-    origin, arguments = get_origin(kind) or kind, get_args(kind)
+    origin = get_origin(kind) or kind
+    arguments = get_args(kind)
     if origin is Annotated:
         return _layout(arguments[0], is_map=is_map)
     if origin in (Union, UnionType):

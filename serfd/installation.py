@@ -17,7 +17,8 @@ _DEBIAN_NAMES = {"pyopenssl": "openssl"}
 
 def install_command(*packages: str) -> str:
     """Return the shell command that installs packages, given by their names on PyPI."""
-    python, venv = sys.executable or "python3", _venv_settings()
+    python = sys.executable or "python3"
+    venv = _venv_settings()
     uses_system = venv.get("include-system-site-packages") if is_debian_package() else None
     if uses_system == "false":
         command = ["serfctl", "plugin", "install"]

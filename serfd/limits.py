@@ -14,7 +14,8 @@ from typing import NamedTuple
 
 INTERVAL = 1.0
 """Seconds until another log line of the same kind may be written."""
-EVENT_LINES_RATE, EVENT_LINES_BURST = 20.0, 8192.0
+EVENT_LINES_RATE = 20.0
+EVENT_LINES_BURST = 8192.0
 """Log lines a second, and in a burst, about one kind of event. All members of a large cluster may
 come or go at the same moment, but a stranger can invent members and events endlessly."""
 MEMBERS_MAX = 100_000

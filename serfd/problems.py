@@ -189,10 +189,16 @@ def printable(text: str) -> str:
 def with_printable_text(problem: NodeProblem, nodes: Iterable[str]) -> NodeProblem:
     """Return the problem with these `nodes`, and with its texts as `printable` returns them."""
     return NodeProblem(
-        printable(problem.kind), printable(problem.cause), printable(problem.remedy),
-        problem.severity, tuple(nodes), printable(problem.subject),
-        bool(problem.is_outage), bool(problem.may_pass), printable(problem.due_to),
-    )  # fmt: skip
+        printable(problem.kind),
+        printable(problem.cause),
+        printable(problem.remedy),
+        problem.severity,
+        tuple(nodes),
+        printable(problem.subject),
+        bool(problem.is_outage),
+        bool(problem.may_pass),
+        printable(problem.due_to),
+    )
 
 
 def urgency(problem: NodeProblem) -> tuple[bool, bool]:

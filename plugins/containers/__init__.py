@@ -183,8 +183,10 @@ class Plugin:
 
         Returns the instances by id, and the faults of containers by container name.
         """
-        follower, now = self._follower, self._agent.wall_clock()
-        ended, stopping = follower.ended, follower.stopping()
+        follower = self._follower
+        now = self._agent.wall_clock()
+        ended = follower.ended
+        stopping = follower.stopping()
         self._crashes.forget(ended.removed)
         ended.removed.clear()
         crashes = self._crashes.review(
@@ -226,7 +228,8 @@ class Plugin:
 
     def _report(self, faults: Mapping[str, str], outage: str) -> None:
         """Log the faults that are new, and list the faults and an engine's outage as problems."""
-        logger, socket = self._agent.logger, self._settings.socket
+        logger = self._agent.logger
+        socket = self._settings.socket
         for name in sorted(faults):
             if faults[name] != self._faults.get(name):
                 logger.warning("container %r: %s", name, faults[name])
@@ -234,7 +237,8 @@ class Plugin:
             logger.warning("the engine at %s does not answer: %s", socket, outage)
         elif self._outage and not outage:
             logger.info("the engine at %s answers again", socket)
-        self._faults, self._outage = faults, outage
+        self._faults = faults
+        self._outage = outage
         self._problems.replace(_problems(faults, outage, socket))
 
 

@@ -398,7 +398,9 @@ def _is_gateway(ip: str, addresses: responses.AddressRange) -> bool:
 
 
 def _event(subject: str, event: responses.Event) -> Event:
-    actor, attributes, time = event.actor.id, event.actor.attributes or {}, event.time_nano / 1e9
+    actor = event.actor.id
+    attributes = event.actor.attributes or {}
+    time = event.time_nano / 1e9
     if subject == "network":  # its actor is the network in Docker, and the container in Podman
         return Event(event.action, attributes.get("container", actor), 0, time)
     return Event(event.action, actor, _SIGNALS.get(attributes.get("signal", ""), 0), time)

@@ -222,7 +222,8 @@ class Follower:
 
     async def _recall_stops(self, engine: Engine) -> None:
         """Ask the engine for the stops of containers that began while serfd was not connected."""
-        now, wall_time = self._now, self._agent.wall_clock()
+        now = self._now
+        wall_time = self._agent.wall_clock()
         events: list[Event] = []
         self.signs.is_recalling = True
         with suppress(EngineError):

@@ -29,11 +29,14 @@ class Offer(NamedTuple):
         With `check_port`, an instance without a check gets one of its TCP port. That is needed
         while the engine does not answer, because its containers may have ended with it.
         """
-        table, health = self.table, self.container.health
+        table = self.table
+        health = self.container.health
         lasting = partial(
-            ProvidedInstance, keeps_maintenance=True, outlasts_restart=True,
+            ProvidedInstance,
+            keeps_maintenance=True,
+            outlasts_restart=True,
             identity=self.container.id,
-        )  # fmt: skip
+        )
         if self.crash is not None:  # its port may be another program's by now, so it has no check
             unchecked = {key: table[key] for key in table if key != "check"}
             return lasting(unchecked, "critical", self.crash.reason, has_ended=True)
@@ -111,5 +114,6 @@ def _declared(container: Container, ports: Ports, *, registrator: bool) -> list[
 
 
 def _completed(declared: Declared, node: str) -> Mapping[str, Any]:
-    ip, port = declared.endpoint.ip, declared.endpoint.announced_port
+    ip = declared.endpoint.ip
+    port = declared.endpoint.announced_port
     return {"port": port, "address": "" if ip == node else ip, **declared.table}

@@ -48,7 +48,8 @@ def declared_by_labels(container: Container, ports: Ports) -> list[Declared] | N
     groups: dict[str, dict[str, str]] = {}
     for label, value in container.labels.items():
         if found := _LABEL.fullmatch(label):
-            port, key = found[1] or "", found[2]
+            port = found[1] or ""
+            key = found[2]
             text = value if key.startswith(_FREE_TEXT) else unquoted(value)
             groups.setdefault(port, {})[key] = text
     if not groups:
@@ -61,7 +62,8 @@ def declared_by_labels(container: Container, ports: Ports) -> list[Declared] | N
 
 
 def _instance(container: Container, port: str, values: Mapping[str, str], ports: Ports) -> Declared:
-    name, prefix = container.name, f"serfd.{port}." if port else "serfd."
+    name = container.name
+    prefix = f"serfd.{port}." if port else "serfd."
     for key, value in values.items():
         if key not in _KEYS and not key.startswith(("meta.", "check.")):
             raise LabelError(

@@ -122,9 +122,11 @@ class Ports:
         """Rank a binding, the best lowest. Docker may bind another port for IPv6 than for IPv4."""
         is_elsewhere = binding.ip != self._node and binding.ip not in EVERYWHERE
         return (
-            bool(self._obstacle(binding)), _is_loopback(binding.ip),
-            self._is_other_family(binding), is_elsewhere,
-        )  # fmt: skip
+            bool(self._obstacle(binding)),
+            _is_loopback(binding.ip),
+            self._is_other_family(binding),
+            is_elsewhere,
+        )
 
 
 def _parsed(label: str, port: str) -> tuple[int, str]:

@@ -102,7 +102,8 @@ class StopSigns:
     def note(self, event: Event) -> None:
         """Remember an engine's event if it may show that somebody has stopped the container."""
         if event.action in ("kill", "stop", "cleanup", "die"):
-            times, key = self._times.get(event.container, {}), (event.action, event.signal)
+            times = self._times.get(event.container, {})
+            key = (event.action, event.signal)
             times[key] = sorted({*times.get(key, ()), event.time})[-2:]
             self._times.renew(event.container, times)
 

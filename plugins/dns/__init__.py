@@ -148,11 +148,13 @@ class Plugin:
         usual = rules(settings).tagged
         tables = [
             usual._replace(
-                name=name, tags=tuple(table.tags.items()),
-                port=table.port, port_tag=table.port_tag or usual.port_tag,
+                name=name,
+                tags=tuple(table.tags.items()),
+                port=table.port,
+                port_tag=table.port_tag or usual.port_tag,
             )
             for name, table in settings.services.items()
-        ]  # fmt: skip
+        ]
         agent.service_rules = (usual, *tables)
         agent.add_reader(self._apply)
 
@@ -250,7 +252,8 @@ def recursor_addresses(settings: Plugin.Settings) -> list[Address]:
 
 def _address(text: str) -> Address | None:
     """Return an IP address with its port, by default 53; None for any other text."""
-    host, port = text, "53"
+    host = text
+    port = "53"
     if "]:" in text or text.count(":") == 1:
         host, _, port = text.rpartition(":")
     try:

@@ -106,7 +106,8 @@ class Responder:
         if (now := self._agent.reactor.seconds()) >= self._expires_at:
             self._renewed_at, self._expires_at, self._zone.examined = now, now + ORDER_TIME_MAX, 0
             self._forget()
-        id_, key = query[:2], (query[2:], limits.most, may_recurse)
+        id_ = query[:2]
+        key = (query[2:], limits.most, may_recurse)
         answer = self._answers.get(key)
         if answer is None:
             request = read(query)
@@ -115,7 +116,8 @@ class Responder:
             if isinstance(request, Refusal):
                 self._agent.metrics.count(request.code.name.lower())
                 return refuse(query, *request)
-            size, found = limits.of(request), self._search(request)
+            size = limits.of(request)
+            found = self._search(request)
             recursion = self._recursion if may_recurse else None
             if recursion is not None and recursion.is_needed(request, found):
                 resolved = recursion.resolve(request, found)
@@ -137,11 +139,17 @@ class Responder:
     def _answer(self, request: Request, found: Found, size: int, *, may_recurse: bool) -> Answer:
         has_addresses = request.kind in ADDRESSES or request.kind == Kind.ANY
         return Answer(
-            request, found.code, size=size, aliases=found.aliases,
-            answers=found.answers, answers_max=self._addresses_max if has_addresses else 0,
-            additional=found.additional, authority=found.authority,
-            is_own=found.is_own, may_recurse=may_recurse,
-        )  # fmt: skip
+            request,
+            found.code,
+            size=size,
+            aliases=found.aliases,
+            answers=found.answers,
+            answers_max=self._addresses_max if has_addresses else 0,
+            additional=found.additional,
+            authority=found.authority,
+            is_own=found.is_own,
+            may_recurse=may_recurse,
+        )
 
     def _search(self, request: Request) -> Found:
         """Return what serfd itself has for a query."""

@@ -59,7 +59,8 @@ class LoopTest:
     def _test(self, question: Question) -> None:
         name = (secrets.token_hex(8).encode(), *question.name)
         if len(encode_labels(name)) < NAME_SIZE_MAX:
-            self._tested_at, self._has_come_back = self._reactor.seconds(), False
+            self._tested_at = self._reactor.seconds()
+            self._has_come_back = False
             test = Question(name, question.kind)
             self._lookup = Lookup(self._reactor, [self._recursor], test, self._tested)
             self._lookup.start()

@@ -274,7 +274,10 @@ class Answer:
         is_enough = count == len(answers.records) or (count > 0 and answers_max > 0)
         is_truncated = not is_enough
         if aliases and room < 0:
-            aliases, chain, authority, is_truncated = (), b"", b"", True
+            aliases = ()
+            chain = b""
+            authority = b""
+            is_truncated = True
         more = 0 if is_truncated else additional.fitting(room - answers.size)
         flags = Flag.RESPONSE | request.flags & Flag.RECURSION_DESIRED | code & 0xF
         if is_own and code in (Code.NOERROR, Code.NXDOMAIN):
@@ -288,7 +291,8 @@ class Answer:
         counts = (1, len(aliases) + count, bool(authority), more + bool(edns))
         self._head = HEADER.pack(0, flags, *counts)[2:] + request.question + chain
         self._tail = authority + edns
-        self._count, self._more = count, more
+        self._count = count
+        self._more = more
         # Each record is there twice, so that a slice can start at any of them and has the others.
         self._answers = (*answers.records, *answers.records)
         self._additional = (*additional.records, *additional.records)

@@ -192,7 +192,8 @@ def _read_record(message: bytes, start: int) -> Record:
 
 def _read_name(message: bytes, at: int) -> Name:
     """Return a name that may be compressed. Raises ValueError or IndexError."""
-    labels, left = [], NAME_SIZE_MAX - len(ROOT)
+    labels = []
+    left = NAME_SIZE_MAX - len(ROOT)
     while size := message[at]:
         if size > LABEL_SIZE_MAX:
             target = int.from_bytes(message[at : at + 2], "big") - POINTER

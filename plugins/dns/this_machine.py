@@ -9,8 +9,10 @@ MAX_AGE = 1.0
 """Seconds for which the machine's addresses are used before they are read again."""
 
 # Numbers of rtnetlink(7).
-_GET_ADDRESSES, _HEAD_SIZE = 22, 8
-_IFA_ADDRESS, _IFA_LOCAL = 1, 2
+_GET_ADDRESSES = 22
+_HEAD_SIZE = 8
+_IFA_ADDRESS = 1
+_IFA_LOCAL = 2
 
 
 class ThisMachine:

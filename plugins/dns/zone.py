@@ -120,8 +120,9 @@ class Zone:
                 self._has_logged_name = True
                 self._agent.logger.warning(
                     "%r cannot be a host name: SRV and PTR records call such members %s.addr",
-                    host.member.name, host.address.hex(),
-                )  # fmt: skip
+                    host.member.name,
+                    host.address.hex(),
+                )
         return encode_labels([host.address.hex().encode(), b"addr"]) + domain
 
     def fits(self, name: str, top: str) -> bool:
@@ -196,7 +197,8 @@ class Zone:
     def _tagged(self, labels: Sequence[str]) -> Group:
         """`web.role` returns the members with the tag role=web; `role` only exists."""
         self.used.add(None)
-        index, backwards = self._alive.grouped(self._tags_of), labels[::-1]
+        index = self._alive.grouped(self._tags_of)
+        backwards = labels[::-1]
         found = [index.get(tuple(backwards[at : at + 2]), {}) for at in range(0, len(labels), 2)]
         if len(found) > TAGS_MAX or not all(found):
             return None

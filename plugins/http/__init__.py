@@ -169,7 +169,8 @@ class Plugin:
     @hookimpl
     def start(self) -> None:
         """Listen. Raises ConfigError if an address is not available."""
-        agent, settings = self._agent, self._settings
+        agent = self._agent
+        settings = self._settings
         access = Access(agent.plugin, agent.name, self._rules)
         reads = Reads(agent, self._directory, self._log, self._streams)
         reads.routes = all_routes(reads, Writes(agent, access, self._streams))
@@ -183,7 +184,8 @@ class Plugin:
             agent, access, Router(reads.routes), files, FAMILIES if settings.consul else ()
         )
         self.server = HttpServer(agent, service.answer, _affordable(LIMITS))
-        mode, group = int(settings.socket_mode, 8), settings.socket_group
+        mode = int(settings.socket_mode, 8)
+        group = settings.socket_group
         for where in settings.listen:
             tls = None if where.startswith("unix:") else settings.tls
             port = agent.listen(where, self.server, mode=mode, group=group, tls=tls)
@@ -191,8 +193,9 @@ class Plugin:
             if settings.tokens and tls is None and not _LOCAL.match(port.address):
                 agent.logger.warning(
                     "clients send their tokens unencrypted to %s: set `tls`, or listen on "
-                    "127.0.0.1 behind a proxy that encrypts", port.address,
-                )  # fmt: skip
+                    "127.0.0.1 behind a proxy that encrypts",
+                    port.address,
+                )
 
     # Events.
 

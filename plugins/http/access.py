@@ -157,7 +157,8 @@ class Access:
             )
         if request.method in READING or headers.get("origin") in self._rules.origins:
             return None
-        site, origin = headers.get("sec-fetch-site"), headers.get("origin")
+        site = headers.get("sec-fetch-site")
+        origin = headers.get("origin")
         if site is not None:
             is_own = site in ("same-origin", "none")
         else:

@@ -14,7 +14,8 @@ from .access import Right
 from .encoding import answer_json
 from .router import Call, Refused, Route
 
-REQUESTS_MAX, PERIOD = 20, 10.0
+REQUESTS_MAX = 20
+PERIOD = 10.0
 """Requests in so many seconds: each is gossiped to the whole cluster."""
 
 
@@ -43,7 +44,8 @@ class CheckOutput:
 
     async def _answer(self, call: Call) -> HttpAnswer:
         agent, (name,), instance = self._agent, call.values, call.option("instance")
-        member, now = agent.member(name), agent.reactor.seconds()
+        member = agent.member(name)
+        now = agent.reactor.seconds()
         if member is None or member.status is not Status.ALIVE:
             raise Refused(404, f"there is no live member {name!r}")
         services = [it for it in agent.catalog.services_of(member) if instance in ("", it.id)]

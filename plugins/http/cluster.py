@@ -88,7 +88,8 @@ class Cluster:
 
     def _follow(self, call: Call, target: UndrainBody, **order: Any) -> HttpAnswer:
         """Return a stream of `progress` that ends with `done` or `error`."""
-        member, form = member_named(self._agent, target.member).name, format_for(call.request)
+        member = member_named(self._agent, target.member).name
+        form = format_for(call.request)
         act = partial(
             self._agent.change_maintenance, member, target.instance, by=call.caller.user, **order
         )

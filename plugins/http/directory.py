@@ -75,10 +75,12 @@ class Directory:
 
         index = call.option("index")
         return self.listings.answer(
-            (wanted, fields), lambda: _listing(wanted, fields), respond,
+            (wanted, fields),
+            lambda: _listing(wanted, fields),
+            respond,
             lambda listing: self._cut(listing, page)[0] == index,
             seconds_of(call.option("wait", "0s"), WAIT_TIME_MAX) if index else 0,
-        )  # fmt: skip
+        )
 
     def snapshot(self, respond: Callable[[bytes], HttpAnswer]) -> Response:
         """Respond with the list of all members."""
@@ -88,7 +90,8 @@ class Directory:
 
     def describe(self, member: Member, near: str = "") -> MemberJson:
         """Return everything about a member; `near` is by default this node."""
-        rtt, coordinate = self.rtt(member.name, near), self._agent.coordinate(member.name)
+        rtt = self.rtt(member.name, near)
+        coordinate = self._agent.coordinate(member.name)
         return structs.replace(
             member_json(member),
             rtt_ms=UNSET if rtt is None else rtt,
@@ -108,7 +111,8 @@ class Directory:
 
     def _cut(self, listing: Listing, page: Page) -> tuple[str, bytes, Iterable[str], bytes]:
         """Return a page's version, its field `next`, its names, and its members as JSON."""
-        more, body = b"", listing.body
+        more = b""
+        body = listing.body
         names: Iterable[str] = listing.parts
         if page.after or page.limit:
             rest = sorted(names)
@@ -127,7 +131,8 @@ class Directory:
     def _encode(self, listing: Listing, page: Page) -> tuple[str, bytes]:
         version, more, names, body = self._cut(listing, page)
         if not page.is_steady:
-            near, fields = page.near or "", page.fields or (*STEADY, "rtt_ms")
+            near = page.near or ""
+            fields = page.fields or (*STEADY, "rtt_ms")
             names = sorted(names) if page.near is None else self.nearest(sorted(names), near)
             members = filter(None, map(self._agent.member, names))
             body = json_of([_only(fields, self.describe(each, near)) for each in members])

@@ -50,11 +50,19 @@ def instance_json(instance: Instance) -> InstanceJson:
     """Return an instance of a service."""
     service = instance.service
     return InstanceJson(
-        service.name, service.id, instance.member.name, instance.host, service.port,
-        service.tags, dict(service.meta), instance.weight, instance.health,
-        is_implied=instance.is_implied or UNSET, is_overdue=instance.is_overdue or UNSET,
+        service.name,
+        service.id,
+        instance.member.name,
+        instance.host,
+        service.port,
+        service.tags,
+        dict(service.meta),
+        instance.weight,
+        instance.health,
+        is_implied=instance.is_implied or UNSET,
+        is_overdue=instance.is_overdue or UNSET,
         **later_values(service),
-    )  # fmt: skip
+    )
 
 
 def session_json(caller: Caller) -> Session:

@@ -29,7 +29,8 @@ RETRY = b"retry: 2000\n"
 DIFFERENCES_MAX = 256
 """Changes that one event `member-update` or `service-changed` lists."""
 
-SSE, NDJSON = "text/event-stream", "application/x-ndjson"
+SSE = "text/event-stream"
+NDJSON = "application/x-ndjson"
 STREAM_HEADERS = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
 """Headers that keep proxies such as nginx from holding records back."""
 
@@ -59,7 +60,8 @@ class Types(NamedTuple):
 
     def include(self, record: Record) -> bool:
         """Whether the client gets this record."""
-        wanted, kind = self.wanted, record.kind
+        wanted = self.wanted
+        kind = record.kind
         return (
             ("*" in wanted and kind != SERVICE_CHANGED)
             or kind in wanted

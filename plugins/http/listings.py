@@ -101,11 +101,13 @@ class Listing:
         budget = SLICE
         while self.outdated and budget > 0:
             name = self.outdated.pop()
-            old, new = self.parts.get(name, b""), b""
+            old = self.parts.get(name, b"")
+            new = b""
             if (member := find(name)) is not None:
                 new, budget = self.encode(member), budget - 1 - len(member.services)
             if new != old:
-                self.parts[name], self.is_assembled = new, False
+                self.parts[name] = new
+                self.is_assembled = False
                 if not new:
                     del self.parts[name]
                 self.size += 2 * (len(new) - len(old))  # once more in the body
@@ -137,7 +139,8 @@ class ListingCache:
     def use(self, question: Hashable, make: Callable[[], Listing], now: float) -> Listing:
         """Return the listing for a question, which `make` creates if none is kept."""
         listing = self._listings.pop(question, None) or make()
-        self._listings[question], listing.used_at = listing, now
+        self._listings[question] = listing
+        listing.used_at = now
         return listing
 
     def drop(self, question: Hashable) -> None:
@@ -304,7 +307,8 @@ class Listings:
     def _changes(self) -> dict[str, tuple[Member | None, Member | None]]:
         """Return each member before and after its change, whether it is listed or remembered."""
         changes = self.watch.changes()
-        before, after = self._followed, self._remembered.by_name
+        before = self._followed
+        after = self._remembered.by_name
         self._followed = after
         if before or after:
             for name, (old, new) in changes.items():
@@ -317,7 +321,8 @@ class Listings:
 
     def _follow(self, _: object = None) -> None:
         """Outdate the parts of the members that have changed."""
-        changes, catalog = self._changes(), self._agent.catalog
+        changes = self._changes()
+        catalog = self._agent.catalog
         if catalog is not self._catalog:
             self._catalog = catalog
             self.watch.grouped(catalog.names_of)  # so that it grows with the cluster

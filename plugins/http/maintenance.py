@@ -68,7 +68,8 @@ class Maintenance:
 
     async def _maintain(self, call: Call) -> HttpAnswer:
         instance = id_of(call) if call.values else ""
-        enable, reason = call.request.method == "PUT", call.body(MaintenanceBody).reason
+        enable = call.request.method == "PUT"
+        reason = call.body(MaintenanceBody).reason
         asked: dict[str, Any] = {it: _flag(call, it) for it in ("until_restart", "until_gone")}
         asked["by"] = call.caller.user and f"{call.caller.user} on {self._agent.name}"
         times = {

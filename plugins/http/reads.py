@@ -151,24 +151,31 @@ class Reads:
             body = b'{"index":"%d","instances":%s}\n' % (listing.index, listing.body)
             return HttpAnswer(200, JSON, body, CURRENT)
 
-        listings, wait = self._directory.listings, call.option("wait", "0s")
+        listings = self._directory.listings
+        wait = call.option("wait", "0s")
         if "since" not in call.options:
             return listings.answer(
-                (name, wants_all), lambda: Listing(encode, service=name), respond,
-                lambda listing: str(listing.index) == index, seconds_of(wait, WAIT_TIME_MAX),
-            )  # fmt: skip
+                (name, wants_all),
+                lambda: Listing(encode, service=name),
+                respond,
+                lambda listing: str(listing.index) == index,
+                seconds_of(wait, WAIT_TIME_MAX),
+            )
         if index:
             raise Refused(400, "index and since exclude each other")
         since = call.option("since")
         return listings.answer(
-            (name, wants_all, "since"), lambda: ChangeListing(encode, service=name),
+            (name, wants_all, "since"),
+            lambda: ChangeListing(encode, service=name),
             partial(_changed_instances, since),
-            lambda listing: listing.body.decode() == since, seconds_of(wait, WAIT_TIME_MAX),
-        )  # fmt: skip
+            lambda listing: listing.body.decode() == since,
+            seconds_of(wait, WAIT_TIME_MAX),
+        )
 
     def targets(self, call: Call) -> Response:
         """Return the healthy members as Prometheus's `http_sd_configs` expects them."""
-        port, port_tag = call.option("port"), call.option("port_tag")
+        port = call.option("port")
+        port_tag = call.option("port_tag")
         service, has_service = call.option("service"), "service" in call.options
         if not (port or port_tag or has_service):
             raise Refused(400, "port or port_tag is missing", hint="or ask for a `service`")
@@ -188,15 +195,17 @@ class Reads:
             return b""
 
         return self._directory.listings.answer(
-            (wanted, port, port_tag, service), lambda: Listing(encode, service=service),
+            (wanted, port, port_tag, service),
+            lambda: Listing(encode, service=service),
             lambda listing: HttpAnswer(200, JSON, listing.body, CURRENT),
-        )  # fmt: skip
+        )
 
     # Events.
 
     def history(self, call: Call) -> Response:
         """Return the entries of `serfctl history`."""
-        since, limit = call.option("since"), call.number("limit", 1000)
+        since = call.option("since")
+        limit = call.number("limit", 1000)
         seconds = seconds_of(since, inf) if since else None
         try:
             reading = self._agent.history(call.option("member"), since=seconds, limit=limit)
@@ -217,9 +226,13 @@ class Reads:
 
         def respond(snapshot: bytes | None) -> HttpAnswer:
             begin = partial(
-                self._log.follow, wanted=wanted, form=form,
-                since=since, history=history, snapshot=snapshot,
-            )  # fmt: skip
+                self._log.follow,
+                wanted=wanted,
+                form=form,
+                since=since,
+                history=history,
+                snapshot=snapshot,
+            )
             return self._streams.answer(form, begin, lambda: form.idle(self._log.last_id))
 
         return self._directory.snapshot(respond) if has_snapshot else respond(None)
@@ -249,11 +262,14 @@ class Reads:
 def _changed_instances(since: str, listing: Listing) -> HttpAnswer:
     """Return the instances of the members that have changed, or else of all."""
     assert isinstance(listing, ChangeListing)
-    nodes, parts = listing.changed_since(since), listing.parts
+    nodes = listing.changed_since(since)
+    parts = listing.parts
     names = sorted(parts) if nodes is None else filter(parts.__contains__, nodes)
     body = b'{"index":"%s","nodes":%s,"instances":%s}\n' % (
-        listing.body, json_of(nodes), json_list([parts[name] for name in names]),
-    )  # fmt: skip
+        listing.body,
+        json_of(nodes),
+        json_list([parts[name] for name in names]),
+    )
     return HttpAnswer(200, JSON, body, CURRENT)
 
 

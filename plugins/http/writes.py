@@ -139,10 +139,13 @@ class Writes:
 
     async def change_keys(self, call: Call) -> HttpAnswer:
         """Install, use or remove a key."""
-        body, agent = call.body(KeyBody), self._agent
+        body = call.body(KeyBody)
+        agent = self._agent
         steps = {
-            agent.install_key: body.install, agent.use_key: body.use, agent.remove_key: body.remove,
-        }  # fmt: skip
+            agent.install_key: body.install,
+            agent.use_key: body.use,
+            agent.remove_key: body.remove,
+        }
         wanted = [(change, key) for change, key in steps.items() if key]
         if len(wanted) != 1:
             raise Refused(400, "expected one of install, use and remove, with a key")

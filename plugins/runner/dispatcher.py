@@ -23,12 +23,24 @@ class Dispatcher:
     """Takes each run from its beginning to its end."""
 
     def __init__(
-        self, agent: Agent, now: Callable[[], float],
-        *, gate: Gate, runs: Runs, slots: Slots, programs: Programs, deploys: Deploys | None,
-    ) -> None:  # fmt: skip
+        self,
+        agent: Agent,
+        now: Callable[[], float],
+        *,
+        gate: Gate,
+        runs: Runs,
+        slots: Slots,
+        programs: Programs,
+        deploys: Deploys | None,
+    ) -> None:
         """`now` returns the seconds since 1970."""
-        self._agent, self._now, self._gate = agent, now, gate
-        self._runs, self._slots, self._programs, self._deploys = runs, slots, programs, deploys
+        self._agent = agent
+        self._now = now
+        self._gate = gate
+        self._runs = runs
+        self._slots = slots
+        self._programs = programs
+        self._deploys = deploys
         self.job_changed: Callable[[str], None] = lambda name: None
         """Set it to a function that gets a job's name whenever a run of it begins or ends."""
 

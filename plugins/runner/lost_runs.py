@@ -22,12 +22,22 @@ class LostRun:
     """Waits for the end of one run's program, and then reports its result or the loss of it."""
 
     def __init__(
-        self, agent: Agent, name: str, outcomes: Outcomes, runs: KeptRuns,
-        *, is_running: Callable[[], bool], ended: Callable[[float, EndedRun | None], None],
-    ) -> None:  # fmt: skip
+        self,
+        agent: Agent,
+        name: str,
+        outcomes: Outcomes,
+        runs: KeptRuns,
+        *,
+        is_running: Callable[[], bool],
+        ended: Callable[[float, EndedRun | None], None],
+    ) -> None:
         """`ended(date, record)` gets the run's date, and its record or None if that is lost."""
-        self._agent, self._name, self._outcomes, self._runs = agent, name, outcomes, runs
-        self._is_running, self._ended = is_running, ended
+        self._agent = agent
+        self._name = name
+        self._outcomes = outcomes
+        self._runs = runs
+        self._is_running = is_running
+        self._ended = ended
         self._run, self._date = outcomes[name].running, outcomes[name].running_at
         self._was_running = True
         self._timer = Timer.in_plugin(agent, self._look)
@@ -50,9 +60,14 @@ class LostRun:
         self._outcomes.ended(self._name, self._run)
         if record is None:
             lost = EndedRun(
-                id=self._run, job=self._name, exit=None, seconds=0.0, stdout="",
-                stderr=f"serfd: {LOST}\n", is_lost=True,
-            )  # fmt: skip
+                id=self._run,
+                job=self._name,
+                exit=None,
+                seconds=0.0,
+                stdout="",
+                stderr=f"serfd: {LOST}\n",
+                is_lost=True,
+            )
             await self._runs.keep(lost)
         else:
             await self._runs.list_failures()

@@ -238,7 +238,8 @@ class Gate:
 
         The wall clock alone is not enough: it may be ahead now, and be corrected in a moment.
         """
-        date, now = self._now(), self._clock.seconds()
+        date = self._now()
+        now = self._clock.seconds()
         for identity in list(self._ids)[:-LATEST_KEPT]:
             is_valid = abs(date - self._ids[identity]) <= AGE_MAX
             if not is_valid and now - self._arrivals[identity] > REMEMBERED:

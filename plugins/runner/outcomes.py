@@ -173,7 +173,8 @@ class Outcomes:
         return "deploy" if self._jobs[name].drain and self[name].failure else "job"
 
     def _problem(self, name: str) -> NodeProblem | None:
-        job, outcome = self._jobs[name], self[name]
+        job = self._jobs[name]
+        outcome = self[name]
         if outcome.failure and job.drain:
             remedy = "this node may have the old version: correct the cause, and run the job again"
             if job.converge:

@@ -31,7 +31,9 @@ class Programs:
         start: StartProgram | None,
     ) -> None:
         """`start`, if given, replaces `agent.run`."""
-        self._agent, self._jobs, self._outcomes = agent, jobs, outcomes
+        self._agent = agent
+        self._jobs = jobs
+        self._outcomes = outcomes
         self._start = start
         self.kept = KeptRuns(agent, agent.state_dir / "runs", outcomes.set_outputs)
         if any(outcomes[name].failure for name in jobs):
@@ -61,7 +63,8 @@ class Programs:
 
     async def carry_out(self, run: Run) -> dict[str, Any]:
         """Run a job's program now; return its outcome, in which `exit` is 0 after a success."""
-        log, name = self._agent.logger, run.name
+        log = self._agent.logger
+        name = run.name
         log.info("Running job %r (%s)", name, run.id)
         if not self.has_program(name):  # or this run is refused, and the other is still awaited
             self._outcomes.began(name, run.id, run.date)
@@ -75,9 +78,13 @@ class Programs:
         finally:
             run.state = RunState.WAITING
         log.log(
-            INFO if ended.exit == 0 else ERROR, "Job %r (%s) ended after %.1f s: %s",
-            name, run.id, ended.seconds, _ending(ended.exit),
-        )  # fmt: skip
+            INFO if ended.exit == 0 else ERROR,
+            "Job %r (%s) ended after %.1f s: %s",
+            name,
+            run.id,
+            ended.seconds,
+            _ending(ended.exit),
+        )
         if ended.exit != 0:
             self._agent.failed(f"job {name!r}: {_ending(ended.exit)}")
         await self.kept.keep(ended)
@@ -91,7 +98,8 @@ class Programs:
 
         Raises BlockingIOError if a run from before a restart or reload has not ended.
         """
-        agent, timeout = self._agent, run.job.timeout
+        agent = self._agent
+        timeout = run.job.timeout
         start = self._start or partial(agent.run, pid_file=str(job_file(agent, run.name, "pid")))
         try:
             result = await start(run.argv, timeout=timeout, output_max=OUTPUT_MAX)
@@ -121,7 +129,8 @@ class Programs:
 
         `ended` is None if the result is lost.
         """
-        job, outcome = self._jobs[name], self._outcomes[name]
+        job = self._jobs[name]
+        outcome = self._outcomes[name]
         self.earlier_ended()
         is_latest = outcome.succeeded_at <= date
         if not (job.runs_by_itself and not job.drain and is_latest):

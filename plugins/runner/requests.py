@@ -36,14 +36,28 @@ class Requests:
     """Turns queries, user events and HTTP requests into runs, or refuses them."""
 
     def __init__(
-        self, agent: Agent, jobs: Mapping[str, Job],
-        *, gate: Gate, refusals: Refusals, runs: Runs, outcomes: Outcomes, dispatcher: Dispatcher,
-        deploys: Deploys | None, once: Mapping[str, OnceJob],
-    ) -> None:  # fmt: skip
+        self,
+        agent: Agent,
+        jobs: Mapping[str, Job],
+        *,
+        gate: Gate,
+        refusals: Refusals,
+        runs: Runs,
+        outcomes: Outcomes,
+        dispatcher: Dispatcher,
+        deploys: Deploys | None,
+        once: Mapping[str, OnceJob],
+    ) -> None:
         """`once` has the lease of each job with `once`, by the job's name."""
-        self._agent, self._jobs, self._gate, self._refusals = agent, jobs, gate, refusals
-        self._runs, self._outcomes, self._dispatcher = runs, outcomes, dispatcher
-        self._deploys, self._once = deploys, once
+        self._agent = agent
+        self._jobs = jobs
+        self._gate = gate
+        self._refusals = refusals
+        self._runs = runs
+        self._outcomes = outcomes
+        self._dispatcher = dispatcher
+        self._deploys = deploys
+        self._once = once
         self._view_wait = ViewWait(agent)
         for name, each in once.items():
             each.owners.on_change(partial(self._owner_changed, name))
@@ -190,7 +204,9 @@ class Requests:
         """
         if run.state is RunState.ENDED:  # the plugin has stopped
             return
-        agent, name, once = self._agent, run.name, self._once.get(run.name)
+        agent = self._agent
+        name = run.name
+        once = self._once.get(run.name)
         run.handover = None
         if self._deploys and run.job.drain:
             self._deploys.open(run)

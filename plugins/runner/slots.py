@@ -62,7 +62,8 @@ class Slot:
             self.changes.wake()
             if not ok and self._job.stop_on_failure:
                 if not self.failure:
-                    self.failure, self.failed_on = f"it failed on {node}", node
+                    self.failure = f"it failed on {node}"
+                    self.failed_on = node
                 self._decide(self.failure)
             self.advanced()
 

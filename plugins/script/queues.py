@@ -27,7 +27,9 @@ class ScriptQueues(RunQueues[Run]):
         limits: RunLimits,
     ) -> None:
         super().__init__(self._timed, limits, log)
-        self._agent, self._invoker, self._invoke = agent, invoker, invoke
+        self._agent = agent
+        self._invoker = invoker
+        self._invoke = invoke
         self._problems = ProblemSet(agent.report_problem)
         self._overdue: list[Run] = []
         """The running scripts that have outlasted both `hook_timeout` and their time limit."""
@@ -78,7 +80,8 @@ class ScriptQueues(RunQueues[Run]):
         )
 
     def _problem(self, run: Run) -> NodeProblem:
-        shown, seconds = self._invoker.shown_name(run), self._agent.hook_timeout
+        shown = self._invoker.shown_name(run)
+        seconds = self._agent.hook_timeout
         cause = f"script '{shown}' has run for over {seconds:g} s, and other runs wait behind it"
         remedy = f"if it hangs, end its process, and set timeout in [plugins.{self._agent.plugin}]"
         kind = "script" if self._invoker.time_limit(run) else SCRIPT_BACKLOG

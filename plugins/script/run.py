@@ -66,7 +66,8 @@ class Run(QueuedRun):
         return bool(self.after)
 
     def _end(self) -> None:
-        self.is_over, self.after = True, []
+        self.is_over = True
+        self.after = []
         while self.when_over:
             self.when_over.pop()(has_succeeded=self.has_succeeded)
 

@@ -21,7 +21,9 @@ class Waiter:
     """Runs one script at a time. When an event is repeated, those that have succeeded are not."""
 
     def __init__(self, agent: Agent, queues: ScriptQueues, invoker: Invoker) -> None:
-        self._agent, self._queues, self._invoker = agent, queues, invoker
+        self._agent = agent
+        self._queues = queues
+        self._invoker = invoker
         folder = agent.state_dir if has_state_dir(agent) else None
         self._pid_file = str(folder / "script.pid") if folder else ""
         self._receipts = Receipts(agent, folder)

@@ -117,13 +117,16 @@ class VirtualAddress:
         self._missing_interface = ProblemSlot(agent.report_problem)
         linger = settings.linger + 2 * PROGRAM_TIME_MAX if settings.linger else 0.0
         self._resource = OwnedResource(
-            agent, name, settings, self._follow,
+            agent,
+            name,
+            settings,
+            self._follow,
             start_max=settings.timeout if settings.gained else 0.0,
             # Removing the address takes no time, unless it lingers.
             needs_allowance=bool(settings.lost),
             stop_time=0.0 if settings.linger_needs_lease else linger,
             linger=linger if settings.linger_needs_lease else 0.0,
-        )  # fmt: skip
+        )
         self.owners = self._resource.owners
         self._holder = self._resource.holder(
             name, take=self._take, release=self._release, changed=self._changed, retry_max=RETRY
@@ -145,7 +148,8 @@ class VirtualAddress:
             cancel()
         self._announcements = []
         if self._holder.is_held:
-            later, every = self._agent.later, self._agent.every
+            later = self._agent.later
+            every = self._agent.every
             self._announcements = [later(delay, self._announce_now) for delay in ANNOUNCED_AFTER]
             self._announcements.append(every(ANNOUNCE_INTERVAL, self._announce_now))
 
@@ -161,7 +165,8 @@ class VirtualAddress:
             self._missing_interface.set(None)
             return
         self._agent.later(CARRIER_INTERVAL, self._check_carrier)
-        interface, log = self.settings.interface, self._agent.logger
+        interface = self.settings.interface
+        log = self._agent.logger
         had_carrier, self._has_carrier = self._has_carrier, kernel.has_carrier(interface)
         if not self._has_carrier:
             self._no_carrier_at = _now()

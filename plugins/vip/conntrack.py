@@ -14,16 +14,22 @@ from ipaddress import IPv4Address, IPv6Address
 from serfd.hooks import netlink_request
 
 _NETLINK_NETFILTER = 12
-_GET, _DELETE = 0x101, 0x102
+_GET = 0x101
+_DELETE = 0x102
 _ATTRIBUTE = struct.Struct("=HH")
 _NESTED = 0x8000
 _TUPLE_ORIG, _STATUS, _PROTOINFO, _STATUS_MASK = 1 | _NESTED, 3, 4 | _NESTED, 26
-_FILTER, _FILTER_ORIG_FLAGS, _BY_DESTINATION = 25 | _NESTED, 1, 0x02
+_FILTER = 25 | _NESTED
+_FILTER_ORIG_FLAGS = 1
+_BY_DESTINATION = 0x02
 _TUPLE_IP = _PROTOINFO_TCP = 1 | _NESTED
 _DESTINATION = {4: 2, 6: 4}
 """By the version of IP."""
-_TCP_STATE, _TCP_FLAGS_REPLY = 1, 5
-_SYN_RECV, _CLOSE_WAIT, _LAST_ACK = 2, 5, 6
+_TCP_STATE = 1
+_TCP_FLAGS_REPLY = 5
+_SYN_RECV = 2
+_CLOSE_WAIT = 5
+_LAST_ACK = 6
 _HAS_CLOSED_FIRST = 0x04
 _DST_NAT = 0x20
 
@@ -87,7 +93,8 @@ def _head(ip: IPv4Address | IPv6Address) -> bytes:
 def _inside(attributes: Mapping[int, bytes], *path: int) -> Mapping[int, bytes]:
     """Return the attributes that are nested at `path`; none if it is missing."""
     for step in path:
-        rest, found = attributes.get(step, b""), {}
+        rest = attributes.get(step, b"")
+        found = {}
         while rest:
             size, kind = _ATTRIBUTE.unpack_from(rest)
             found[kind], rest = rest[_ATTRIBUTE.size : size], rest[size + 3 & ~3 :]

@@ -77,9 +77,12 @@ class Linger:
             return max(LOOK_INTERVAL, float(deadline - agent.reactor.seconds()))
 
         rules = _RULES.format(
-            table=self._table, version=self._ip.version, ip=self._ip,
-            family="ip6" if self._ip.version == 6 else "ip", seconds=math.ceil(seconds) + 1,
-        )  # fmt: skip
+            table=self._table,
+            version=self._ip.version,
+            ip=self._ip,
+            family="ip6" if self._ip.version == 6 else "ip",
+            seconds=math.ceil(seconds) + 1,
+        )
         try:
             await self._run(("nft", "-f", "-"), left(), stdin=rules)
             self._is_blocking = True

@@ -14,13 +14,16 @@ PROBE_TIME: Final = 0.05
 
 _ETHERNET = 1
 """ARPHRD_ETHER; other interfaces have no neighbours to speak to."""
-_ARP, _IPV6 = 0x0806, 0x86DD
+_ARP = 0x0806
+_IPV6 = 0x86DD
 _FRAME = struct.Struct("!6s6sH")
 _ARP_PACKET = struct.Struct("!HHBBH6s4s6s4s")
 _IPV6_HEADER = struct.Struct("!LHBB16s16s")
 _ICMPV6 = 58
-_SOLICITATION, _ADVERTISEMENT = 135, 136
-_ROUTER, _OVERRIDE = 0x80000000, 0x20000000
+_SOLICITATION = 135
+_ADVERTISEMENT = 136
+_ROUTER = 0x80000000
+_OVERRIDE = 0x20000000
 _TARGET_LINK = b"\x02\x01"
 _ALL_ETHERNET = b"\xff" * 6
 _NOBODY = bytes(6)
@@ -92,7 +95,8 @@ class Link:
 
     def _answering(self, frame: bytes) -> bytes:
         """Return the Ethernet address of the sender if it says that it has the address."""
-        source, body = frame[6:12], frame[_FRAME.size :]
+        source = frame[6:12]
+        body = frame[_FRAME.size :]
         if source == self._own:
             return b""
         if self._is_arp:

@@ -6,8 +6,11 @@ from msgspec import field
 
 from serfd.hooks import Member, Struct
 
-MEMBER, SERVICE, INSTANCE = "SerfMemberFailed", "SerfServiceDown", "SerfInstanceCritical"
-RESOURCE, PROBLEM = "SerfResourceUnheld", "SerfProblem"
+MEMBER = "SerfMemberFailed"
+SERVICE = "SerfServiceDown"
+INSTANCE = "SerfInstanceCritical"
+RESOURCE = "SerfResourceUnheld"
+PROBLEM = "SerfProblem"
 ORDER = (MEMBER, SERVICE, RESOURCE, PROBLEM, INSTANCE)
 """The names of the alerts, in the order in which a message lists them."""
 ALERTS_MAX = 4096

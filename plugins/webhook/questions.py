@@ -97,9 +97,14 @@ class Questions:
             self._open.pop().addErrback(lambda failure: failure.trap(CancelledError)).cancel()
 
     def ask(
-        self, member: str, digests: Sequence[bytes], answered: Answered,
-        *, timeout: float, times: int,
-    ) -> None:  # fmt: skip
+        self,
+        member: str,
+        digests: Sequence[bytes],
+        answered: Answered,
+        *,
+        timeout: float,
+        times: int,
+    ) -> None:
         """Ask a member whether it posts these things, `times` times in `timeout` seconds on a LAN.
 
         If the member stays silent, `answered` is not called.
@@ -120,7 +125,8 @@ class Questions:
         return self._askers.pop(digest, "")
 
     def _answers(self, asker: str, digests: Sequence[bytes]) -> list[Answer]:
-        answers, names_size = [], 0
+        answers = []
+        names_size = 0
         for digest in digests:
             answer = self._answer(digest, asker)
             names_size += len(answer.asker)

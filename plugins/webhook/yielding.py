@@ -33,7 +33,8 @@ class Yielding:
         """Return the first of these members that reaches the receiver; empty if this node does."""
         if not members or await self._gets_through():
             return ""
-        ask, timeout = self._agent.ask, CONNECT_TIME + answer_time(self._agent, members)
+        ask = self._agent.ask
+        timeout = CONNECT_TIME + answer_time(self._agent, members)
         questions = [(name, ask(name, _REACHES, None, timeout=timeout)) for name in members]
         for name, question in questions:
             if await question is True:

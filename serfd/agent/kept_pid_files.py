@@ -21,7 +21,8 @@ class KeptPidFiles(PidFiles):
     """
 
     def __init__(self, in_thread: InThread, clock: Any) -> None:
-        self._in_thread, self._clock = eagerly(in_thread), clock
+        self._in_thread = eagerly(in_thread)
+        self._clock = clock
         self._programs: BoundedMap[Path, Program | None] = BoundedMap(FILES_MAX)
         self._orphans: BoundedMap[Path, Program] = BoundedMap(FILES_MAX)
         """The programs of an earlier daemon that have not been adopted."""

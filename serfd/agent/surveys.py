@@ -65,15 +65,23 @@ class LongTopic(Generic[Q, A]):
     """Splits answers into parts that fit a packet, and puts them together again."""
 
     def __init__(
-        self, agent: Asker, name: str, question: type[Q] | Encoding[Q], answer: type[A],
-        reply: Callable[[str, Q], A], *, new_keys: Collection[str] = (),
-    ) -> None:  # fmt: skip
+        self,
+        agent: Asker,
+        name: str,
+        question: type[Q] | Encoding[Q],
+        answer: type[A],
+        reply: Callable[[str, Q], A],
+        *,
+        new_keys: Collection[str] = (),
+    ) -> None:
         """Answer each question with `reply(member, question)` from now on.
 
         A question has the fields `serial` and `offset`, which `ask` fills in. Members of 0.6.0
         get answers without `new_keys`, since they would list those as a problem.
         """
-        self._agent, self._answer, self._reply = agent, answer, reply
+        self._agent = agent
+        self._answer = answer
+        self._reply = reply
         self._new_keys = new_keys
         self._topic = Topic(name, question, _Part)
         self._being_read: BoundedMap[tuple[str, int], bytes] = BoundedMap(READERS_MAX)
@@ -86,10 +94,12 @@ class LongTopic(Generic[Q, A]):
         """Return one member's answer. With `insist`, ask a silent member longer and more often."""
         if member == self._agent.name:
             return self._reply(member, question)
-        serial, content = self._agent.random.getrandbits(48), b""
+        serial = self._agent.random.getrandbits(48)
+        content = b""
         if self._new_keys:
             serial |= KNOWS_NEW_KEYS
-        timeout, interval = ANSWER_TIME, asking.INTERVAL
+        timeout = ANSWER_TIME
+        interval = asking.INTERVAL
         if insist:
             timeout, interval = REACH_TIME, interval / asking.QUICK_REPEATS
         while True:
@@ -159,7 +169,8 @@ class LongTopic(Generic[Q, A]):
         )
 
     def _part_for(self, member: str, question: Any) -> _Part | NoAnswer:
-        reader, offset = (member, question.serial), question.offset
+        reader = (member, question.serial)
+        offset = question.offset
         content = self._being_read.get(reader)
         if content is None:
             if offset:  # the rest of another answer would not fit the parts that the reader has

@@ -103,7 +103,10 @@ class Client:
     def __init__(
         self, address: str, auth: str, tls: TlsFiles | None, timeout: float | None
     ) -> None:
-        self._address, self._auth, self._tls, self._timeout = address, auth, tls, timeout
+        self._address = address
+        self._auth = auth
+        self._tls = tls
+        self._timeout = timeout
         self._session = self._new_session()
         # A driver and its link refer to each other, so only the garbage collector would close them.
         finalize(self, self._session.driver.disconnect).atexit = False

@@ -102,7 +102,8 @@ def method(
 
     made: Any = call_async if send.__code__.co_flags & _CO_COROUTINE else call
     made.__name__, made.__qualname__ = request.__name__, f"Client.{request.__name__}"
-    made.__doc__, made.request = request.__doc__, request
+    made.__doc__ = request.__doc__
+    made.request = request
     return made  # type: ignore[no-any-return]
 
 
@@ -288,9 +289,13 @@ def report(check: str, status: str = "passing", note: str = "") -> Request[None,
 
 
 def maintenance(
-    instance: str = "", *, enable: bool, reason: str = "", until_restart: bool = False,
+    instance: str = "",
+    *,
+    enable: bool,
+    reason: str = "",
+    until_restart: bool = False,
     until_gone: bool = False,
-) -> Request[None, None]:  # fmt: skip
+) -> Request[None, None]:
     """Withdraw an instance or bring it back; without `instance`, the agent's whole node.
 
     With `until_restart`, maintenance ends when serfd has next started and the checks pass. With
@@ -309,10 +314,17 @@ def maintenance(
 
 
 def drain(
-    instance: str = "", *, reason: str = "", keep: int = 1, force: bool = False,
-    until_restart: bool = False, timeout: float = DRAIN_TIMEOUT, delay: float = DRAIN_DELAY,
-    progress: Callable[[Drain], object] | None = None, until_gone: bool = False,
-) -> Request[dict[str, Any], Drain]:  # fmt: skip
+    instance: str = "",
+    *,
+    reason: str = "",
+    keep: int = 1,
+    force: bool = False,
+    until_restart: bool = False,
+    timeout: float = DRAIN_TIMEOUT,
+    delay: float = DRAIN_DELAY,
+    progress: Callable[[Drain], object] | None = None,
+    until_gone: bool = False,
+) -> Request[dict[str, Any], Drain]:
     """Begin maintenance; return when all readers have applied that, and `delay` has passed.
 
     Raises LastInstance, and changes nothing, if fewer than `keep` other healthy instances would be
@@ -321,17 +333,25 @@ def drain(
     are as in `maintenance`.
     """
     body = {
-        "Delay": round(delay * 1e9), "Force": force, "ID": instance, "Keep": keep,
-        "Reason": reason, "Timeout": round(timeout * 1e9), "UntilRestart": until_restart,
-    }  # fmt: skip
+        "Delay": round(delay * 1e9),
+        "Force": force,
+        "ID": instance,
+        "Keep": keep,
+        "Reason": reason,
+        "Timeout": round(timeout * 1e9),
+        "UntilRestart": until_restart,
+    }
     command = "drain-until-gone" if until_gone else "drain"
     return Request(command, body, _same, _drain, more_time=timeout + delay, progress=progress)
 
 
 def undrain(
-    instance: str = "", *, timeout: float = DRAIN_TIMEOUT, delay: float = 0.0,
+    instance: str = "",
+    *,
+    timeout: float = DRAIN_TIMEOUT,
+    delay: float = 0.0,
     progress: Callable[[Drain], object] | None = None,
-) -> Request[dict[str, Any], Drain]:  # fmt: skip
+) -> Request[dict[str, Any], Drain]:
     """Run the checks afresh, end maintenance when they pass, and wait for the readers.
 
     Raises DrainIncomplete after `timeout`; maintenance still ends when the checks pass.

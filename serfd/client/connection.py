@@ -209,7 +209,8 @@ class Connection:
 
     def limit_silence(self, seconds: float) -> None:
         """Let the `answers` that are being read end with NoAnswer after so much silence."""
-        self._notice, self._limit = None, seconds
+        self._notice = None
+        self._limit = seconds
 
     def until_done(self, request: Request[Any, Any]) -> Iterator[dict[str, Any]]:
         """Start a command that waits; yield its records, without the one that ends them."""
@@ -260,7 +261,8 @@ class Connection:
             self._protocol.forget(query)
 
     def _wait_for(self, command: str, more_time: float) -> None:
-        self._notice, self._awaited = self._waiting, command
+        self._notice = self._waiting
+        self._awaited = command
         self._limit = None if self._silence_max is None else self._silence_max + more_time
 
     def _send(self) -> None:

@@ -74,7 +74,8 @@ def split_address(address: str) -> tuple[str, str]:
         raise _bad_address(f"address {address}: the host is missing")
     host, _, port = address.rpartition(":") if ":" in address else (address, "", "")
     if port[-1:] == "]":
-        host, port = address, ""
+        host = address
+        port = ""
     if host[:1] == "[" and host[-1:] == "]":
         host = host[1:-1]
     elif ":" in host:

@@ -121,7 +121,9 @@ class Link:
         abort: Callable[[], None],
     ) -> None:
         """The connection is open. `close` says goodbye first if it uses TLS, `abort` does not."""
-        self._write, self._close, self._abort = write, close, abort
+        self._write = write
+        self._close = close
+        self._abort = abort
 
     def received(self, data: bytes) -> None:
         """The agent has sent `data`."""

@@ -34,7 +34,10 @@ class Session:
         self, driver: Driver, address: str, auth: str, tls: TlsFiles | None, timeout: float | None
     ) -> None:
         self.driver = driver
-        self._address, self._auth, self._tls, self._timeout = address, auth, tls, timeout
+        self._address = address
+        self._auth = auth
+        self._tls = tls
+        self._timeout = timeout
         self._connect_time_max = min(CONNECT_TIME_MAX, timeout or CONNECT_TIME_MAX)
         self._link: Link | None = None
         self.is_closed = False

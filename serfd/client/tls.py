@@ -19,9 +19,11 @@ if TYPE_CHECKING:
 
     from .tls_files import TlsFiles
 
-_NOT_YET_VALID, _EXPIRED = 9, 10
+_NOT_YET_VALID = 9
+_EXPIRED = 10
 _OTHER_PURPOSE = 26
-_OTHER_HOST, _OTHER_ADDRESS = 62, 64
+_OTHER_HOST = 62
+_OTHER_ADDRESS = 64
 """OpenSSL's codes for what is wrong with a certificate: X509_V_ERR_..."""
 
 _NO_CERTIFICATE = ("certificate required", "handshake failure")
@@ -192,7 +194,9 @@ def client_context(authority: str, *, verify: bool = True) -> ssl.SSLContext:
 
 def tls_context(files: TlsFiles) -> ssl.SSLContext:
     """Return the settings for connections. Raises CannotConnect if a file is invalid."""
-    authority, certificate, key = files.authority, files.certificate, files.key
+    authority = files.authority
+    certificate = files.certificate
+    key = files.key
     _try_reading("authority", authority)
     try:
         context = client_context(authority)

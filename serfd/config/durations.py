@@ -43,7 +43,8 @@ def parse_duration(text: str, *, signed: bool = False) -> Seconds:
     rest = text[1:] if signed and text.startswith(("-", "+")) else text
     if rest == "0":
         return Seconds(0.0)
-    total, is_first = 0.0, True
+    total = 0.0
+    is_first = True
     while rest or is_first:
         number, rest = _split_prefix(rest, "0123456789.")
         unit, rest = _split_prefix(rest, "nuµμmsh")

@@ -86,7 +86,8 @@ def parse(
             return str(other) == str(error)
         return False
 
-    what, path = str(error), ""
+    what = str(error)
+    path = ""
     if parts := re.fullmatch(r"(.*) - at (?:`key` in )?`\$([^`]*)`", what, re.DOTALL):
         what, path = parts.groups()
     steps: list[Any] = []

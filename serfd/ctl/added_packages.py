@@ -154,7 +154,8 @@ class Change:
         for name, wanted in requested.items():
             if name in self._pip.own:
                 continue  # this release of serfd brings it along
-            entry, wheel = wanted, wanted["wheel"]
+            entry = wanted
+            wheel = wanted["wheel"]
             if not (fetched / wheel).exists() and not _fits_this_python(wheel):
                 if is_offline:
                     raise Failure(f"{wheel} is for another Python")

@@ -47,7 +47,8 @@ def status_of(
     instances: Sequence[Mapping[str, Any]] = (),
 ) -> dict[str, Any]:
     """Return the agent's state, as `status` prints it in JSON."""
-    agent, serf = stats["agent"], stats["serf"]
+    agent = stats["agent"]
+    serf = stats["serf"]
     own = agent["name"]
     counts = dict.fromkeys(("alive", "leaving", "left", "failed"), 0)
     for member in members:
@@ -87,8 +88,10 @@ def status_of(
 def _inferred_problems(
     status: Mapping[str, Any], here: Mapping[str, Any], stats: Mapping[str, Mapping[str, str]]
 ) -> list[str]:
-    problems, serf = [], stats["serf"]
-    members, score = status["members"], status["health_score"]
+    problems = []
+    serf = stats["serf"]
+    members = status["members"]
+    score = status["health_score"]
     internal_errors = int(serf.get("internal_errors") or 0)
     # serfd reports whether it is isolated. For Serf's agents, the failed members have to show it.
     alone = members["alive"] + members["leaving"] < 2
@@ -179,7 +182,8 @@ def plugins_text(plugins: Sequence[Mapping[str, Any]]) -> str:
     rows = [("NAME", "STATE", *map(str.upper, numbers), "SOURCE")]
     errors = []
     for plugin in plugins:
-        name, state = escape_line(plugin["Name"]), plugin["State"]
+        name = escape_line(plugin["Name"])
+        state = plugin["State"]
         shown = state + (", durable" if plugin["Durable"] else "")
         if plugin.get("Once"):
             shown += ", once"

@@ -94,7 +94,8 @@ def _with_planned_absences(status: Mapping[str, Any]) -> dict[str, Any]:
 
     The JSON has them as failed and their instances as critical, as the member list does.
     """
-    off, services = set(status.get("switched_off", ())), {}
+    off = set(status.get("switched_off", ()))
+    services = {}
     for name, service in status["services"].items():
         services[name] = {
             **service,

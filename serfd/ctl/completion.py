@@ -37,8 +37,11 @@ def bash(commands: Iterable[Command]) -> str:
     commands = list(commands)
     cases = []
     for command in commands:
-        rows = [f"            -{option.name}) {_bash_words(option)} ;;"
-                for option in command.options if not option.flag]  # fmt: skip
+        rows = [
+            f"            -{option.name}) {_bash_words(option)} ;;"
+            for option in command.options
+            if not option.flag
+        ]
         rows += [f"            {verb}) {_BASH_FILES} ;;" for verb in _file_verbs(command)]
         options = " ".join([f"-{option.name}" for option in command.options])
         arguments = _arguments(command, commands)

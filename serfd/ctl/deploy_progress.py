@@ -108,9 +108,11 @@ class Deploy:
     def stop_hint(self, given: Parsed) -> str:
         """Return further lines if this deploy goes on, or the one that was in its way."""
         if self._busy:
-            which, service = "the other deploy", self._busy
+            which = "the other deploy"
+            service = self._busy
         elif self._service and not self.is_over(self._ended | self._gone):
-            which, service = "the deploy", self._service
+            which = "the deploy"
+            service = self._service
         else:
             return ""
         words = ["serfctl", "deploys", "-stop", service]
@@ -129,7 +131,8 @@ class Deploy:
             self._total = int(progress["total"])
             self._service = str(progress.get("text", self._service))
             return []
-        name, state = str(progress["node"]), str(progress.get("state", "working"))
+        name = str(progress["node"])
+        state = str(progress.get("state", "working"))
         step = int(progress.get("step", 0))
         if name in self._ended or (state == "working" and step <= self._steps.get(name, 0)):
             return []

@@ -52,7 +52,8 @@ def member_rows(
             escape_line(",".join([f"{key}={value}" for key, value in tags])),
         )
         if detailed:
-            least, most = member.get("DelegateMin") or 0, member.get("DelegateMax") or 0
+            least = member.get("DelegateMin") or 0
+            most = member.get("DelegateMax") or 0
             row += (
                 f"Protocol Version: {member.get('DelegateCur') or 0}",
                 f"Available Protocol Range: [{least}, {most}]",

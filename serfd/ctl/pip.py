@@ -64,7 +64,8 @@ class Pip:
         named = {normalized(Path(wheel).name.partition("-")[0]) for wheel in wheels}
         missing = []
         for each in planned:
-            name, version = normalized(each["metadata"]["name"]), each["metadata"]["version"]
+            name = normalized(each["metadata"]["name"])
+            version = each["metadata"]["version"]
             if name in self.own:
                 raise Failure(f"{name} {version} is needed, but serfd has {self.own[name]}")
             if name not in named:
@@ -88,9 +89,13 @@ class Pip:
         start = [sys.executable, "-I", "-B", "-c", _START, json.dumps(self._path)]
         done = subprocess.run(
             [*start, command, "--disable-pip-version-check", *arguments],
-            stdout=subprocess.PIPE, stderr=subprocess.STDOUT, stdin=subprocess.DEVNULL,
-            text=True, errors="replace", check=False,
-        )  # fmt: skip
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            stdin=subprocess.DEVNULL,
+            text=True,
+            errors="replace",
+            check=False,
+        )
         if done.returncode:
             said = "\n".join(f"  {line}" for line in done.stdout.splitlines()[-40:])
             if "(constraint)" in said:

@@ -17,7 +17,8 @@ _HEADINGS = ("NAME", "ADDRESS", "STATUS", "TAGS", "PROTOCOL", "RANGE")
 _SERVICES_TAG = "svc~"
 _RESERVED_TAGS = (_SERVICES_TAG, "deploy~")
 """How the tags begin that serfd sets for its own use."""
-_BOLD, _PLAIN = "\x1b[1m", "\x1b[0m"
+_BOLD = "\x1b[1m"
+_PLAIN = "\x1b[0m"
 _COLOURS = {
     "alive": "\x1b[32m", "leaving": "\x1b[33m", "left": "\x1b[2m", "failed": "\x1b[31m",
     "passing": "\x1b[32m", "warning": "\x1b[33m", "maint": "\x1b[2m", "critical": "\x1b[31m",
@@ -38,7 +39,8 @@ def with_health(
     members: Sequence[Mapping[str, Any]], instances: Sequence[Mapping[str, Any]]
 ) -> list[dict[str, Any]]:
     """Return the members with the health of their worst instance instead of reserved tags."""
-    worst, found = unwell_instances(instances), []
+    worst = unwell_instances(instances)
+    found = []
     for member in members:
         tags = member.get("Tags") or {}
         shown = {key: it for key, it in tags.items() if not key.startswith(_RESERVED_TAGS)}
@@ -58,9 +60,12 @@ def health_of(member: Mapping[str, Any]) -> str:
 
 
 def members_screen(
-    members: Sequence[Mapping[str, Any]], instances: Sequence[Mapping[str, Any]] = (),
-    *, detailed: bool, coloured: bool,
-) -> str:  # fmt: skip
+    members: Sequence[Mapping[str, Any]],
+    instances: Sequence[Mapping[str, Any]] = (),
+    *,
+    detailed: bool,
+    coloured: bool,
+) -> str:
     """Format as `members_text` or `detailed_text`, below a heading.
 
     If any member has a health, a column shows it. Only `detailed` shows the reserved tags.

@@ -4,7 +4,8 @@ import os
 import sys
 from contextlib import suppress
 
-_ARG_START, _ARG_END = 47, 48
+_ARG_START = 47
+_ARG_END = 48
 """Fields of /proc/self/stat, counted from 0 (proc(5))."""
 _COMM = 1
 

@@ -183,7 +183,8 @@ class Mdns:
                 raise
 
     def _ask(self, link: _Link) -> None:
-        family, index = link.family, self._listeners[link].index
+        family = link.family
+        index = self._listeners[link].index
         # Each question has its own port, where answers are read until the next question.
         asker = socket.socket(family, socket.SOCK_DGRAM)
         self._askers.append(MulticastSocket(self._reactor, asker, index, self._received))
@@ -241,6 +242,10 @@ class Mdns:
     def _ignore(self, source: Any, why: str) -> None:
         self.ignored += 1
         self._limited_log(
-            logging.DEBUG, "ignored", self._reactor.seconds(),
-            "Ignoring a packet from %s: %s", source[0], why,
-        )  # fmt: skip
+            logging.DEBUG,
+            "ignored",
+            self._reactor.seconds(),
+            "Ignoring a packet from %s: %s",
+            source[0],
+            why,
+        )

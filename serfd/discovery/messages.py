@@ -116,7 +116,8 @@ def entries(answer: dns.Message, cluster: str) -> list[Address]:
     for record in records:
         name = record.name.name.lower()
         if record.type == dns.SRV and record.ttl and name.endswith(service) and name in with_text:
-            target, port = record.payload.target, record.payload.port
+            target = record.payload.target
+            port = record.payload.port
             for other in records:
                 if other.type in (dns.A, dns.AAAA) and other.name == target and port:
                     found[Address(ip_text(other.payload.address), port)] = None

@@ -24,7 +24,8 @@ from serfd.gossip.sender import Sender
 from serfd.limits import Bucket
 from serfd.wire.swim_messages import Ack, Ping, encode
 
-CALLS_RATE, CALLS_BURST = 4.0, 16.0
+CALLS_RATE = 4.0
+CALLS_BURST = 16.0
 """Calls back per second, for all members together."""
 CALL_PACKETS = 2
 STREAM_TIMEOUT = 8.0

@@ -91,7 +91,8 @@ class Questions:
         """
         if (peer := self._table.get(question.member)) is None:
             return
-        topic, me = as_bytes(plugin), self._table.local
+        topic = as_bytes(plugin)
+        me = self._table.local
         if is_paced and timeout is not None:
             timeout += self._pacing.allowance_max
         seq = self._open.open(_Open(topic, question, answered), timeout)

@@ -38,11 +38,19 @@ class FullClusterAgent(ClusterAgent):
         return self._agent.overview.read()
 
     def drain(
-        self, instance: "str | Withdrawal" = "", *, reason: str = "", keep: int = 1,
-        force: bool = False, until_restart: bool = False, timeout: float = 60.0, delay: float = 2.0,
-        progress: "Callable[[DrainState], object] | None" = None, until_gone: bool = False,
+        self,
+        instance: "str | Withdrawal" = "",
+        *,
+        reason: str = "",
+        keep: int = 1,
+        force: bool = False,
+        until_restart: bool = False,
+        timeout: float = 60.0,
+        delay: float = 2.0,
+        progress: "Callable[[DrainState], object] | None" = None,
+        until_gone: bool = False,
         by: str = "",
-    ) -> "Deferred[DrainState]":  # fmt: skip
+    ) -> "Deferred[DrainState]":
         """Withdraw an instance or this node; fires `delay` seconds after all readers drop it.
 
         Fails with LastInstance, and changes nothing, if too few instances would be left. Fails
@@ -65,15 +73,27 @@ class FullClusterAgent(ClusterAgent):
             by: who has asked, such as `ada on n1`; `serfctl status` shows it.
         """
         return self._agent.drains.drain(
-            instance, reason=reason, keep=keep, force=force, until_restart=until_restart,
-            until_gone=until_gone, by=by, timeout=timeout, delay=delay, progress=progress,
-        )  # fmt: skip
+            instance,
+            reason=reason,
+            keep=keep,
+            force=force,
+            until_restart=until_restart,
+            until_gone=until_gone,
+            by=by,
+            timeout=timeout,
+            delay=delay,
+            progress=progress,
+        )
 
     def undrain(
-        self, instance: "str | Withdrawal" = "", *, healthy_for: float | None = None,
-        timeout: float = 60.0, delay: float = 0.0,
+        self,
+        instance: "str | Withdrawal" = "",
+        *,
+        healthy_for: float | None = None,
+        timeout: float = 60.0,
+        delay: float = 0.0,
         progress: "Callable[[DrainState], object] | None" = None,
-    ) -> "Deferred[DrainState]":  # fmt: skip
+    ) -> "Deferred[DrainState]":
         """Run the checks afresh, end maintenance when they pass, and wait for the readers.
 
         If the wait ends early, maintenance still ends as soon as the checks pass. With
@@ -86,11 +106,22 @@ class FullClusterAgent(ClusterAgent):
         )
 
     def change_maintenance(
-        self, member: str, instance: str = "", *, enable: bool, wait: bool = True, reason: str = "",
-        by: str = "", keep: int = 1, force: bool = False, until_restart: bool = False,
-        timeout: float = 60.0, delay: float | None = None, until_gone: bool = False,
+        self,
+        member: str,
+        instance: str = "",
+        *,
+        enable: bool,
+        wait: bool = True,
+        reason: str = "",
+        by: str = "",
+        keep: int = 1,
+        force: bool = False,
+        until_restart: bool = False,
+        timeout: float = 60.0,
+        delay: float | None = None,
+        until_gone: bool = False,
         progress: "Callable[[DrainState], object] | None" = None,
-    ) -> "Deferred[DrainState]":  # fmt: skip
+    ) -> "Deferred[DrainState]":
         """Run `drain` on any member, or `undrain` if `enable` is false: `serfctl maint -node`.
 
         Another member obeys only if it has `remote_maint = true`. Without `wait`, its maintenance
@@ -104,8 +135,16 @@ class FullClusterAgent(ClusterAgent):
         if delay is None:
             delay = 2.0 if enable else 0.0
         order = MaintenanceOrder(
-            enable=enable, wait=wait, instance=instance, reason=reason, by=by, keep=keep,
-            force=force, until_restart=until_restart, until_gone=until_gone, timeout=timeout,
+            enable=enable,
+            wait=wait,
+            instance=instance,
+            reason=reason,
+            by=by,
+            keep=keep,
+            force=force,
+            until_restart=until_restart,
+            until_gone=until_gone,
+            timeout=timeout,
             delay=delay,
-        )  # fmt: skip
+        )
         return self._agent.change_maintenance(member, order, progress)

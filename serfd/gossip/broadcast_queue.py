@@ -172,7 +172,8 @@ class BroadcastQueue:
             taken = self._choose(limit, overhead, count)
         else:
             taken, known = self._choose_for(target, limit, overhead, count)
-        broadcasts, buckets = self._broadcasts, self._buckets
+        broadcasts = self._broadcasts
+        buckets = self._buckets
         messages = [broadcasts[place].message for place in sorted(taken, key=_age)]
         for place in taken + known:
             broadcast = broadcasts[place]

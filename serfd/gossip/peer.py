@@ -7,7 +7,9 @@ from serfd.address import unmap_ipv4
 from serfd.effects import Address
 from serfd.wire.swim_messages import Alive
 
-PROTOCOL_MIN, PROTOCOL_MAX, PROTOCOL = 1, 5, 2
+PROTOCOL_MIN = 1
+PROTOCOL_MAX = 5
+PROTOCOL = 2
 """The versions of memberlist's protocol that this node understands, and the one it speaks
 (spec/gossip 5.10)."""
 VERSIONS_SIZE = 6

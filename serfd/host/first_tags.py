@@ -70,7 +70,8 @@ class FirstTags:
     async def _ask(self, plugin: LoadedPlugin, *, blocking: bool) -> dict[str, str]:
         if plugin.child is not None:
             return dict(await plugin.child.first_tags(blocking=blocking))
-        limit, must_end = plugin.agent.hook_timeout, plugin.found.is_drop_in
+        limit = plugin.agent.hook_timeout
+        must_end = plugin.found.is_drop_in
         with self._watchdog.loading(plugin.name, FIRST_TAGS, limit, must_end=must_end):
             return dict(first_tags_of(plugin))
 

@@ -65,7 +65,8 @@ def parse_head(data: bytes, *, body_max: int) -> Head:
         header = _HEADER.fullmatch(line)
         if header is None:
             raise BadRequest(400, "a header is malformed")
-        name, value = header[1].decode().lower(), header[2].rstrip(b" \t").decode("latin-1")
+        name = header[1].decode().lower()
+        value = header[2].rstrip(b" \t").decode("latin-1")
         if name not in headers:
             headers[name] = value
         elif name in _ONLY_ONCE:

@@ -425,7 +425,9 @@ class HttpConnection(Protocol):
 
     def _send_long(self, body: bytes) -> None:
         """A transport copies all that it gets, so it gets only what its client reads."""
-        self._phase, self._body, self._written = Phase.SENDING, body, 0
+        self._phase = Phase.SENDING
+        self._body = body
+        self._written = 0
         self._set_alarm(IDLE_TIME_MAX if self._is_persistent else CLOSE_TIME_MAX)
         self._write_pieces()
         if self._body:

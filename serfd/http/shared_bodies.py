@@ -26,7 +26,8 @@ class SharedBodies:
     def hold(self, client: Hashable, body: bytes) -> bytes:
         """Return the copy of `body` that the client should keep."""
         copy, clients = self._copies.get(body, (body, 0))
-        self._copies[copy], self._of_clients[client] = (copy, clients + 1), copy
+        self._copies[copy] = (copy, clients + 1)
+        self._of_clients[client] = copy
         return copy
 
     def release(self, client: Hashable) -> None:

@@ -44,9 +44,12 @@ class TwistedLog:
         if failure is None and level < LogLevel.warn:
             if (event.get("log_format") or "").startswith(_NO_DESCRIPTORS):
                 self._limited_log(
-                    logging.WARNING, "accept", self._seconds(),
-                    "Refusing connections: %s", formatEvent(event),
-                )  # fmt: skip
+                    logging.WARNING,
+                    "accept",
+                    self._seconds(),
+                    "Refusing connections: %s",
+                    formatEvent(event),
+                )
             return
         text = formatEvent(event).strip()
         if failure is not None:

@@ -61,7 +61,8 @@ class LogRing(LeanHandler):
 
     def emit(self, record: logging.LogRecord) -> None:
         """Keep the record's line and notify the listeners."""
-        number, line = record.levelno, line_of(record)
+        number = record.levelno
+        line = line_of(record)
         self._lines.append((number, line))
         if not self._listeners or get_ident() in self._unheard:
             return

@@ -35,7 +35,8 @@ def set_up(
 
     Raises ValueError if there is no such level.
     """
-    console, ring = Console(stream, as_json=as_json, held=held), LogRing()
+    console = Console(stream, as_json=as_json, held=held)
+    ring = LogRing()
     send_to([console, ring] if syslog is None else [console, ring, syslog])
     set_level(level)
     return ring

@@ -16,10 +16,18 @@ _ROUTE = Path("/proc/net/route")
 # Structures and numbers of rtnetlink(7).
 _LINK = struct.Struct("=BxHiLL")
 _ADDRESS = struct.Struct("=BBBBL")
-_GET_LINKS, _GET_ADDRESSES = 18, 22
-_IFA_ADDRESS, _IFA_LOCAL, _IFA_LABEL = 1, 2, 3
-_SECONDARY_OR_TEMPORARY, _DUPLICATE, _DEPRECATED, _PERMANENT = 0x01, 0x08, 0x20, 0x80
-_IFF_UP, _IFF_LOOPBACK, _IFF_MULTICAST = 0x1, 0x8, 0x1000
+_GET_LINKS = 18
+_GET_ADDRESSES = 22
+_IFA_ADDRESS = 1
+_IFA_LOCAL = 2
+_IFA_LABEL = 3
+_SECONDARY_OR_TEMPORARY = 0x01
+_DUPLICATE = 0x08
+_DEPRECATED = 0x20
+_PERMANENT = 0x80
+_IFF_UP = 0x1
+_IFF_LOOPBACK = 0x8
+_IFF_MULTICAST = 0x1000
 
 IPAddress: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
 IPInterface: TypeAlias = ipaddress.IPv4Interface | ipaddress.IPv6Interface
@@ -68,7 +76,8 @@ def candidates() -> list[Candidate]:
     A stable address is preferred, then the default route's interface, then IPv4, then the larger
     network.
     """
-    up, default = _indexes_up(), _default_route_index()
+    up = _indexes_up()
+    default = _default_route_index()
     names = dict(socket.if_nameindex())
     found = [
         Candidate(address, names.get(index, ""), index == default, is_stable)
@@ -77,7 +86,8 @@ def candidates() -> list[Candidate]:
     ]
 
     def rank(each: Candidate) -> tuple[int, ...]:
-        version, prefix = each.address.version, each.address.network.prefixlen
+        version = each.address.version
+        prefix = each.address.network.prefixlen
         return not each.is_stable, not each.has_default_route, version, prefix
 
     return sorted(found, key=rank)
@@ -153,7 +163,8 @@ def reachability_warning(address: str) -> str:
 
     The warning is empty if the address belongs to the default route's interface or to none.
     """
-    up, default = _indexes_up(), _default_route_index()
+    up = _indexes_up()
+    default = _default_route_index()
     names = dict(socket.if_nameindex())
     usable = [
         (index, str(found.ip))

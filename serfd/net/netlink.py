@@ -9,8 +9,11 @@ from collections.abc import Iterator, Mapping
 _MESSAGE = struct.Struct("=LHHLL")
 _ATTRIBUTE = struct.Struct("=HH")
 _NETLINK_ROUTE = 0
-_ERROR, _DONE = 2, 3
-_REQUEST, _ACK, _DUMP = 0x1, 0x4, 0x300
+_ERROR = 2
+_DONE = 3
+_REQUEST = 0x1
+_ACK = 0x4
+_DUMP = 0x300
 _ANSWER_MAX = 1 << 16
 """Bytes; the kernel sends at most 32 KiB at a time."""
 

@@ -9,7 +9,8 @@ from serfd.net.netlink import netlink_request
 _CREDENTIALS = struct.Struct("=iII")
 """struct ucred: process, user and group."""
 
-_NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY = 4, 20
+_NETLINK_SOCK_DIAG = 4
+_SOCK_DIAG_BY_FAMILY = 20
 _ENDS = struct.Struct("!HH16s16s")
 """The beginning of struct inet_diag_sockid: both ports, then both addresses."""
 _REQUEST = struct.Struct(f"=BBxxI{_ENDS.size}sIQ")
@@ -67,9 +68,11 @@ def _tcp_owner(own: tuple[str, int], other: tuple[str, int]) -> int | None:
     request = _REQUEST.pack(family, socket.IPPROTO_TCP, _ALL_STATES, ends, 0, _NO_COOKIE)
     # The padding makes the request as long as the answer's head, which is then returned whole.
     found = netlink_request(
-        _SOCK_DIAG_BY_FAMILY, request.ljust(_ANSWER.size, b"\0"), flags=0,
+        _SOCK_DIAG_BY_FAMILY,
+        request.ljust(_ANSWER.size, b"\0"),
+        flags=0,
         protocol=_NETLINK_SOCK_DIAG,
-    )  # fmt: skip
+    )
     if not found:
         return None
     state, user, inode = _ANSWER.unpack(found[0][0])

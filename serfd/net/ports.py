@@ -160,7 +160,8 @@ class PortOpener:
 
     def _bind(self, key: str, place: Place) -> Bound:
         if place.is_unix:
-            mode, group = place.mode, place.group
+            mode = place.mode
+            group = place.group
             return Bound(bind_unix(place.host, mode=mode, group=group, key=key, group_key=key))
         bind = bind_tcp if place.kind == socket.SOCK_STREAM else bind_udp
         return Bound(bind(place.host, place.port, key=key))

@@ -165,7 +165,9 @@ class MonotonicReactor(EPollReactor):
         if not self._takes_shortcuts:
             super().runUntilCurrent()
             return
-        now, pending, deadline = self.seconds(), self._pendingTimedCalls, self._deadline
+        now = self.seconds()
+        pending = self._pendingTimedCalls
+        deadline = self._deadline
         is_due = pending and pending[0].time <= now
         if is_due or self._newTimedCalls or self.threadCallQueue or self._justStopped:
             super().runUntilCurrent()

@@ -89,7 +89,8 @@ async def _addresses_of(reactor: IReactorPluggableNameResolver, host: str) -> li
     """Look a host up with the reactor's resolver. Raises ValueError if there is no address."""
     if isIPAddress(host):
         return [host]  # a lookup would first import the codec for international names
-    resolver, why = reactor.nameResolver, "no such host"
+    resolver = reactor.nameResolver
+    why = "no such host"
     found: Sequence[Any] = ()
     try:
         host.encode("idna")

@@ -37,7 +37,8 @@ class SocketStream:
     @classmethod
     async def connect(cls, reactor: Any, ip: str, port: int) -> Self:
         """Return a connection. Cancel to limit the time. Raises Twisted's ConnectError."""
-        family, address = socket.AF_INET, (ip, port)
+        family = socket.AF_INET
+        address = (ip, port)
         try:
             if ":" in ip:  # which may have a zone
                 found: Any = socket.getaddrinfo(ip, port, flags=socket.AI_NUMERICHOST)

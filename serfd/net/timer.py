@@ -76,7 +76,8 @@ class Timer:
             cancel()
 
     def _ring(self) -> object:
-        self._cancel, self.due = None, inf
+        self._cancel = None
+        self.due = inf
         return self._function()
 
 

@@ -57,18 +57,29 @@ class OneCaller:
     """Lets one member at a time make the calls."""
 
     def __init__(
-        self, agent: PluginAgent, progress: RunProgress, calls: SerialCalls,
+        self,
+        agent: PluginAgent,
+        progress: RunProgress,
+        calls: SerialCalls,
         changed: Callable[[], None],
-        *, name: str, quorum: int | str, tags: Mapping[str, str], timeout: float,
+        *,
+        name: str,
+        quorum: int | str,
+        tags: Mapping[str, str],
+        timeout: float,
         give_up_after: float = 0.0,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """`changed` is called when `is_held` or `awaits_recovery` has changed.
 
         It must cancel the call under way. The next holder waits until that call has ended, but for
         no more than `timeout` seconds.
         """
-        self._agent, self._progress, self._calls = agent, progress, calls
-        self._changed, self._name, self._timeout = changed, name, timeout
+        self._agent = agent
+        self._progress = progress
+        self._calls = calls
+        self._changed = changed
+        self._name = name
+        self._timeout = timeout
         self._owners = Owners(agent, tags=tags, quorum=quorum)
         self._lease = self._owners.lease(name, self._lease_changed)
         self._lease.set_tableless()
@@ -127,9 +138,13 @@ class OneCaller:
         last = _Answer("")
         while True:
             question = _Question(
-                change.member, change.instance, change.is_withdrawn,
-                self._digest(change.member, change.instance), last.session, last.needed,
-            )  # fmt: skip
+                change.member,
+                change.instance,
+                change.is_withdrawn,
+                self._digest(change.member, change.instance),
+                last.session,
+                last.needed,
+            )
             answer = self._judge(question) if self.is_held else await self._ask_holder(question)
             if not answer.why:
                 return
@@ -166,7 +181,8 @@ class OneCaller:
 
     def _unfinished(self) -> str:
         """Make the testing kit wait for a holder, for as long as a takeover may take."""
-        holder, now = self._agent.member(self.holder), self._agent.reactor.seconds()
+        holder = self._agent.member(self.holder)
+        now = self._agent.reactor.seconds()
         is_held = holder is not None and holder.status is Status.ALIVE
         if is_held or not self._lease.first_candidate:
             self._unheld_since = inf
@@ -179,25 +195,30 @@ class OneCaller:
         """Report it if none of the voters has the plugin, because then no lease reports it."""
         problem = None
         if self._agent.trust and self._lease.view.order and await self._find_holder() is None:
-            subject, voters = self._lease.subject, ", ".join(self._lease.view.voters)
+            subject = self._lease.subject
+            voters = ", ".join(self._lease.view.voters)
             problem = NodeProblem(
-                "owner", f"{subject} has no holder: the plugin runs on none of its voters {voters}",
+                "owner",
+                f"{subject} has no holder: the plugin runs on none of its voters {voters}",
                 "run the plugin there, or name the members that have it in `holder_tags`",
-                subject=subject, is_outage=True,
-            )  # fmt: skip
+                subject=subject,
+                is_outage=True,
+            )
         self._unserved.set(problem)
 
     # Giving up.
 
     def _judge_fitness(self, *, has_succeeded: bool = False) -> None:
-        giving_up, is_failing = self._giving_up, self._is_failing
+        giving_up = self._giving_up
+        is_failing = self._is_failing
         giving_up.note(is_trying=is_failing, has_succeeded=has_succeeded, has_failed=is_failing)
         if is_failing and giving_up.is_resting and not self.awaits_recovery:
             self.awaits_recovery = True
             self._agent.logger.info(
                 "%s: its calls have failed for %g s; leaving it to another member, if there is one",
-                self._name, giving_up.after,
-            )  # fmt: skip
+                self._name,
+                giving_up.after,
+            )
         self._owners.vote_as_unfit(self._name, is_unfit=giving_up.is_resting)
         # A member that has given up must not take the lease from one whose calls work.
         self._owners.hold_back(self._name, is_held_back=giving_up.has_given_up)
@@ -208,8 +229,9 @@ class OneCaller:
             self._recovery = _Answer("")
             return
         last = self._recovery  # A question about no member is one about the holder's latest call.
-        question = _Question("", "", is_withdrawn=False, digest=0, session=last.session,
-                             needed=last.needed)  # fmt: skip
+        question = _Question(
+            "", "", is_withdrawn=False, digest=0, session=last.session, needed=last.needed
+        )
         self._recovery = await self._ask_holder(question)
         if not (self._recovery.why or self.is_held):
             self.awaits_recovery = False
@@ -232,7 +254,8 @@ class OneCaller:
         return found
 
     async def _ask_holder(self, question: _Question) -> _Answer:
-        agent, is_optional = self._agent, self._progress.is_optional(question.instance)
+        agent = self._agent
+        is_optional = self._progress.is_optional(question.instance)
         if not agent.trust:
             return _Answer(agent.trust.reason, is_stuck=True)
         if not (holder := await self._find_holder()):
@@ -267,7 +290,7 @@ class OneCaller:
             is_withdrawn=question.is_withdrawn,
             instance=question.instance,
             needed=question.needed if question.session == self._session else 0,
-        )  # fmt: skip
+        )
         why = printable(verdict.why)[:WHY_MAX]
         return _Answer(why, verdict.is_stuck, self._session, verdict.needed)
 

@@ -46,7 +46,9 @@ class Machine:
         Only root's links are followed. Otherwise serfd's user could put a link in place of its
         file, and the next installation would give it whatever the link points to.
         """
-        done, rest, links = "/", path.split("/"), 0
+        done = "/"
+        rest = path.split("/")
+        links = 0
         while rest:
             step = os.path.normpath(os.path.join(done, rest.pop(0)))
             status = self.status(step)

@@ -25,7 +25,9 @@ options that take a value."""
 def split_line(line: str) -> tuple[list[list[str]], list[str]]:
     """Return the words of each command in a line, and the files that its redirections write."""
     lexer = shlex.shlex(line.replace("\\\n", ""), posix=True, punctuation_chars=";&|()<>\n")
-    lexer.whitespace, lexer.whitespace_split, lexer.commenters = " \t", True, ""
+    lexer.whitespace = " \t"
+    lexer.whitespace_split = True
+    lexer.commenters = ""
     try:
         words = list(lexer)
     except ValueError:  # an open quote, which the shell will report

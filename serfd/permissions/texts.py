@@ -103,7 +103,8 @@ def _section(title: str, lines: Iterable[str]) -> str:
 
 
 def _drop_in(plan: Plan) -> str:
-    unit, service = "", ""
+    unit = ""
+    service = ""
     if any(isinstance(each, UnitVerb) for each in plan.granted):
         unit += "# polkit must be running when a shutdown begins: it cannot start then.\n"
         unit += "Wants=polkit.service\n"
@@ -141,7 +142,8 @@ def _podman_drop_in(plan: Plan, user: str) -> str:
 
 
 def _rules(plan: Plan, user: str) -> str:
-    cases, matcher = "", ""
+    cases = ""
+    matcher = ""
     for permission, reasons in plan.granted.items():
         if not isinstance(permission, UnitVerb):
             continue
@@ -152,7 +154,8 @@ def _rules(plan: Plan, user: str) -> str:
         if len(parts) == 1 and isinstance(parts[0], str):
             is_unit = f"unit == {json.dumps(parts[0])}"
         else:
-            is_unit, matcher = f"consistsOf(unit, {json.dumps(parts)})", _MATCHER
+            is_unit = f"consistsOf(unit, {json.dumps(parts)})"
+            matcher = _MATCHER
         cases += _comments("    //", reasons)
         cases += _CASE.format(verb=json.dumps(permission.verb), is_unit=is_unit)
     return cases and _RULE.format(user=json.dumps(user), matcher=matcher, cases=cases)

@@ -174,7 +174,8 @@ class PackedMembers:
 
     def body_of(self, chosen: Iterable[int]) -> bytes:
         """Return the reply that lists the members at these indexes of `members`."""
-        body, ends = self.body, self._ends
+        body = self.body
+        ends = self._ends
         some = [body[ends[i] : ends[i + 1]] for i in chosen]
         return b"".join((_members_head(len(some)), *some))
 
@@ -193,12 +194,18 @@ def packed_instance(instance: Instance) -> bytes:
     later = later_values(service)
     return pack(
         {
-            "Address": instance.host, "Health": instance.health, "ID": service.id,
-            "Meta": dict(service.meta), "Name": service.name, "Node": instance.member.name,
-            "Port": service.port, "Tags": service.tags, "Weight": instance.weight,
+            "Address": instance.host,
+            "Health": instance.health,
+            "ID": service.id,
+            "Meta": dict(service.meta),
+            "Name": service.name,
+            "Node": instance.member.name,
+            "Port": service.port,
+            "Tags": service.tags,
+            "Weight": instance.weight,
             **({"Fields": later} if later else {}),
         }
-    )  # fmt: skip
+    )
 
 
 def instances_body(packed: Sequence[bytes]) -> bytes:

@@ -85,8 +85,12 @@ class RequestBuffer:
 
         `_at`, `_around` and `_maps` keep the position, so that no byte is looked at twice.
         """
-        data, around, forms = self._data, self._around, _FORMS
-        at, values, arrived = self._at, self._values, len(self._data)
+        data = self._data
+        around = self._around
+        forms = _FORMS
+        at = self._at
+        values = self._values
+        arrived = len(self._data)
         while (not values or around) and at < arrived:
             first = data[at]
             size, width, step = forms[first]
@@ -110,7 +114,8 @@ class RequestBuffer:
                 self._maps.pop()
             if values > VALUES_MAX:
                 raise Undecodable(f"more than {VALUES_MAX} values in one object")
-        self._at, self._values = at, values
+        self._at = at
+        self._values = values
         self._check_size(at)
         return values > 0 and not around and at <= arrived
 

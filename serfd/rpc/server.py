@@ -50,7 +50,8 @@ class RpcFactory(Factory):
 
     def buildProtocol(self, addr: IAddress | None) -> RpcConnection | None:
         """Return a connection for a client, or None, which closes it, if there are too many."""
-        peer, source = _peer(addr), _source(addr)
+        peer = _peer(addr)
+        source = _source(addr)
         if not self.clients.make_room(peer, source):
             return None
         return RpcConnection(self.clients, self.commands, peer, source)

@@ -20,17 +20,16 @@ from serfd.wire.serf_messages import (
     encode,
 )
 
-INSTALL, USE, REMOVE, LIST = (
-    "_serf_install-key",
-    "_serf_use-key",
-    "_serf_remove-key",
-    "_serf_list-keys",
-)
+INSTALL = "_serf_install-key"
+USE = "_serf_use-key"
+REMOVE = "_serf_remove-key"
+LIST = "_serf_list-keys"
 KEY_QUERIES = (INSTALL, USE, REMOVE, LIST)
 NO_KEYRING = "No keyring to modify (encryption not enabled)"
 NO_KEYS = "Keyring is empty (encryption not enabled)"
 _BASE64 = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
-_PAD, _NEWLINES = ord("="), b"\r\n"
+_PAD = ord("=")
+_NEWLINES = b"\r\n"
 KEYS_MAX = 64
 """Keys in a keyring; peers cannot install more. A cluster that changes its key has two or three."""
 TRUNCATED_MAX = 40

@@ -18,9 +18,11 @@ MEMORY_MAX = 64 << 10
 """Bytes that one compiled pattern may take; RE2 then matches slower, but in linear time."""
 KEPT_MAX = 128
 """Patterns that are kept for the next use: compiled, or the reason why they are invalid."""
-ASKER_RATE, ASKER_BURST = 0.01, 0.004
+ASKER_RATE = 0.01
+ASKER_BURST = 0.004
 """Seconds of compiling that the patterns of one asker may take, per second and in one moment."""
-ALL_RATE, ALL_BURST = 0.03, 0.008
+ALL_RATE = 0.03
+ALL_BURST = 0.008
 """The same for all askers together."""
 
 _TOO_LARGE = "pattern too large - compile failed"  # RE2's words

@@ -31,7 +31,8 @@ INTERNAL = "_serf_"
 PING = "_serf_ping"
 """A query that is only acknowledged, never answered: it shows which members are reached."""
 
-_BY_NODE, _BY_TAG = 0, 1
+_BY_NODE = 0
+_BY_TAG = 1
 
 
 class QueryParams(NamedTuple):

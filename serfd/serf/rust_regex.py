@@ -14,7 +14,10 @@ REPEAT_MAX = 1000
 
 # Microseconds to compile each copy of: a character or operator; a class that reaches beyond ASCII;
 # a Unicode property; each code point of a range whose case is folded.
-_SIMPLE, _WIDE, _PROPERTY, _FOLDED = 3.5, 10.0, 1000.0, 0.01
+_SIMPLE = 3.5
+_WIDE = 10.0
+_PROPERTY = 1000.0
+_FOLDED = 0.01
 _ALL_FOLDED = _FOLDED * 0x110000
 
 _ESCAPE = r"\\(?:[pPx]\{[^}\\]*\}|[pP].|x[0-9A-Fa-f]{2}|0[0-7]{0,2}|[1-7][0-7]{1,2}|.)"
@@ -51,7 +54,8 @@ def rewritten(pattern: bytes) -> tuple[str, float]:
     total = last = 0.0  # of all parts, and of the one that a repetition would apply to
     folds = False
     for token in _TOKEN.finditer(source):
-        text, kind = token[0], token.lastgroup
+        text = token[0]
+        kind = token.lastgroup
         if kind == "repeat":
             copies = max(int(token["least"] or 1), int(token["most"] or 1))
             if not last:
@@ -126,16 +130,19 @@ def _atom(text: str, *, folds: bool) -> tuple[str, float]:
 def _set(text: str, *, folds: bool) -> tuple[str, float]:
     """Rewrite `[...]`; return it with its weight."""
     negated = text[1] == "^"
-    items, weight = [], _WIDE if negated else _SIMPLE
+    items = []
+    weight = _WIDE if negated else _SIMPLE
     for named, first, last in _IN_SET.findall(text[1 + negated : -1]):
         if named.startswith("["):
             if not _POSIX.fullmatch(named):
                 raise ValueError(f"invalid character class range: {named}")
-            item, more = named, _WIDE
+            item = named
+            more = _WIDE
         elif named:
             item, more = _atom(named, folds=folds)
         else:
-            low, high = _code(first), _code(last or first)
+            low = _code(first)
+            high = _code(last or first)
             item = f"{_literal(low)}-{_literal(high)}"
             more = 1.0 if high < 128 else _WIDE
             if folds:

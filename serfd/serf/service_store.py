@@ -21,7 +21,8 @@ stored. Without it, a full catalog would go on serving instances that those memb
 UNUSED_MAX = 16
 """The most service definitions that are kept although no member announces them any more, because
 other members may still ask for them."""
-_INSTANCE_COST, _STRING_COST = 1024, 96
+_INSTANCE_COST = 1024
+_STRING_COST = 96
 
 
 class _Entry:

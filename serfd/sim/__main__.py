@@ -46,7 +46,9 @@ def _play_many(play: Callable[..., Outcome], options: argparse.Namespace) -> int
     """Run one cluster for each seed, on all cores; return 0 if every check held, else 1."""
     run = partial(_play_one_of_many, play, options)
     jobs = 1 if options.log else min(len(options.seeds), os.cpu_count() or 1)
-    failed, cpu, shares = 0, 0.0, Shares()
+    failed = 0
+    cpu = 0.0
+    shares = Shares()
     # Workers that are not forked, the default since Python 3.14, cannot import this module.
     with get_context("fork").Pool(jobs) if jobs > 1 else nullcontext() as pool:
         for line, has_failed, seconds, judged in (pool.imap if pool else map)(run, options.seeds):

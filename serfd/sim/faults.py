@@ -235,16 +235,19 @@ def draw_faults(
         free = [key for key in keys if free_at[key] <= at]
         shortest, longest = _KINDS[kind][1:]
         lasts = round(min(rng.uniform(shortest, longest), max(shortest, seconds - at)), 1)
-        count, much = 1, 0.0
+        count = 1
+        much = 0.0
         match kind:
             case Kind.LOSS:
-                count, much = 0, rng.uniform(0.01, 0.2)
+                count = 0
+                much = rng.uniform(0.01, 0.2)
             case Kind.SLOW:
                 much = rng.uniform(0.05, 0.6)
             case Kind.PARTITION:
                 count = rng.randint(1, max(1, len(keys) // 2))
             case Kind.JUMBLE:
-                count, much = 0, rng.uniform(0.01, 0.5)
+                count = 0
+                much = rng.uniform(0.01, 0.5)
             case Kind.STALE_DISK:
                 much = rng.random()
             case Kind.MASS_RESTART:

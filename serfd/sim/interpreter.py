@@ -189,7 +189,8 @@ class Interpreter:
             self.settle(process)
 
     def _compare_suspects(self, process: Process) -> None:
-        before, now = process.suspects, tuple(process.machine.suspects)
+        before = process.suspects
+        now = tuple(process.machine.suspects)
         if now != before:
             process.suspects = now
             for name in now:

@@ -176,7 +176,8 @@ def few_confirmations(seed: int) -> None:
     for crashed in ("n2", "n3"):
         cluster.kill(crashed)
     cluster.pass_time(30.0)
-    longest, shortest = 24.0, 4.0
+    longest = 24.0
+    shortest = 4.0
     due = longest - (longest - shortest) * math.log(2) / math.log(3)
     for crashed in ("n2", "n3"):
         suspected = cluster.happened("suspects", about=crashed)[0].time

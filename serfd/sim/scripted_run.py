@@ -151,7 +151,8 @@ class ScriptedRun:
         """A member refutes at once what is not true; what is outdated has no effect at all."""
         cluster, since = self._cluster, self._cluster.now
         member, accuser, told = self._pick(3)
-        process, source = cluster.processes[member], cluster.processes[accuser].address
+        process = cluster.processes[member]
+        source = cluster.processes[accuser].address
         cluster.update_tags(member, {"role": "db"})
         self._soon(SPREAD, f"all know the tag of {member}", self._all_agree)
         updates = cluster.happened(MemberEventKind.UPDATE.value, about=member)
@@ -179,7 +180,8 @@ class ScriptedRun:
 
     def broken_links(self) -> None:
         """Nobody is suspected because a link is cut, or because only UDP is blocked."""
-        cluster, since = self._cluster, self._cluster.now
+        cluster = self._cluster
+        since = self._cluster.now
         everybody = self._keys
         blocked, *linked = everybody
         pairs = list(zip(linked[::2], linked[1::2], strict=False))
@@ -201,7 +203,8 @@ class ScriptedRun:
 
         Another node starts at the address immediately, and answers there. Return who crashed.
         """
-        cluster, since = self._cluster, self._cluster.now
+        cluster = self._cluster
+        since = self._cluster.now
         crashed, contact = self._pick(2)
         old = cluster.processes[crashed]
         worst = {process: process.score_max for process in cluster.running}
@@ -226,7 +229,8 @@ class ScriptedRun:
 
         One node hears of it only through others.
         """
-        cluster, since = self._cluster, self._cluster.now
+        cluster = self._cluster
+        since = self._cluster.now
         leaver, apart = self._pick(2)
         with cluster.cut([leaver], [apart]):
             cluster.update_tags(leaver, {"leaves": "soon"})
@@ -301,13 +305,15 @@ class ScriptedRun:
             ),
         )
         for happening in cluster.happened(MemberEventKind.FAILED.value):
-            who, about = happening.who, happening.about
+            who = happening.who
+            about = happening.about
             is_wrong = happening.time > since and (who in here) == (about in here)
             self._expect(not is_wrong, f"{who} saw {about} fail, on its own side of a partition")
 
     def deaf_node(self) -> None:
         """A node that hears nothing doubts its own health, accuses few, and catches up later."""
-        cluster, since = self._cluster, self._cluster.now
+        cluster = self._cluster
+        since = self._cluster.now
         deaf, other = self._pick(2)
         process = cluster.processes[deaf]
         with cluster.cut([key for key in cluster.processes if key != deaf], [deaf]):
@@ -439,7 +445,8 @@ class ScriptedRun:
 
     def _soon(self, limit: float, what: str, is_reached: Callable[[], object]) -> None:
         """Run until this is reached, `limit` seconds at most."""
-        cluster, until = self._cluster, self._cluster.now + limit
+        cluster = self._cluster
+        until = self._cluster.now + limit
         while not is_reached():
             why = cluster.disagreement or "all agree"
             self._expect(cluster.now < until, f"not within {limit:g} s: {what}; {why}")

@@ -83,7 +83,8 @@ def play(
     """
     cluster = _build(seed, nodes, loss, profile, replay)
     joined_in = agreed_in = agreed_bound = 0.0
-    failure, shares = None, Shares()
+    failure = None
+    shares = Shares()
     faults = draw_faults(
         Random(f"{seed} faults"), list(cluster.processes), seconds=seconds, every=FAULT_EVERY
     )

@@ -15,7 +15,8 @@ SYN_RETRANSMIT = 1.0
 """Seconds after which a connection attempt is repeated, then doubled."""
 TRIES_MAX = 8
 """How often a segment is sent again before the network gives up silently."""
-PORTS_FROM, PORTS = 32_768, 28_000
+PORTS_FROM = 32_768
+PORTS = 28_000
 """The first port of callers, and the number of their ports."""
 
 Ending: TypeAlias = tuple[str | None]
@@ -100,7 +101,8 @@ class Streams:
             self._agenda.after(delay, self._refused, caller, to)
             return
         accepted = Socket(target, None)
-        accepted.peer, caller.peer = caller, accepted
+        accepted.peer = caller
+        caller.peer = accepted
         accepted.is_connected = True
         self._opened += 1
         peer = Address(caller.process.address.host, PORTS_FROM + self._opened % PORTS)

@@ -77,9 +77,10 @@ class Truth:
     def during(self, since: float, until: float, kinds: Collection[Kind] = ALL) -> list[Spell]:
         """Return the spells of these kinds that touch this time."""
         return [
-            one for one in self.spells
+            one
+            for one in self.spells
             if one.since <= until and since <= one.until and one.kind in kinds
-        ]  # fmt: skip
+        ]
 
     def ailing(self, since: float, until: float, kinds: Collection[Kind] = ALL) -> set[str]:
         """Return the places that had a fault of these kinds at any moment of this time."""

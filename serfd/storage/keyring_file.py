@@ -100,8 +100,10 @@ class KeyringFile:
             _log.error(
                 "Failed to write the keys to %s, trying again every %g s; a restart before "
                 "that would bring back the old keys: %s",
-                self._path, RETRY_AFTER, failure,
-            )  # fmt: skip
+                self._path,
+                RETRY_AFTER,
+                failure,
+            )
         elif was_failing and not failure:
             _log.info("%s is written again", self._path)
 

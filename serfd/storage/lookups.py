@@ -22,7 +22,8 @@ class Lookups:
 
     def __init__(self, in_thread: InThread, clock: Any, report: Report) -> None:
         """`report` lists the problem of a path whose lookup has taken more than 5 s."""
-        self._in_thread, self._clock = eagerly(in_thread), clock
+        self._in_thread = eagerly(in_thread)
+        self._clock = clock
         self._problems = ProblemSet(report)
         self._deadlines: BoundedMap[str, DiskDeadline] = BoundedMap(PATHS_MAX)
         self._held_back: dict[str, list[Deferred[None]]] = {}

@@ -47,7 +47,8 @@ def set_aside_after_older_release(
     start = last_start_before(history, max(first_release, FIRST_CHECKING))
     if start is None or start.release >= first_release:
         return False
-    checked, content = path.with_name(f"{path.name}.checked"), f"1 {start.identity}\n".encode()
+    checked = path.with_name(f"{path.name}.checked")
+    content = f"1 {start.identity}\n".encode()
     try:
         if checked.read_bytes().startswith(content):
             return False

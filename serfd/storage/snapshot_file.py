@@ -212,13 +212,15 @@ class SnapshotFile:
 
     async def _take_over(self, copy: int | None, replacement: bytearray, copied: int) -> None:
         """Let the copy, which has `copied` bytes of the content, be the file. Raises OSError."""
-        content, included = bytes(replacement), len(self._unwritten)
+        content = bytes(replacement)
+        included = len(self._unwritten)
         await self._in_thread(
             partial(self._file.replace_by, copy, content, copied, sync=self._is_synced)
         )
         if replacement is self._replacement:
             self._unwritten = replacement[len(content) :]
-            self._replacement, self._is_behind = None, False
+            self._replacement = None
+            self._is_behind = False
         else:
             del self._unwritten[:included]
         if self._unwritten or (self._appender.failure and not self._is_closed):
@@ -235,8 +237,10 @@ class SnapshotFile:
                 self.problem.set(unwritten(f"cannot write {path}: {failure}", failure))
                 _log.error(
                     "Failed to write snapshot %s, trying again every %g s: %s",
-                    path, RETRY_AFTER, failure,
-                )  # fmt: skip
+                    path,
+                    RETRY_AFTER,
+                    failure,
+                )
         elif self.problem.current and not (
             self._appender.failure or self._replacer.failure or self._is_behind or self._is_lost
         ):

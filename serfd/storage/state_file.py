@@ -142,7 +142,8 @@ class StateFile:
     def _load(self, parse: Callable[[Any, Unknowns], T]) -> T | None:
         if self._path is None:
             return None
-        found, aside = None, self._path.with_suffix(".unreadable")
+        found = None
+        aside = self._path.with_suffix(".unreadable")
         try:
             found = self._parsed(parse)
         except (OSError, ValueError) as error:

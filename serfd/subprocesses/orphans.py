@@ -18,7 +18,9 @@ OWN_WAIT = 60.0
 """Seconds before a zombie of this process's own process group is reaped. It may be the child of a
 plugin that is still going to wait for it."""
 
-_GROUP, _PARENT, _STATE = 2, 1, 0
+_GROUP = 2
+_PARENT = 1
+_STATE = 0
 """Indexes of fields in /proc/PID/stat, after the name: proc(5)."""
 
 

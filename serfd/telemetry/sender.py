@@ -59,9 +59,12 @@ class Telemetry:
             self._flush()
         except Exception:  # noqa: BLE001 - logged; an exception would end the loop for good
             self._limited_log(
-                logging.ERROR, "flush", self._reactor.seconds(), "Sending metrics failed",
+                logging.ERROR,
+                "flush",
+                self._reactor.seconds(),
+                "Sending metrics failed",
                 exc_info=True,
-            )  # fmt: skip
+            )
 
     def _flush(self) -> None:
         lines = [*self._gauge_lines(), *self._counter_lines(), *self._sample_lines()]

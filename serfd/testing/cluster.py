@@ -194,7 +194,8 @@ class SerfCluster:
     def hold(self, *, on: str = HOST) -> Iterator[None]:
         """Call no hook in this block, as if another one kept the daemon busy: events wait."""
         daemon = self._hosts[on].daemon
-        reactor, changes = daemon.reactor, daemon.agent.service_changes
+        reactor = daemon.reactor
+        changes = daemon.agent.service_changes
         reactor.hold()
         changes.clock = UnheldClock(reactor)  # it makes events, which must reach the mailboxes
         try:
@@ -328,9 +329,15 @@ class SerfCluster:
         self.settle()
 
     def set_service(
-        self, name: str, instance: str, health: HealthText | None = "passing", /,
-        *, output: str = "", **settings: Any,
-    ) -> None:  # fmt: skip
+        self,
+        name: str,
+        instance: str,
+        health: HealthText | None = "passing",
+        /,
+        *,
+        output: str = "",
+        **settings: Any,
+    ) -> None:
         """Give a node an instance with this health; with None, remove the instance.
 
         `output` is that of its check. `settings` are the keys of `[services.ID]`, such as `name`
@@ -358,9 +365,15 @@ class SerfCluster:
         self.settle()
 
     def drain(
-        self, name: str, instance: str = "", /,
-        *, keep: int = 1, force: bool = False, timeout: float = 60.0,
-    ) -> DrainState:  # fmt: skip
+        self,
+        name: str,
+        instance: str = "",
+        /,
+        *,
+        keep: int = 1,
+        force: bool = False,
+        timeout: float = 60.0,
+    ) -> DrainState:
         """Withdraw an instance, or a whole node, as `serfctl maint -enable -wait` does there.
 
         It returns when all readers, such as `keep_in_step`, have applied that; the result names

@@ -23,7 +23,8 @@ class OwnClock:
 
     def seconds(self) -> float:
         """Return the time. An interval that begins or ends in a debugger does not count."""
-        now, is_debugging = _own_time(), is_in_debugger(sys._getframe())
+        now = _own_time()
+        is_debugging = is_in_debugger(sys._getframe())
         elapsed, self._last = now - self._last, now
         if not (self._is_stopped or is_debugging or self._was_debugging):
             self._seconds += elapsed
@@ -45,7 +46,8 @@ class OwnClock:
 def is_in_debugger(frame: FrameType) -> bool:
     """Whether pdb is being imported, or a debugger that builds on `bdb` has stopped the program."""
     for each in callers(frame):
-        module, function = module_of(each), each.f_code.co_name
+        module = module_of(each)
+        function = each.f_code.co_name
         if (module, function) == ("pdb", "<module>") or (
             module == "bdb" and function.startswith("dispatch_")
         ):
@@ -55,10 +57,12 @@ def is_in_debugger(frame: FrameType) -> bool:
 
 def _own_time() -> float:
     """Return the monotonic seconds without the lost ones, both as they were at one moment."""
-    lost, now = seconds_lost(), monotonic()
+    lost = seconds_lost()
+    now = monotonic()
     # Under strace, every system call loses the CPU, so the attempts are limited.
     for _ in range(3):
         if seconds_lost() == lost:  # otherwise the process has lost the CPU in between
             break
-        lost, now = seconds_lost(), monotonic()
+        lost = seconds_lost()
+        now = monotonic()
     return now - lost

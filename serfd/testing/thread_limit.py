@@ -40,7 +40,8 @@ class ThreadLimit:
     def wait_for(self, running: "Future[Any]") -> bool:
         """Wait for a call in a thread; return whether it has ended within the limit."""
         if self._moment != self._now():
-            self._moment, self._waited = self._now(), 0.0
+            self._moment = self._now()
+            self._waited = 0.0
         while self._waited < self.seconds:
             began = monotonic()
             is_done = bool(wait([running], LOOK_INTERVAL).done)
@@ -62,4 +63,5 @@ class ThreadLimit:
             "it. Run a lasting worker in a threading.Thread; for a slow call, raise hook_timeout"
         )
         _log.error("%s", error, extra={"cause": error})
-        self.seconds, self._waited = LATER_WAIT_MAX, 0.0
+        self.seconds = LATER_WAIT_MAX
+        self._waited = 0.0

@@ -50,7 +50,8 @@ class Backends:
         has_ports = any(each.service.port for each in instances)
         found = []
         for each, host in zip(instances, hosts, strict=True):
-            ip, port = looked_up.get(host, host), each.service.port
+            ip = looked_up.get(host, host)
+            port = each.service.port
             if default_port and not port and not (has_ports and _is_declared(each)):
                 text = each.member.tags.get("port", str(default_port))
                 port = int(text) if is_port(text) else 0

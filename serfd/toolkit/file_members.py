@@ -139,8 +139,11 @@ class FileMembers:
         self._problem.set(None)
 
     def _open_lists(self) -> None:
-        agent, settings, follow = self._agent, self._settings(), self._runs.follow
-        service, needs_trust = settings.service, not settings.allow_empty
+        agent = self._agent
+        settings = self._settings()
+        follow = self._runs.follow
+        service = settings.service
+        needs_trust = not settings.allow_empty
         self._watch = watch_served(
             agent, selection_of(settings), follow, service=service, trusted=needs_trust
         )
@@ -184,7 +187,8 @@ class FileMembers:
 
     def _report(self, verdict: FileVerdict, trust: Trust) -> None:
         """Log a new objection to the members, and list it as a problem if it is one."""
-        target, objection = self._settings().target, verdict.objection
+        target = self._settings().target
+        objection = verdict.objection
         if objection not in ("", self._objection):
             is_usual = is_usual_distrust(trust)
             level = logging.INFO if is_usual else logging.WARNING

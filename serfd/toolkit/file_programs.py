@@ -119,7 +119,8 @@ class FilePrograms:
 
     async def reload(self) -> float | None:
         """Run the file's `reload` command if due; return the seconds until a retry, or None."""
-        settings, agent = self._settings(), self._agent
+        settings = self._settings()
+        agent = self._agent
         if not (self.is_reload_due and settings.reload):
             self.is_reload_due = False
             self._reloads.needs_none(self._sharer)
@@ -151,7 +152,8 @@ class FilePrograms:
                 self._digest = _digest_of(content)
         # A file that serfd has not yet replaced, such as a package's own, need not have a digest.
         is_foreign = not self._digest and await self._disk.is_damaged()
-        settings, digest = self._settings(), self._digest
+        settings = self._settings()
+        digest = self._digest
         if digest is None or is_foreign or not settings.verify or self._runs.is_stopping:
             self._verifier.close()
         else:

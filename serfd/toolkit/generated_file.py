@@ -217,7 +217,8 @@ class GeneratedFile:
 
     def take(self, settings: FileSettings, render: Render) -> None:
         """Switch to new settings and a new `render` function, and update the file now."""
-        old, new = self._settings, _common(settings)
+        old = self._settings
+        new = _common(settings)
         self._settings = new
         if (old.target, old.reload) != (new.target, new.reload):
             self._disk.forget_edit()
@@ -238,7 +239,8 @@ class GeneratedFile:
     # What causes a run.
 
     def _configure_runs(self) -> None:
-        settings, runs = self._settings, self._runs
+        settings = self._settings
+        runs = self._runs
         runs.subject, runs.wait, runs.wait_max = settings.target, settings.wait, settings.wait_max
         phrases = Phrases(runs.subject, "is about to be written", "is being written and reloaded")
         self._progress.take(phrases, settings.service, settings.tags)
@@ -278,7 +280,8 @@ class GeneratedFile:
 
     async def _write(self) -> float | None:
         """Render and write the file if it differs; return the seconds until a retry, or None."""
-        settings, agent = self._settings, self._agent
+        settings = self._settings
+        agent = self._agent
         selected = self._listed.selected()
         self._runs.begin()
         path, has_content = await self._disk.find()
@@ -346,8 +349,11 @@ class GeneratedFile:
         why = redacted(failure.getErrorMessage()) + permission_hint(failure.value)
         self._agent.logger.error(
             "leaving %s unchanged, next attempt within %g s: %s",
-            self._settings.target, RETRY, why, extra={} if is_known else {"details": failure},
-        )  # fmt: skip
+            self._settings.target,
+            RETRY,
+            why,
+            extra={} if is_known else {"details": failure},
+        )
         self._count_failure(failure.value)
         return RETRY
 

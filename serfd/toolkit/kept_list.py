@@ -49,7 +49,8 @@ class KeptList:
         if not alive:
             return None
         if self.members is None:  # serfd has restarted, so any candidate may be in the file
-            staying, has_dead = [], len(alive) < len(candidates)
+            staying = []
+            has_dead = len(alive) < len(candidates)
         else:
             staying = [each for each in self.members if self._is_alive(each.name)]
             has_dead = len(staying) < len(self.members)

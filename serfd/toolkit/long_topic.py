@@ -14,9 +14,13 @@ class LongTopic(surveys.LongTopic[Q, A]):
     """A topic of a plugin whose answers may have up to 1 MiB. Create it in `start`."""
 
     def __init__(
-        self, agent: PluginAgent, name: str, question: type[Q], answer: type[A],
+        self,
+        agent: PluginAgent,
+        name: str,
+        question: type[Q],
+        answer: type[A],
         reply: Callable[[str, Q], A],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Answer each question with `reply(member, question)` until the plugin has stopped.
 
         `question` is a `Struct` with integer fields `serial` and `offset`, which `ask` fills in.

@@ -64,9 +64,12 @@ class RunProgress:
         """Says whether the outside surely lacks a member, so that its withdrawal needs no run."""
 
     def take(
-        self, phrases: Phrases, service: str | Sequence[str], tags: Mapping[str, str],
+        self,
+        phrases: Phrases,
+        service: str | Sequence[str],
+        tags: Mapping[str, str],
         wait: Callable[[MaintenanceChange], Awaitable[None]] | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Make drains of one or more services on members with `tags` wait for this node's runs.
 
         If the runs may take place on another member, `wait` does the waiting instead.
@@ -101,8 +104,10 @@ class RunProgress:
         With a `refusal`, the run has left the old list in place. `kept` has the names of the
         members in that list, or is None if they are unknown.
         """
-        self._succeeded, self._failure = self._begun, ""
-        self._refusal, self._kept = refusal, kept
+        self._succeeded = self._begun
+        self._failure = ""
+        self._refusal = refusal
+        self._kept = kept
         self.changes.wake()
 
     def hold(self, why: str) -> None:

@@ -90,7 +90,8 @@ class RunQueues(Generic[R]):
 
     def put(self, runs: Sequence[R]) -> None:
         """Start the runs of one event as soon as it is their turn."""
-        dropped, length_max = 0, self.limits.waiting_per_queue
+        dropped = 0
+        length_max = self.limits.waiting_per_queue
         for run in runs:
             queue = self._queues.setdefault(run.queue, _Queue(self._logger))
             dropped += len(queue) >= length_max
@@ -178,8 +179,9 @@ class _Queue(Generic[R]):
             if not self._dropped:
                 self._logger.warning(
                     "%s: limit of %d waiting runs reached, dropping the oldest",
-                    run.label, length_max,
-                )  # fmt: skip
+                    run.label,
+                    length_max,
+                )
             self._dropped += 1
         self._waiting.append((arrival, run))
 

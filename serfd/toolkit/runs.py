@@ -61,7 +61,8 @@ class Runs:
         self._inputs = inputs
         self.subject = ""
         """What is kept in step, for the log and the testing kit."""
-        self.wait, self.wait_max = WAIT, WAIT_MAX
+        self.wait = WAIT
+        self.wait_max = WAIT_MAX
         self.progress = RunProgress(agent, lambda: self._used == inputs())
         self._used: object = None
         """The inputs of the latest run; None while changes are not followed."""
@@ -217,9 +218,13 @@ class Runs:
 
 
 def watch_served(
-    agent: PluginAgent, selection: Selection, on_change: Callable[[Watch], object],
-    *, service: str | Sequence[str], trusted: bool,
-) -> Watch:  # fmt: skip
+    agent: PluginAgent,
+    selection: Selection,
+    on_change: Callable[[Watch], object],
+    *,
+    service: str | Sequence[str],
+    trusted: bool,
+) -> Watch:
     """Like `agent.watch`, but a member that is served as a last resort counts as healthy.
 
     With several services, a member is selected if it has a healthy instance of any of them.

@@ -112,7 +112,8 @@ class Verifier:
             return
         if question != self._question:
             self.pause()
-            self._question, self._repeats = question, 0
+            self._question = question
+            self._repeats = 0
             if not self._is_silent:
                 self._hold(f"{question.target} is not yet in use")
         if self._asking is None:
@@ -137,12 +138,14 @@ class Verifier:
 
     async def _follow(self, question: Question) -> None:
         now = self._agent.reactor.seconds
-        misses, reload_at = 0, inf
+        misses = 0
+        reload_at = inf
         while True:
             shown = await self._shown(question)
             if question.digest in shown:
                 self._in_use(question)
-                misses, reload_at = 0, inf
+                misses = 0
+                reload_at = inf
                 await self._agent.sleep(ASK_INTERVAL)
                 continue
             misses += 1
@@ -174,7 +177,9 @@ class Verifier:
 
     def _end_silence(self) -> None:
         self._silence.cancel()
-        self._silence_left, self._is_silent, self._why_silent = inf, False, ""
+        self._silence_left = inf
+        self._is_silent = False
+        self._why_silent = ""
 
     # What follows from an answer.
 

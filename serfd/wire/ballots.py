@@ -264,10 +264,21 @@ def encode_vote(vote: Vote) -> bytes:
     """
     role = Role.VOTER if vote.is_unfit else vote.role
     wire = _WireVote(
-        tuple(map(as_bytes, vote.rivals)), vote.mark, vote.uptime or 0.0, vote.knows_holder,
-        vote.mark_since, role, vote.memory, as_bytes(vote.holder), vote.settings,
-        vote.leftovers, vote.ended, vote.announced, vote.is_unfit, vote.has_lost_mark,
-    )  # fmt: skip
+        tuple(map(as_bytes, vote.rivals)),
+        vote.mark,
+        vote.uptime or 0.0,
+        vote.knows_holder,
+        vote.mark_since,
+        role,
+        vote.memory,
+        as_bytes(vote.holder),
+        vote.settings,
+        vote.leftovers,
+        vote.ended,
+        vote.announced,
+        vote.is_unfit,
+        vote.has_lost_mark,
+    )
     return _encode(wire, up_to="has_lost_mark" if vote.has_lost_mark else "is_unfit")
 
 
@@ -285,10 +296,23 @@ def decode_vote(voter: str, ballot: Ballot, payload: bytes) -> Vote:
         role = Role.CANDIDATE if wire.is_unfit else _ROLES.get(wire.role, Role.CANDIDATE)
         memory = wire.memory
     return Vote(
-        voter, ballot, tuple(map(_name, wire.rivals)), wire.mark, wire.uptime, wire.knows_holder,
-        wire.mark_since, role, memory, _name(wire.holder), wire.settings, wire.leftovers,
-        wire.ended, wire.announced, wire.is_unfit, wire.has_lost_mark,
-    )  # fmt: skip
+        voter,
+        ballot,
+        tuple(map(_name, wire.rivals)),
+        wire.mark,
+        wire.uptime,
+        wire.knows_holder,
+        wire.mark_since,
+        role,
+        memory,
+        _name(wire.holder),
+        wire.settings,
+        wire.leftovers,
+        wire.ended,
+        wire.announced,
+        wire.is_unfit,
+        wire.has_lost_mark,
+    )
 
 
 def is_later_ballot(content: bytes) -> bool:

@@ -89,7 +89,8 @@ def decode_missing(data: bytes) -> tuple[list[MemberRow], list[LeaveRow]]:
 
 
 def _first_rows(rows: Iterable[Struct]) -> list[Raw]:
-    encoded, room = [], SIZE_MAX
+    encoded = []
+    room = SIZE_MAX
     for row in map(msgpack.encode, rows):
         if (room := room - len(row)) < 0:
             break

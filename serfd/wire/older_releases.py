@@ -27,7 +27,8 @@ WARNING_WEIGHT_KEY = "serfd~warning_weight"
 WHOLE_KEY = "serfd~whole"
 
 
-_EIGHT_COLUMNS, _NINE_COLUMNS = b"\x98", b"\x99"
+_EIGHT_COLUMNS = b"\x98"
+_NINE_COLUMNS = b"\x99"
 """The first byte of an encoded instance: MessagePack's header for an array of 8 or 9 items."""
 _COLUMNS = msgpack.Decoder(list[Raw])
 

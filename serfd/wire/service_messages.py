@@ -134,9 +134,15 @@ def encode_row(service: Service) -> bytes:
     """Encode one instance as a row of the definitions."""
     meta = pack_warning_weight(service.meta, service.warning_weight)
     row = (
-        service.id, service.name, service.port, service.address, service.tags,
-        dict(sorted(meta.items())), service.weight, service.checks,
-    )  # fmt: skip
+        service.id,
+        service.name,
+        service.port,
+        service.address,
+        service.tags,
+        dict(sorted(meta.items())),
+        service.weight,
+        service.checks,
+    )
     later = {
         name: dict(sorted(value.items())) if isinstance(value, Mapping) else value
         for name, value in later_values(service).items()
@@ -207,9 +213,17 @@ def _service(row: Row) -> Service:
         instance, name, tags, checks = map(_one_copy, (instance, name, tags, checks))
     own_meta, with_warning = unpack_warning_weight(meta)
     return Service(
-        id=instance, name=name, port=port, address=address, tags=tags, meta=own_meta, weight=weight,
-        warning_weight=with_warning, checks=checks, **later,
-    )  # fmt: skip
+        id=instance,
+        name=name,
+        port=port,
+        address=address,
+        tags=tags,
+        meta=own_meta,
+        weight=weight,
+        warning_weight=with_warning,
+        checks=checks,
+        **later,
+    )
 
 
 def _later_values(instance: str, plain: Mapping[str, Any]) -> dict[str, Any]:

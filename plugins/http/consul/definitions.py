@@ -175,7 +175,8 @@ def _with_host(address: str) -> str:
 
 
 def _weights(fields: Fields) -> dict[str, int | None]:
-    passing, warning = fields.take("Passing", int, 0), fields.take("Warning", int, 0)
+    passing = fields.take("Passing", int, 0)
+    warning = fields.take("Warning", int, 0)
     return {"weight": passing, "warning_weight": None if warning == passing else warning}
 
 

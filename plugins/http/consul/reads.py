@@ -128,10 +128,15 @@ class Consul:
     def _me(self, call: Call) -> HttpAnswer:
         me = self._agent.me
         config = {
-            "Datacenter": self._dc, "NodeName": me.name, "NodeID": values.node_id(me),
-            "Server": False, "Version": VERSION, "SerfdVersion": self._agent.version,
-        }  # fmt: skip
-        member, meta = values.gossip_member(me), values.node_meta(me)
+            "Datacenter": self._dc,
+            "NodeName": me.name,
+            "NodeID": values.node_id(me),
+            "Server": False,
+            "Version": VERSION,
+            "SerfdVersion": self._agent.version,
+        }
+        member = values.gossip_member(me)
+        meta = values.node_meta(me)
         return answer_json({"Config": config, "Member": member, "Meta": meta})
 
     def _own_services(self, call: Call) -> HttpAnswer:
@@ -163,7 +168,8 @@ class Consul:
         )
 
     def _own_health(self, call: Call) -> HttpAnswer:
-        me, is_id = self._agent.me, "/service/id/" in call.request.path
+        me = self._agent.me
+        is_id = "/service/id/" in call.request.path
         found: list[Json] = [
             {
                 "AggregatedStatus": Instance(me, each).health.replace("maint", "maintenance"),
@@ -299,7 +305,10 @@ class Consul:
 
     def _list(self, make: Callable[[Call], Listing], call: Call) -> Response:
         """Answer immediately, or when the index differs from the one that the client has."""
-        index, seconds, near, options = "", 0.0, "", ""
+        index = ""
+        seconds = 0.0
+        near = ""
+        options = ""
         if call.options:
             index, near = call.option("index"), self._near(call)
             options = repr([each for each in call.options.items() if each[0] not in _COMMON])
@@ -316,9 +325,12 @@ class Consul:
             return HttpAnswer(200, JSON, body, {**_HEADERS, "X-Consul-Index": str(listing.index)})
 
         return self._directory.listings.answer(
-            (call.request.path, options.strip("[]")), partial(make, call), respond,
-            lambda listing: str(listing.index) == index, seconds,
-        )  # fmt: skip
+            (call.request.path, options.strip("[]")),
+            partial(make, call),
+            respond,
+            lambda listing: str(listing.index) == index,
+            seconds,
+        )
 
     def _near(self, call: Call) -> str:
         near = call.option("near")
@@ -368,7 +380,8 @@ def _ip(member: Member) -> list[str]:
 
 def _as_shown(instance: Instance) -> Instance:
     """A last resort must pass, because many of Consul's clients judge the checks themselves."""
-    member, service = instance.member, instance.service
+    member = instance.member
+    service = instance.service
     if not service.is_last_resort:
         return instance
     if "health" in member.tags:

@@ -69,7 +69,8 @@ class ConsulRegistration:
 
     def _register_check(self, call: Call) -> Awaitable[None]:
         fields = _fields(call)
-        instance, table = fields.take("ServiceID"), check_table(fields)
+        instance = fields.take("ServiceID")
+        table = check_table(fields)
         if not table["name"]:
             raise Refused(400, "Missing check name")
         table["id"] = table["id"] or table["name"]
@@ -96,12 +97,20 @@ class ConsulRegistration:
         def entry(check: CheckStatus) -> dict[str, Any]:
             service, tags = services.get(check.instance, ("", ()))
             return {
-                "Node": self._agent.name, "CheckID": check.id,
-                "Name": check.name or f"Service '{service}' check", "Status": check.status,
-                "Notes": check.notes, "Output": check.output, "ServiceID": check.instance,
-                "ServiceName": service, "ServiceTags": tags, "Type": check.kind, "Definition": {},
-                "CreateIndex": 0, "ModifyIndex": 0,
-            }  # fmt: skip
+                "Node": self._agent.name,
+                "CheckID": check.id,
+                "Name": check.name or f"Service '{service}' check",
+                "Status": check.status,
+                "Notes": check.notes,
+                "Output": check.output,
+                "ServiceID": check.instance,
+                "ServiceName": service,
+                "ServiceTags": tags,
+                "Type": check.kind,
+                "Definition": {},
+                "CreateIndex": 0,
+                "ModifyIndex": 0,
+            }
 
         matches = filter_of(call, entry(_maintenance("", "")))
         withdrawn = [_maintenance(*each) for each in self._registry.maintenance().items()]
@@ -132,7 +141,11 @@ def _maintenance(instance: str, reason: str) -> CheckStatus:
     """Return maintenance as Consul shows it: as a critical check."""
     kind = "service" if instance else "node"
     return CheckStatus(
-        f"_service_maintenance:{instance}" if instance else "_node_maintenance", instance,
-        "maintenance", "critical", "", f"{kind.title()} Maintenance Mode",
+        f"_service_maintenance:{instance}" if instance else "_node_maintenance",
+        instance,
+        "maintenance",
+        "critical",
+        "",
+        f"{kind.title()} Maintenance Mode",
         reason or _NO_REASON.format(kind),
-    )  # fmt: skip
+    )

@@ -13,9 +13,13 @@ _VERSIONS = [kind + bound for kind in ("Protocol", "Delegate") for bound in ("Mi
 def gossip_member(member: Member) -> Json:
     """Return a member as `/v1/agent/members` lists it."""
     return {
-        "Name": member.name, "Addr": member.ip, "Port": member.port, "Tags": dict(member.tags),
-        "Status": int(member.status), **dict(zip(_VERSIONS, member.versions, strict=False)),
-    }  # fmt: skip
+        "Name": member.name,
+        "Addr": member.ip,
+        "Port": member.port,
+        "Tags": dict(member.tags),
+        "Status": int(member.status),
+        **dict(zip(_VERSIONS, member.versions, strict=False)),
+    }
 
 
 def node_meta(member: Member) -> Json:
@@ -33,25 +37,35 @@ def node(member: Member, datacenter: str) -> Json:
     """Return a member as a node."""
     ip = member.ip
     return {
-        "ID": node_id(member), "Node": member.name, "Address": ip, "Datacenter": datacenter,
-        "TaggedAddresses": {"lan": ip, "wan": ip}, "Meta": node_meta(member),
-    }  # fmt: skip
+        "ID": node_id(member),
+        "Node": member.name,
+        "Address": ip,
+        "Datacenter": datacenter,
+        "TaggedAddresses": {"lan": ip, "wan": ip},
+        "Meta": node_meta(member),
+    }
 
 
 def instance(member: Member, service: Service) -> Json:
     """Return one of a member's services."""
     with_warning = service.weight if service.warning_weight is None else service.warning_weight
     return {
-        "Kind": "", "ID": service.id, "Service": service.name, "Tags": tuple(service.tags),
+        "Kind": "",
+        "ID": service.id,
+        "Service": service.name,
+        "Tags": tuple(service.tags),
         "Address": service.address if service in member.services else member.ip,
-        "Port": service.port, "Meta": dict(service.meta),
-        "Weights": {"Passing": service.weight, "Warning": with_warning}, "EnableTagOverride": False,
-    }  # fmt: skip
+        "Port": service.port,
+        "Meta": dict(service.meta),
+        "Weights": {"Passing": service.weight, "Warning": with_warning},
+        "EnableTagOverride": False,
+    }
 
 
 def catalog_entry(member: Member, service: Service, datacenter: str) -> Json:
     """Return a node and its service in one."""
-    entry, own = node(member, datacenter), instance(member, service)
+    entry = node(member, datacenter)
+    own = instance(member, service)
     entry["NodeMeta"], entry["ServiceName"] = entry.pop("Meta"), own.pop("Service")
     return entry | {f"Service{key}": value for key, value in own.items()}
 
@@ -68,9 +82,11 @@ def node_checks(member: Member) -> list[Json]:
 
 def service_checks(member: Member, service: Service) -> list[Json]:
     """Return an instance's checks as one, because other nodes know only the worst result."""
-    check, title = f"service:{service.id}", f"Service '{service.name}' check"
+    check = f"service:{service.id}"
+    title = f"Service '{service.name}' check"
     if service.health == "maint":
-        check, title = f"_service_maintenance:{service.id}", "Service Maintenance Mode"
+        check = f"_service_maintenance:{service.id}"
+        title = "Service Maintenance Mode"
     elif len(service.checks) == 1:
         (check,) = service.checks
     elif not service.checks and service.health == "passing":
@@ -81,7 +97,13 @@ def service_checks(member: Member, service: Service) -> list[Json]:
 
 def _check(member: Member, check: str, title: str, health: str) -> Json:
     return {
-        "Node": member.name, "CheckID": check, "Name": title,
+        "Node": member.name,
+        "CheckID": check,
+        "Name": title,
         "Status": health if health in ("passing", "warning") else "critical",
-        "Notes": "", "Output": "", "ServiceID": "", "ServiceName": "", "ServiceTags": (),
-    }  # fmt: skip
+        "Notes": "",
+        "Output": "",
+        "ServiceID": "",
+        "ServiceName": "",
+        "ServiceTags": (),
+    }

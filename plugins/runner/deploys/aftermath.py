@@ -15,11 +15,15 @@ class Aftermath:
     """Asks the other members for their versions while this one has such a problem."""
 
     def __init__(
-        self, agent: Agent, jobs: Mapping[str, Job], outcomes: Outcomes,
+        self,
+        agent: Agent,
+        jobs: Mapping[str, Job],
+        outcomes: Outcomes,
         catch_ups: Mapping[str, CatchUp],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """`catch_ups` has the `CatchUp` of each service, by its name in lower case."""
-        self._agent, self._outcomes = agent, outcomes
+        self._agent = agent
+        self._outcomes = outcomes
         self._catch_ups = {
             name: catch_ups[job.drain.lower()] for name, job in jobs.items() if job.converge
         }

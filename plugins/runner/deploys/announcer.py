@@ -49,9 +49,14 @@ class Announcer:
     def entry(self, run: str, member: str, entry: Entry, *, is_drained: bool) -> None:
         """Announce a member's own entry; a final one also lets the deploy go on, or stops it."""
         progress = Progress(
-            id=run, node=member, step=entry.count, state=event_state(entry.step),
-            at=entry.step, text=entry.text, is_drained=is_drained,
-        )  # fmt: skip
+            id=run,
+            node=member,
+            step=entry.count,
+            state=event_state(entry.step),
+            at=entry.step,
+            text=entry.text,
+            is_drained=is_drained,
+        )
         self.progress(progress)
         if entry.step.is_final:
             self.done(run, member, ok=entry.step is Step.DONE)

@@ -59,13 +59,25 @@ class CatchUp:
     """Notices that this member lacks the wanted version of one service, and may install it."""
 
     def __init__(
-        self, agent: Agent, service: str, jobs: Mapping[str, Job], deployer: Deployer,
-        *, store: DeployStore, exchange: Exchange, gate: Gate, withdrawals: Withdrawals,
-    ) -> None:  # fmt: skip
-        self._agent, self._service, self._deployer = agent, service, deployer
+        self,
+        agent: Agent,
+        service: str,
+        jobs: Mapping[str, Job],
+        deployer: Deployer,
+        *,
+        store: DeployStore,
+        exchange: Exchange,
+        gate: Gate,
+        withdrawals: Withdrawals,
+    ) -> None:
+        self._agent = agent
+        self._service = service
+        self._deployer = deployer
         self._jobs = {name: job for name, job in jobs.items() if job.drain.lower() == service}
-        self._store, self._exchange = store, exchange
-        self._gate, self._withdrawals = gate, withdrawals
+        self._store = store
+        self._exchange = exchange
+        self._gate = gate
+        self._withdrawals = withdrawals
         self._problem = ProblemSlot(agent.report_problem)
         self._timer = Timer.in_plugin(agent, self._review)
         self._patient_until = agent.reactor.seconds() + HOLD_TIME
@@ -142,7 +154,9 @@ class CatchUp:
         Call it when serfd starts. It is needless after a stop that was shorter than a deploy, and
         on the only member that has the service.
         """
-        agent, store, service = self._agent, self._store, self._service
+        agent = self._agent
+        store = self._store
+        service = self._service
         members = {name for each in store.of(service) for name in (*each.parts, *each.left_out)}
         for name, job in self._jobs.items():
             has_service = store.installed(service).id or self._deployer.is_target(job)
@@ -156,7 +170,8 @@ class CatchUp:
 
         That holds before it hears that the failed deploy has ended, which the asker may know first.
         """
-        facts, peers = self._facts_then, self._peers
+        facts = self._facts_then
+        peers = self._peers
         if not (facts and facts.can_converge and facts.is_target) or self._serves():
             return False
         if standing is Standing.FAILED:
@@ -166,7 +181,9 @@ class CatchUp:
         return differs and not is_stuck and peers is not None and peers.deploy == deploy
 
     def _review(self) -> None:
-        agent, store, service = self._agent, self._store, self._service
+        agent = self._agent
+        store = self._store
+        service = self._service
         adopt_older_parts(store, service, agent.name)
         target = self._target()
         facts = self._facts(target)
@@ -232,7 +249,9 @@ class CatchUp:
         return _Target(wanted, job, argv, difference, remedy)
 
     def _facts(self, target: _Target) -> Facts:
-        agent, job, installed = self._agent, target.job, self._store.installed(self._service)
+        agent = self._agent
+        job = target.job
+        installed = self._store.installed(self._service)
         is_same = target.record is not None and target.record.id == installed.id
         has_tried = is_same and installed.is_catch_up
         has_failed = has_tried and not installed.is_complete
@@ -257,7 +276,8 @@ class CatchUp:
 
     def _is_target(self, target: _Target) -> bool:
         """Whether this member should have the wanted version."""
-        job, store = target.job, self._store
+        job = target.job
+        store = self._store
         if job and job.stable_for and target.record and not store.has_missed(target.record):
             # The failed deploy that has changed this member may have left it without an instance.
             is_changed = store.installed(self._service).id not in ("", target.record.id)
@@ -268,7 +288,8 @@ class CatchUp:
     def _problem_of(self, target: _Target, decided: Course) -> NodeProblem | None:
         if not target.difference:
             return None
-        remedy, may_pass = target.remedy, decided.is_pending
+        remedy = target.remedy
+        may_pass = decided.is_pending
         if may_pass and target.record and self.standing(target.record.id) is Standing.FAILED:
             remedy = "catching up has failed, and is repeated until it succeeds: correct the cause"
             may_pass = False
@@ -285,10 +306,13 @@ class CatchUp:
             where = self._brakes(target)[0]
             remedy = f"catching up has failed on {where}: correct the cause{step}"
         return NodeProblem(
-            "deploy", target.difference, remedy,
-            subject=f"version of {self._service}", may_pass=may_pass,
+            "deploy",
+            target.difference,
+            remedy,
+            subject=f"version of {self._service}",
+            may_pass=may_pass,
             due_to=problem_id("deploy", target.record.job) if target.record else "",
-        )  # fmt: skip
+        )
 
     def _watch_members(self, *, is_waiting: bool) -> None:
         """Follow the other members only while their instances decide when this one may go on."""
@@ -302,7 +326,8 @@ class CatchUp:
 
     def _difference(self, wanted: Record, *, converges: bool) -> str:
         """Return a sentence on how the installed deploy differs from the wanted one, or ""."""
-        store, service = self._store, self._service
+        store = self._store
+        service = self._service
         installed = store.installed(service)
         if store.has_missed(wanted):
             has = f", and has version {installed.version}" if installed.version else ""
@@ -342,7 +367,8 @@ class CatchUp:
 
     def _is_critical(self) -> bool:
         """Whether this member serves nothing, but may recover by itself: nobody keeps it out."""
-        agent, service = self._agent, self._service
+        agent = self._agent
+        service = self._service
         if instances := agent.catalog.instances([agent.me], service):
             return not self._serves() and any(each.health == "critical" for each in instances)
         return bool(self._store.installed(service).id) and not self._withdrawals.of(service)
@@ -362,13 +388,16 @@ class CatchUp:
 
     def _has_something_to_lose(self, wanted: Record) -> bool:
         """Whether this member serves, or would if it did not hold back a newer version."""
-        store, service = self._store, self._service
+        store = self._store
+        service = self._service
         is_newer = store.installed(service).is_complete and not store.has_missed(wanted)
         return self._serves() or (is_newer and self._withdrawals.is_held(service))
 
     def _brakes(self, target: _Target) -> list[str]:
         """Return the members whose failures forbid this one to catch up now."""
-        wanted, job, peers = target.record, target.job, self._peers
+        wanted = target.record
+        job = target.job
+        peers = self._peers
         if not (wanted and job and peers and (failed_on := peers.failed_on(wanted))):
             return []
         may_recover = self._recovery_left(job) and not peers.has_cured(self._installed_id)
@@ -384,7 +413,8 @@ class CatchUp:
         return self._store.installed(self._service).id
 
     async def _attempt(self, wanted: Record, job: Job, argv: list[str]) -> None:
-        store, service = self._store, self._service
+        store = self._store
+        service = self._service
         try:
             before = store.installed(service)
             if not await self._has_turn(wanted, job):
@@ -417,7 +447,8 @@ class CatchUp:
     async def _has_turn(self, wanted: Record, job: Job) -> bool:
         """Ask the other members. One that is out of use waits for them only to repeat the job."""
         assert self._peers is not None
-        peers, members = self._peers, partial(self._members_for, job)
+        peers = self._peers
+        members = partial(self._members_for, job)
         if self._standing is Standing.WAITING:
             return await peers.has_place(members, job.at_once or 1)
         is_repeat = self._standing is Standing.FAILED

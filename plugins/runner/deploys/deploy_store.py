@@ -51,7 +51,9 @@ class DeployStore:
         self, agent: Agent, jobs: Mapping[str, Job], directory: Path, now: Callable[[], float]
     ) -> None:
         """Read the file in the plugin's `directory`. `now` returns the seconds since 1970."""
-        self._me, self._jobs, self._now = agent.name, jobs, now
+        self._me = agent.name
+        self._jobs = jobs
+        self._now = now
         self.services = sorted({job.drain.lower() for job in jobs.values() if job.drain})
         """The names of the services that the jobs drain, in lower case."""
         self.changed: Callable[[], None] = lambda: None
@@ -155,9 +157,12 @@ class DeployStore:
         """
         if (record := self.get(run)) is not None and self.installs(record) and not self._is_closed:
             self._stored.installed[record.service] = Installed(
-                id=run, time=record.time, version=record.version,
-                is_complete=is_complete, is_catch_up=is_catch_up,
-            )  # fmt: skip
+                id=run,
+                time=record.time,
+                version=record.version,
+                is_complete=is_complete,
+                is_catch_up=is_catch_up,
+            )
             self._save()
 
     def put(self, record: Record) -> None:

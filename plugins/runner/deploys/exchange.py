@@ -53,16 +53,23 @@ class Exchange:
     """Fetches the records of deploys from other members, and serves this member's to them."""
 
     def __init__(
-        self, agent: Agent, store: DeployStore, gate: Gate, round_ended: Callable[[], None],
-        *, keeps_asking: bool,
-    ) -> None:  # fmt: skip
+        self,
+        agent: Agent,
+        store: DeployStore,
+        gate: Gate,
+        round_ended: Callable[[], None],
+        *,
+        keeps_asking: bool,
+    ) -> None:
         """`round_ended` is called after each round of questions.
 
         Without `keeps_asking`, members are asked only after a start, a join or a change of trust,
         and while one of them has another job secret, so that an idle cluster sends nothing.
         """
         self._keeps_asking = keeps_asking
-        self._agent, self._store, self._gate = agent, store, gate
+        self._agent = agent
+        self._store = store
+        self._gate = gate
         self._round_ended = round_ended
         self._offered: BoundedMap[bytes, bytes] = BoundedMap(2 * RECORDS_MAX * len(store.services))
         """The signed records that other members may fetch, by digest. Earlier versions are kept
@@ -125,7 +132,8 @@ class Exchange:
     async def _round(self) -> None:
         routine = 1 if self._keeps_asking or self._stranger else 0
         sources = SOURCES if self._is_urgent else routine
-        self._is_asking, self._is_urgent = True, False
+        self._is_asking = True
+        self._is_urgent = False
         try:
             joined, self._joined = self._joined, BoundedMap(ASKED_MAX)
             for service in self._store.services if sources else ():

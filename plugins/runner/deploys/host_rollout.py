@@ -185,7 +185,8 @@ class HostRollout:
 
     def _enter(self, step: Step) -> None:
         assert step in TRANSITIONS[self._step], (self._step, step)
-        self._step, self._awaited = step, ""
+        self._step = step
+        self._awaited = ""
         self._notice.cancel()
         self._set_deadline()
         if step is Step.RETURNING:
@@ -206,7 +207,9 @@ class HostRollout:
 
     async def _wait_and_drain(self, is_blocked: Callable[[], bool]) -> None:
         """Wait for this member's turn, and drain the service once enough others are healthy."""
-        agent, job, slot = self._agent, self._job, self._slot
+        agent = self._agent
+        job = self._job
+        slot = self._slot
         await slot.wait(is_repair=self._is_repair)
         if is_blocked():
             self._awaited = "waiting for the end of an earlier run of the job"
@@ -242,9 +245,13 @@ class HostRollout:
         self._enter(Step.DRAINING)
         try:
             state = await self._agent.drain(
-                self._withdrawal, keep=keep, force=not keep,
-                timeout=job.drain_timeout, delay=job.drain_delay, progress=self._show,
-            )  # fmt: skip
+                self._withdrawal,
+                keep=keep,
+                force=not keep,
+                timeout=job.drain_timeout,
+                delay=job.drain_delay,
+                progress=self._show,
+            )
         except LastInstance:
             self._enter(Step.WAITING)
             return False
@@ -268,16 +275,19 @@ class HostRollout:
             self._withdrawals.put(at_step(current, Step.CHECKING))
         self._say(f"returning {self._what()} when it is healthy for {job.healthy_for:g} s")
         await self._agent.undrain(
-            self._withdrawal, healthy_for=job.healthy_for, progress=self._show,
+            self._withdrawal,
+            healthy_for=job.healthy_for,
+            progress=self._show,
             timeout=2 * DRAIN_TIME_MAX,  # the deadlines of the two steps end it
-        )  # fmt: skip
+        )
         if self._step is Step.CHECKING and (self._objection or self._is_watching):
             self._enter(Step.RETURNING)  # so that a failure leaves its instances in service
         if self._is_watching and self._slot.is_among_the_last and not self._objection:
             await self._see_that_all_stay_healthy()
 
     async def _see_that_all_stay_healthy(self) -> None:
-        agent, job = self._agent, self._job
+        agent = self._agent
+        job = self._job
         self._deadline.cancel()
         self._has_returned = True
         self._say(
@@ -334,7 +344,8 @@ class HostRollout:
     def _end(self, step: Step, why: str = "") -> None:
         if self._step.is_final:
             return
-        agent, last = self._agent, self._step
+        agent = self._agent
+        last = self._step
         self._enter(step)
         self._slot.close()
         self._stability.close()
@@ -394,7 +405,8 @@ class HostRollout:
 
         If the job has not started, restore the withdrawal from before this run, or none.
         """
-        withdrawals, current = self._withdrawals, self._current()
+        withdrawals = self._withdrawals
+        current = self._current()
         if last in BEFORE_THE_JOB:
             if current is not None:
                 earlier = [each for each in self._left_before if each.scope == current.scope]
@@ -413,7 +425,8 @@ class HostRollout:
         return next(own, None)
 
     def _passes_checks(self) -> bool:
-        agent, instances = self._agent, self._withdrawals.instances(self._service)
+        agent = self._agent
+        instances = self._withdrawals.instances(self._service)
         if not instances or agent.me.tags.get("health") == "critical":
             return False
         awaited = agent.registry.awaited_in(self._withdrawal.scope, is_deploy=True)

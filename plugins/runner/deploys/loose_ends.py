@@ -29,8 +29,11 @@ class LooseEnds:
         status_poll: StatusPoll,
         slots: Slots,
     ) -> None:
-        self._agent, self._store = agent, store
-        self._exchange, self._status_poll, self._slots = exchange, status_poll, slots
+        self._agent = agent
+        self._store = store
+        self._exchange = exchange
+        self._status_poll = status_poll
+        self._slots = slots
         self._doubted_since: BoundedMap[str, float] = BoundedMap(REPORTS_MAX)
         """By a deploy's id, since when no member has been found at work; on the reactor's clock."""
         self._timer = Timer.in_plugin(agent, self._inquire)
@@ -51,7 +54,8 @@ class LooseEnds:
                 _ = self._agent.as_task(self._settle(record))
 
     async def _settle(self, record: Record) -> None:
-        agent, run = self._agent, record.id
+        agent = self._agent
+        run = record.id
         alive = {each.name for each in agent.members(status=Status.ALIVE)}
         begun = [name for name in record.unfinished if record.parts[name].is_under_way]
         gone = [name for name in begun or record.unfinished if name not in alive]

@@ -32,7 +32,9 @@ class OldMembers:
     """
 
     def __init__(self, agent: Agent, gate: Gate, job: str) -> None:
-        self._agent, self._gate, self._job = agent, gate, job
+        self._agent = agent
+        self._gate = gate
+        self._job = job
         self._with_the_job: set[str] = set()
 
     async def without_the_job(self, answers: Mapping[str, DeployState]) -> dict[str, DeployState]:
@@ -52,7 +54,8 @@ class OldMembers:
         run the job. So this one has an argument that no job has: it is refused where the job
         exists, and skipped elsewhere.
         """
-        payload, found = self._gate.seal(Start(job=self._job, args={"": ""})), set()
+        payload = self._gate.seal(Start(job=self._job, args={"": ""}))
+        found = set()
         timeout = answer_time(self._agent, members, OLD_ANSWER_TIME)
         try:
             answers = self._agent.query(RUN, payload, nodes=list(members), timeout=timeout)

@@ -223,7 +223,8 @@ class Peers:
         return all(it and it.standing is Standing.CURRENT for it in positions)
 
     async def _ask(self, member: str) -> Position | None:
-        agent, before = self._agent, self._known.get(member)
+        agent = self._agent
+        before = self._known.get(member)
         question = self._service, self.deploy
         answer = await request(agent, member, POSITION, question)
         if answer is NoAnswer.ABSENT:  # it runs 0.7.0, or as below

@@ -19,7 +19,9 @@ class Reporter:
         self, agent: Agent, store: DeployStore, record: Record, announcer: Announcer | None
     ) -> None:
         """Without an `announcer`, this member catches up with a deploy for which nobody waits."""
-        self._agent, self._store, self._announcer = agent, store, announcer
+        self._agent = agent
+        self._store = store
+        self._announcer = announcer
         self.record = record
         """The record as it was when the part began."""
         self.is_catch_up = announcer is None
@@ -34,7 +36,8 @@ class Reporter:
 
     def write(self, step: Step, text: str = "") -> Entry:
         """Store this member's step, list it in the cluster's status, and return the new entry."""
-        agent, record = self._agent, self.record
+        agent = self._agent
+        record = self.record
         self._count += 1
         entry = Entry(step=step, count=self._count, text=text)
         if self.is_catch_up:
@@ -89,8 +92,6 @@ class Reporter:
     def newer(self) -> Record | None:
         """The deploy that has succeeded since this one, and is the one to have; or None."""
         store = self._store
-        record, wanted = (
-            store.get(self.record.id) or self.record,
-            store.wanted(self.record.service),
-        )
+        record = store.get(self.record.id) or self.record
+        wanted = store.wanted(self.record.service)
         return wanted if wanted and store.installs(record) and wanted.order > record.order else None

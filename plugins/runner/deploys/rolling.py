@@ -40,12 +40,24 @@ class Deploys:
     """The deploys that this member takes part in: one at a time for each service."""
 
     def __init__(
-        self, agent: Agent, jobs: Mapping[str, Job],
-        *, slots: Slots, gate: Gate, outcomes: Outcomes, store: DeployStore, programs: Programs,
-    ) -> None:  # fmt: skip
+        self,
+        agent: Agent,
+        jobs: Mapping[str, Job],
+        *,
+        slots: Slots,
+        gate: Gate,
+        outcomes: Outcomes,
+        store: DeployStore,
+        programs: Programs,
+    ) -> None:
         """Set up the deploys, and fail those that a crash has interrupted on this member."""
-        self._agent, self._slots, self._gate, self._outcomes = agent, slots, gate, outcomes
-        self._jobs, self._store, self._programs = jobs, store, programs
+        self._agent = agent
+        self._slots = slots
+        self._gate = gate
+        self._outcomes = outcomes
+        self._jobs = jobs
+        self._store = store
+        self._programs = programs
         explain = partial(
             explain_withdrawal, me=agent.name, store=store, jobs=jobs, kept=programs.kept
         )
@@ -69,9 +81,15 @@ class Deploys:
         self._is_stopped = False
         self._end_interrupted()
         catch_up = partial(
-            CatchUp, agent, jobs=jobs, deployer=self, store=store, exchange=self._exchange,
-            gate=gate, withdrawals=self._withdrawals,
-        )  # fmt: skip
+            CatchUp,
+            agent,
+            jobs=jobs,
+            deployer=self,
+            store=store,
+            exchange=self._exchange,
+            gate=gate,
+            withdrawals=self._withdrawals,
+        )
         self._catch_ups = {service: catch_up(service) for service in store.services}
         if not agent.take_over():  # or this is a reload, and the member was never away
             for each in self._catch_ups.values():
@@ -90,18 +108,23 @@ class Deploys:
 
     def open(self, run: Run) -> None:
         """Begin the record of a deploy, unless it has one."""
-        job, request, store = run.job, run.request, self._store
+        job = run.job
+        request = run.request
+        store = self._store
         if store.get(run.id) is None and (roster := self.roster(job, excepted=request.excepted)):
             service = job.drain.lower()
             excepted = {*self.roster(job)} - {*roster}
             record = Record(
-                id=run.id, job=run.name, service=service, time=store.next_time(service),
+                id=run.id,
+                job=run.name,
+                service=service,
+                time=store.next_time(service),
                 version=job.version_of(request.arguments)[:TEXT_MAX],
                 request=request.payload.decode() if job.converge else "",
                 parts=dict.fromkeys(roster, EXPECTED),
                 left_out=tuple(sorted({*self.roster(job, Status.FAILED), *excepted})),
                 excepted=tuple(sorted(set(request.excepted))),
-            )  # fmt: skip
+            )
             named_author = self._authors.get(run.id, "")
             store.put(record.with_author(request.author).with_author(named_author))
 
@@ -134,7 +157,8 @@ class Deploys:
 
     def announce(self, run: str, job: Job, excepted: Collection[str]) -> None:
         """If this member goes first in a deploy, tell `serfctl run` whose results to wait for."""
-        me, roster = self._agent.me, self.roster(job, excepted=excepted)
+        me = self._agent.me
+        roster = self.roster(job, excepted=excepted)
         if not roster or roster[0] == me.name:
             self._announcer.roster(run, job.drain, roster)
             for name in self.roster(job, Status.FAILED):
@@ -148,7 +172,8 @@ class Deploys:
 
     async def why_no_exceptions(self, run: Run) -> str:
         """Return why a deploy cannot leave members out, or "" if it can."""
-        agent, roster = self._agent, self.roster(run.job, excepted=run.request.excepted)
+        agent = self._agent
+        roster = self.roster(run.job, excepted=run.request.excepted)
         others = [name for name in roster if name != agent.name]
         older = await too_old_for_exceptions(agent, self._status_poll, run.id, run.name, others)
         if not older:
@@ -212,7 +237,8 @@ class Deploys:
 
     async def take_part(self, run: Run) -> None:
         """Carry out a deploy on this member, or answer why this member skips or refuses it."""
-        job, record = run.job, self._store.get(run.id)
+        job = run.job
+        record = self._store.get(run.id)
         if not self._is_target(self._agent.me, job):
             self._outcomes.resolve(run.name, "is no longer for this node")
             run.answer(skipped=f"it has no instance of {job.drain}")
@@ -256,15 +282,20 @@ class Deploys:
 
     async def run_alone(self, record: Record, argv: list[str]) -> str:
         """Catch up with a deploy that this member has missed; return why that has failed, or ""."""
-        agent, job = self._agent, self._jobs[record.job]
+        agent = self._agent
+        job = self._jobs[record.job]
         outcome: dict[str, Any] = {}
         agent.logger.info("Catching up with deploy %s (job %r)", record.id, record.job)
         reporter = Reporter(agent, self._store, self._store.get(record.id) or record, None)
         run = Run(record.id, record.job, job, argv, outcome.update, state=RunState.WAITING)
         rollout = HostRollout(
-            agent, run, slot=SoloSlot(), withdrawals=self._withdrawals, reporter=reporter,
+            agent,
+            run,
+            slot=SoloSlot(),
+            withdrawals=self._withdrawals,
+            reporter=reporter,
             outcomes=self._outcomes,
-        )  # fmt: skip
+        )
         await self._go_through(rollout)
         if rollout.state is DeployState.DONE:
             agent.record("deploy", f"{record.service} has caught up with {record.title}")
@@ -312,17 +343,27 @@ class Deploys:
         return is_withdrawn and not self._withdrawals.instances(service)
 
     def _new_rollout(self, run: Run) -> HostRollout:
-        agent, job = self._agent, run.job
+        agent = self._agent
+        job = run.job
         roster = self.roster(job, excepted=run.request.excepted)
         in_turn = replace(job, at_once=job.at_once or 1, stop_on_failure=True)
         slot = RolloutSlot(
-            agent, run, roster, slot=self._slots.take(run.id, in_turn, roster),
-            status_poll=self._status_poll, announcer=self._announcer, gate=self._gate,
-        )  # fmt: skip
+            agent,
+            run,
+            roster,
+            slot=self._slots.take(run.id, in_turn, roster),
+            status_poll=self._status_poll,
+            announcer=self._announcer,
+            gate=self._gate,
+        )
         return HostRollout(
-            agent, run, slot=slot, withdrawals=self._withdrawals, reporter=self._reporter(run),
+            agent,
+            run,
+            slot=slot,
+            withdrawals=self._withdrawals,
+            reporter=self._reporter(run),
             outcomes=self._outcomes,
-        )  # fmt: skip
+        )
 
     def _rivals(self, service: str) -> list[HostRollout]:
         """Return the running rollouts that conflict with a deploy of `service`.
@@ -356,7 +397,8 @@ class Deploys:
 
     def _end_interrupted(self) -> None:
         """At the plugin's start, mark as failed the deploys that a crash has interrupted here."""
-        agent, store = self._agent, self._store
+        agent = self._agent
+        store = self._store
         texts = {
             run: f"serfd has restarted; {named(instances)} stays in maintenance"
             for run, instances in self._withdrawals.mark_interrupted().items()
@@ -366,7 +408,8 @@ class Deploys:
             self._interrupted[run] = Entry(step=Step.FAILED, text=text), True
         why = "serfd or the plugin has crashed"
         for record in [each for service in store.services for each in store.of(service)]:
-            run, text = record.id, texts.get(record.id, why)
+            run = record.id
+            text = texts.get(record.id, why)
             if (own := record.catch_ups.get(agent.name, EXPECTED)).is_under_way:
                 store.note_catch_up(run, Entry(step=Step.FAILED, count=own.count + 1, text=text))
                 self._interrupted.pop(run, None)

@@ -52,9 +52,16 @@ class RolloutSlot:
     """Waits for this member's turn in one deploy, and notices members that will never report."""
 
     def __init__(
-        self, agent: Agent, run: Run, roster: Sequence[str],
-        *, slot: Slot, status_poll: StatusPoll, announcer: Announcer, gate: Gate,
-    ) -> None:  # fmt: skip
+        self,
+        agent: Agent,
+        run: Run,
+        roster: Sequence[str],
+        *,
+        slot: Slot,
+        status_poll: StatusPoll,
+        announcer: Announcer,
+        gate: Gate,
+    ) -> None:
         self._agent = agent
         self._run = run
         self.roster = roster
@@ -152,7 +159,8 @@ class RolloutSlot:
         if name in self._slot.taking_part:
             return True
         # In a large deploy, no event says that a member has begun, but its withdrawal does.
-        member, service = self._agent.member(name), self._run.job.drain
+        member = self._agent.member(name)
+        service = self._run.job.drain
         if member is None or not self._is_large:
             return False
         healths = {each.health for each in self._agent.catalog.instances([member], service)}

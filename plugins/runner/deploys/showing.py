@@ -16,9 +16,16 @@ from .steps import version_state
 def shown(record: Record) -> DeployRecord:
     """Return a record as clients get it."""
     return DeployRecord(
-        record.id, record.job, record.version, record.author, record.time, record.result,
-        _steps(record.parts), list(record.left_out), _steps(record.catch_ups),
-    )  # fmt: skip
+        record.id,
+        record.job,
+        record.version,
+        record.author,
+        record.time,
+        record.result,
+        _steps(record.parts),
+        list(record.left_out),
+        _steps(record.catch_ups),
+    )
 
 
 def _steps(entries: Mapping[str, Entry]) -> dict[str, MemberStep]:
@@ -30,7 +37,9 @@ class Showing:
 
     def __init__(self, agent: Agent, store: DeployStore, is_target: Callable[[str], bool]) -> None:
         """`is_target(service)` returns whether deploys of a service include this member."""
-        self._agent, self._store, self._is_target = agent, store, is_target
+        self._agent = agent
+        self._store = store
+        self._is_target = is_target
         self._reported: dict[str, tuple[ServiceDeploys, Callable[[], None]]] = {}
         self._expected: dict[str, Callable[[], None]] = {}
 
@@ -49,9 +58,12 @@ class Showing:
                 self._expected[service] = expect_service(self._agent, service)
 
     def _version(self, service: str) -> MemberVersion:
-        installed, wanted = self._store.installed(service), self._store.wanted(service)
+        installed = self._store.installed(service)
+        wanted = self._store.wanted(service)
         state = version_state(
-            installed.id, wanted.id if wanted else "", is_complete=installed.is_complete,
+            installed.id,
+            wanted.id if wanted else "",
+            is_complete=installed.is_complete,
             has_missed=wanted is not None and self._store.has_missed(wanted),
-        )  # fmt: skip
+        )
         return MemberVersion(installed.id, installed.version, state)

@@ -23,7 +23,9 @@ class Stability:
 
     def __init__(self, agent: Agent, service: str, finished: Callable[[], Iterable[str]]) -> None:
         """`finished()` returns the names of the members whose instances must stay healthy."""
-        self._agent, self._service, self._finished = agent, service, finished
+        self._agent = agent
+        self._service = service
+        self._finished = finished
         self._since: dict[str, float] = {}
         """Since when each member is watched, on the reactor's clock."""
         self._served: dict[str, int] = {}
@@ -59,7 +61,8 @@ class Stability:
         self._timer.cancel()
 
     def _look(self) -> None:
-        now, faults = self._agent.reactor.seconds(), self.faults()
+        now = self._agent.reactor.seconds()
+        faults = self.faults()
         for name in self._finished():
             self._since.setdefault(name, now)
         for name, fault in faults.items():

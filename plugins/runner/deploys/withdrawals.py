@@ -67,7 +67,8 @@ class Withdrawals:
         self, agent: Agent, jobs: Mapping[str, Job], explain: Callable[[Withdrawal], Explanation]
     ) -> None:
         """`explain(withdrawal)` returns why a failed deploy has left that withdrawal."""
-        self._agent, self._explain = agent, explain
+        self._agent = agent
+        self._explain = explain
         self._services = {name: job.drain.lower() for name, job in jobs.items() if job.drain}
         """The service that each job drains, in lower case, by the job's name."""
         self._problems = ProblemSet(agent.report_problem)
@@ -216,7 +217,8 @@ class Withdrawals:
     ) -> None:
         problems = []
         for each, (why, retried, output) in left:
-            name, is_missing = each.scope.name, each.service in missing
+            name = each.scope.name
+            is_missing = each.service in missing
             command = "serfctl maint -disable" + (f" -service {shlex.quote(name)}" if name else "")
             cause = f"{named([name])} stays in maintenance: {why}"
             if retried:

@@ -19,18 +19,29 @@ class OldHolder:
     """Raises the watermark of a job's lease on behalf of a holder that cannot."""
 
     def __init__(
-        self, agent: Agent, name: str, lease: Lease, *, date_of: Callable[[float, float], float],
-        raise_mark: Callable[[float, int], None], skip_up_to: Callable[[float, str], None],
-    ) -> None:  # fmt: skip
+        self,
+        agent: Agent,
+        name: str,
+        lease: Lease,
+        *,
+        date_of: Callable[[float, float], float],
+        raise_mark: Callable[[float, int], None],
+        skip_up_to: Callable[[float, str], None],
+    ) -> None:
         """The three functions are the methods of `OnceJob` that have these names."""
-        self._agent, self._name, self._lease = agent, name, lease
-        self._date_of, self._raise_mark, self._skip_up_to = date_of, raise_mark, skip_up_to
+        self._agent = agent
+        self._name = name
+        self._lease = lease
+        self._date_of = date_of
+        self._raise_mark = raise_mark
+        self._skip_up_to = skip_up_to
         self._since = -inf
         """When the job was last left to such a member, on the reactor's clock."""
 
     def review(self, now: float) -> None:
         """Mark as dealt with the runs that were due meanwhile; `now` is in seconds since 1970."""
-        lease, unleased = self._lease, self._lease.unleased
+        lease = self._lease
+        unleased = self._lease.unleased
         if unleased is None:
             return
         member = unleased.member

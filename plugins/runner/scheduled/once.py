@@ -95,8 +95,12 @@ class OnceJob:
         `begin(time)` starts the run that is due at `time`. `missed(times, why)` reports runs that
         were due and did not take place.
         """
-        self._agent, self._name, self._job = agent, name, job
-        self._now, self._begin, self._missed = now, begin, missed
+        self._agent = agent
+        self._name = name
+        self._job = job
+        self._now = now
+        self._begin = begin
+        self._missed = missed
         self._pid_file = pid_file
         self._schedule = f"{job.every:.0f} {job.cron} {job.timezone}"
         self._times = _ReactorTimes()
@@ -116,18 +120,26 @@ class OnceJob:
             file, self._saved, agent.in_thread, agent.reactor, encode=msgspec.json.encode
         )
         self.owners = Owners(
-            agent, tags=job.tags, quorum=job.quorum, allowance=0, witnesses=job.witnesses,
+            agent,
+            tags=job.tags,
+            quorum=job.quorum,
+            allowance=0,
+            witnesses=job.witnesses,
             alone_after=job.alone_after,
-        )  # fmt: skip
+        )
         self._lease = self.owners.lease(name, lambda: self._wake_in(0))
         note_job(self._lease)
         # n1 begins an occurrence, its disk is full, and all members lose power. Only the files of
         # the others keep the occurrence from running again.
         self._lease.mark_heard = lambda: self._wake_in(0)
         self._old_holder = OldHolder(
-            agent, name, self._lease,
-            date_of=self._date_of, raise_mark=self._raise_mark, skip_up_to=self._skip_up_to,
-        )  # fmt: skip
+            agent,
+            name,
+            self._lease,
+            date_of=self._date_of,
+            raise_mark=self._raise_mark,
+            skip_up_to=self._skip_up_to,
+        )
         if job.runs_by_itself:
             self._raise_mark(*self._read())
             self._wake_in(0)
@@ -173,7 +185,8 @@ class OnceJob:
 
         Returns the seconds until this should be called again.
         """
-        job, lease = self._job, self._lease
+        job = self._job
+        lease = self._lease
         due = job.next_time(lease.mark or now)
         if due > now:
             self._raise_mark(now)
@@ -218,7 +231,8 @@ class OnceJob:
 
     def _report_unserved(self, now: float) -> None:
         """Report as missed the scheduled runs that expire while no member can run them."""
-        lease, dates = self._lease, self._dates
+        lease = self._lease
+        dates = self._dates
         is_voter = lease.voting_since < math.inf
         has_owner = lease.holder if is_voter else self.owners.owner(self._name) is not None
         is_unheard = lease.is_held and self._is_unfit
@@ -240,7 +254,8 @@ class OnceJob:
 
     def _may_run_unheard(self) -> bool:
         """Whether another member may be running the job, being alive but not answering."""
-        lease, view = self._lease, self._lease.view
+        lease = self._lease
+        view = self._lease.view
         living = [name for name in view.voters if name not in view.failed]
         silent = set(view.order) - {self._agent.name, *lease.uptimes}
         return len(living) >= lease.terms.quorum and any(it not in view.unfit for it in silent)
@@ -251,7 +266,8 @@ class OnceJob:
         Without a quorum no lease expires, so such a holder must step aside by itself. For example,
         n1 holds, and a firewall drops the UDP that is sent to it. Over TCP it stays alive for all.
         """
-        agent, lease = self._agent, self._lease
+        agent = self._agent
+        lease = self._lease
         hears_another = bool(lease.uptimes.keys() - {agent.name})
         if not lease.is_held and (not self._is_unfit or hears_another):
             self._times.unheard_since = None
@@ -280,7 +296,8 @@ class OnceJob:
 
         A holder that is cut off gets no confirmation, and so leaves the occurrence to the others.
         """
-        times, reactor_time = self._times, self._agent.reactor.seconds()
+        times = self._times
+        reactor_time = self._agent.reactor.seconds()
         if times.asked_at is None or reactor_time > times.asked_at + self._wait(PUNCTUAL):
             times.asked_at = reactor_time
             self._lease.withdraw_announcement()  # the voters may hear a holder that hears nothing
@@ -331,7 +348,8 @@ class OnceJob:
 
     def _report(self, first: float, until: float, why: str) -> None:
         """Report the occurrences from `first` to `until` as missed, or as possibly missed."""
-        times, rest = list(islice(self._job.occurrences(first, until), COUNTED_MAX + 1)), ""
+        times = list(islice(self._job.occurrences(first, until), COUNTED_MAX + 1))
+        rest = ""
         if len(times) > COUNTED_MAX:
             del times[-1]
             rest = "; later ones are missed too, and are not counted"
@@ -368,7 +386,8 @@ class OnceJob:
         n1 knows that the job has run until 3:00, and is away. n2 is new, takes over at 5:00, and
         begins a watermark there. Only n1 can tell, on its return, that the run of 4:00 is missing.
         """
-        lease, seen = self._lease, self._dates.reviewed_mark
+        lease = self._lease
+        seen = self._dates.reviewed_mark
         self._dates.reviewed_mark = lease.mark or None
         if seen is None or seen >= lease.mark_since:
             return
@@ -384,7 +403,8 @@ class OnceJob:
 
     def _saved(self) -> _Saved:
         """Return the content of the job's file."""
-        members, lease = self._members.by_name, self._lease
+        members = self._members.by_name
+        lease = self._lease
         names = sorted({*members, *self._unseen}) if len(members) <= SAVED_MEMBERS_MAX else []
         return _Saved(1, self._schedule, lease.mark, names, lease.mark_since)
 

@@ -25,16 +25,26 @@ class Schedule:
     """The timers of the jobs with `every` or `cron`, and the leases of those with `once`."""
 
     def __init__(
-        self, agent: Agent, jobs: Mapping[str, Job], now: Callable[[], float],
-        *, runs: Runs, outcomes: Outcomes, dispatcher: Dispatcher,
+        self,
+        agent: Agent,
+        jobs: Mapping[str, Job],
+        now: Callable[[], float],
+        *,
+        runs: Runs,
+        outcomes: Outcomes,
+        dispatcher: Dispatcher,
         keep: Callable[[StateFile], None],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Join the elections of the jobs with `once`.
 
         `now` returns the seconds since 1970. `keep` gets each file that the schedule stores.
         """
-        self._agent, self._jobs, self._now = agent, jobs, now
-        self._runs, self._outcomes, self._dispatcher = runs, outcomes, dispatcher
+        self._agent = agent
+        self._jobs = jobs
+        self._now = now
+        self._runs = runs
+        self._outcomes = outcomes
+        self._dispatcher = dispatcher
         self._keep = keep
         self.once: dict[str, OnceJob] = {}
         """The jobs with `once`, by name."""
@@ -42,10 +52,15 @@ class Schedule:
         for name, job in jobs.items():
             if job.once:
                 self.once[name] = OnceJob(
-                    agent, name, job, file=job_file(agent, name, "json"), now=now,
-                    begin=partial(self.begin, name), missed=partial(self._missed, name),
+                    agent,
+                    name,
+                    job,
+                    file=job_file(agent, name, "json"),
+                    now=now,
+                    begin=partial(self.begin, name),
+                    missed=partial(self._missed, name),
                     pid_file=str(job_file(agent, name, "pid")),
-                )  # fmt: skip
+                )
                 keep(self.once[name].file)
         if self.once:
             Successes(agent, jobs, self.once, outcomes, now)
@@ -99,7 +114,8 @@ class Schedule:
         self._agent.later(min(at - now, CLOCK_CHECK), self._plan, name, job, at, last)
 
     async def _run_after_boot(self, name: str) -> None:
-        agent, boot = self._agent, BOOT_ID.read_bytes()
+        agent = self._agent
+        boot = BOOT_ID.read_bytes()
         path = job_file(agent, name, "boot")
         if not path.exists() or path.read_bytes() != boot:
             file = StateFile(path, lambda: boot, agent.in_thread, agent.reactor, encode=bytes)
@@ -117,7 +133,8 @@ class Schedule:
 
     def _report_missed_while_stopped(self, name: str, job: Job) -> None:
         """Report the occurrences of a job without `once` that were due before this start."""
-        due, now = self._outcomes[name].due, self._now()
+        due = self._outcomes[name].due
+        now = self._now()
         if 0 < due <= now and job.next_time(due - 1) == due:  # or the schedule has changed
             times = list(islice(job.occurrences(due, now), COUNTED_MAX))
             self._missed(name, times, "serfd or the plugin was not running")

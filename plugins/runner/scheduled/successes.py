@@ -27,12 +27,19 @@ class Successes:
     """Asks other members for the time of a job's last success on them, and tells them its own."""
 
     def __init__(
-        self, agent: Agent, jobs: Mapping[str, Job], once: Mapping[str, OnceJob],
-        outcomes: Outcomes, now: Callable[[], float],
-    ) -> None:  # fmt: skip
+        self,
+        agent: Agent,
+        jobs: Mapping[str, Job],
+        once: Mapping[str, OnceJob],
+        outcomes: Outcomes,
+        now: Callable[[], float],
+    ) -> None:
         """`once` has the lease of each job with `once`; `now` returns the seconds since 1970."""
-        self._agent, self._jobs, self._once = agent, jobs, once
-        self._outcomes, self._now = outcomes, now
+        self._agent = agent
+        self._jobs = jobs
+        self._once = once
+        self._outcomes = outcomes
+        self._now = now
         self._rounds = count()
         self._timer = Timer.in_plugin(agent, self._inquire)
         agent.answer(_TOPIC, self._last_success)
@@ -63,7 +70,8 @@ class Successes:
                 self._outcomes.resolve(name, f"has succeeded on {member}")
 
     def _members_to_ask(self, name: str, round_number: int) -> list[str]:
-        me, owner = self._agent.name, self._once[name].owners.owner(name)
+        me = self._agent.name
+        owner = self._once[name].owners.owner(name)
         holder = me if owner is None else owner.name
         members = self._agent.members(status=Status.ALIVE, tags=self._jobs[name].tags)
         others = sorted({each.name for each in members} - {me, holder})

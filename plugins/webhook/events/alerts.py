@@ -125,7 +125,8 @@ class FailureAlerts(Alerts):
 
     def firing(self, member: Member, since: float, expires: float) -> dict[str, Any]:
         """Return the alert about a failed member, with the labels that it has if it is firing."""
-        alert, before = super().firing(member, since, expires), self._raised.get(member.name)
+        alert = super().firing(member, since, expires)
+        before = self._raised.get(member.name)
         if before is not None and before.ended is None:
             alert["labels"] = before.labels
         if before is not None or len(self._raised) < ALERTS_MAX:
@@ -138,7 +139,8 @@ class FailureAlerts(Alerts):
         """Return the end of an alert, with the labels that raised it, even after a reload."""
         alert = super().resolved(name, member, time)
         if (raised := self._raised.get(name)) is not None:
-            alert["labels"], raised.ended = raised.labels, time
+            alert["labels"] = raised.labels
+            raised.ended = time
         return alert
 
     def _is_watched(self, member: Member) -> bool:
@@ -171,7 +173,9 @@ class FailureAlerts(Alerts):
             self._timer.set(CHANGE_DELAY)
             return
         missing = {each.name: each for each in self._agent.missing_members()}
-        now, alerts, finished = self._agent.wall_clock(), [], {}
+        now = self._agent.wall_clock()
+        alerts = []
+        finished = {}
         for name, alert in list(self._raised.items()):
             member = self._agent.member(name) or missing.get(name)
             if member is not None and member.status is Status.FAILED and self._is_watched(member):

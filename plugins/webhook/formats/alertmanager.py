@@ -44,7 +44,8 @@ class Alerts(Format):
 
     def of_notices(self, notices: Sequence[Alert], *, with_remedies: bool) -> bytes:
         """Return the body of a post with one alert for each notice of a problem, open or ended."""
-        now, alerts = self._agent.wall_clock(), []
+        now = self._agent.wall_clock()
+        alerts = []
         for notice in notices:
             annotations = {"summary": notice.cause, **notice.details, "reporter": self.node}
             if with_remedies:

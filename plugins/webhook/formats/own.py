@@ -92,7 +92,8 @@ def _member(member: Member) -> dict[str, Any]:
 
 
 def _instance(instance: Instance) -> dict[str, Any]:
-    service, address = instance.service, instance.address
+    service = instance.service
+    address = instance.address
     return {"id": service.id, "name": service.name, "address": address, "health": instance.health}
 
 

@@ -160,7 +160,8 @@ def _sentence(text: str, quote: Quote, length_max: int = SENTENCE_MAX) -> str:
     """Return a sentence of a problem. In Markdown, only the words that could be markup are code."""
     if quote is not as_code:
         return quote(text, length_max)
-    words, parts = plain(text, length_max).replace("`", "'").split(), []
+    words = plain(text, length_max).replace("`", "'").split()
+    parts = []
     for is_inert, run in groupby(words, key=lambda word: bool(_INERT_WORD.fullmatch(word))):
         part = " ".join(run)
         code = part.rstrip(",;") or part  # so that a path can be copied
@@ -173,7 +174,8 @@ def _lines_of_notices(notices: Sequence[Alert], quote: Quote) -> list[str]:
     alike: dict[object, list[Alert]] = {}
     for each in notices:
         alike.setdefault((each.name, _likeness(each), each.ended is None), []).append(each)
-    lines, remedies = [], {""}
+    lines = []
+    remedies = {""}
     for first, *others in alike.values():
         state = "Outage" if first.is_outage else "Warning"
         where = f" on {quote(names_of(first.members))}" if first.name == PROBLEM else ""
@@ -199,7 +201,8 @@ def _likeness(notice: Alert) -> str:
 
 
 def _place_of(notice: Alert) -> str:
-    member, instance = notice.labels.get("member", ""), notice.labels.get("instance")
+    member = notice.labels.get("member", "")
+    instance = notice.labels.get("instance")
     return member if instance is None else f"{instance} on {member}"
 
 
@@ -236,7 +239,8 @@ def _state(change: ServiceChange, output: str, quote: Quote) -> str:
 
 
 def _place(instance: Instance) -> str:
-    member, service = instance.member.name, instance.service
+    member = instance.member.name
+    service = instance.service
     return member if service.id == service.name else f"{member} ({service.id})"
 
 

@@ -47,9 +47,13 @@ class Template(Format):
     """Builds a post's body from the user's template; a variable that an event lacks is empty."""
 
     def __init__(
-        self, node: str, source: str, content_type: ContentType, text_max: int | None = None,
+        self,
+        node: str,
+        source: str,
+        content_type: ContentType,
+        text_max: int | None = None,
         states: Mapping[str, str] = {},
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Parse the template `source`, and raise ValueError if it or `states` is invalid.
 
         The error does not quote the template, which may contain a secret.

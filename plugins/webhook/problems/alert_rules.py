@@ -184,9 +184,11 @@ class AlertRules:
     def _of_outage(self, outage: Outage, missing: Member | None) -> PendingAlert:
         labels = {"member": outage.member, "service": outage.service, "instance": outage.instance}
         notice = self._notice(
-            _NAMES[outage.kind], outage.problem, [outage.member] if outage.member else [],
+            _NAMES[outage.kind],
+            outage.problem,
+            [outage.member] if outage.member else [],
             {label: value for label, value in labels.items() if value},
-        )  # fmt: skip
+        )
         if outage.kind == "instance" and missing is not None:
             notice.due_to = due_to_any([readable(missing.name)])
         if self._as_alerts:
@@ -198,11 +200,14 @@ class AlertRules:
         return PendingAlert(notice, not (outage.is_pending or notice.due_to))
 
     def _of_member(self, member: Member) -> PendingAlert:
-        cause, remedy = f"{plain(member.name)} {failure_of(member)}", "see serfctl status -all"
+        cause = f"{plain(member.name)} {failure_of(member)}"
+        remedy = "see serfctl status -all"
         notice = self._notice(
-            MEMBER, NodeProblem("member", cause, remedy, subject=member.name, is_outage=True),
-            [member.name], {"member": member.name},
-        )  # fmt: skip
+            MEMBER,
+            NodeProblem("member", cause, remedy, subject=member.name, is_outage=True),
+            [member.name],
+            {"member": member.name},
+        )
         if self._as_alerts:
             notice.details = annotations_of(member.name, member, failure_of(member))
         elif self._agent.member(member.name) is not None:
@@ -283,11 +288,16 @@ class AlertRules:
             own["severity"] = severity_of(is_outage=problem.is_outage)
         problem = replace(problem, subject=readable(problem.subject), cause=readable(problem.cause))
         return Alert(
-            labels={**self._labels, **own}, kind=problem.kind, subject=problem.subject,
-            cause=problem.cause, remedy=readable(problem.remedy), is_outage=problem.is_outage,
-            due_to=readable(problem.due_to), members=sorted(map(readable, members)),
+            labels={**self._labels, **own},
+            kind=problem.kind,
+            subject=problem.subject,
+            cause=problem.cause,
+            remedy=readable(problem.remedy),
+            is_outage=problem.is_outage,
+            due_to=readable(problem.due_to),
+            members=sorted(map(readable, members)),
             is_direct=is_direct,
-        )  # fmt: skip
+        )
 
 
 def without_consequences(

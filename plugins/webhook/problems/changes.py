@@ -22,9 +22,11 @@ class Changes(NamedTuple):
 
 
 def changes_of(
-    told: Mapping[str, Alert], found: Mapping[str, PendingAlert],
-    is_unknown: Callable[[Alert], bool], now: float,
-) -> Changes:  # fmt: skip
+    told: Mapping[str, Alert],
+    found: Mapping[str, PendingAlert],
+    is_unknown: Callable[[Alert], bool],
+    now: float,
+) -> Changes:
     """Return which notices begin, change and end at the time `now`, in seconds since 1970.
 
     `is_unknown` picks the notices that must not end, although they were not found.
@@ -35,7 +37,8 @@ def changes_of(
         if each.is_due and key not in told
     ]
     begun = sorted(begun, key=lambda each: each.rank)[: max(0, ALERTS_MAX - len(told))]
-    quiet, gone = [], []
+    quiet = []
+    gone = []
     for key, notice in told.items():
         if key in found:
             if (updated := _updated(notice, found[key].notice)) != notice:
@@ -45,7 +48,8 @@ def changes_of(
     waits = [now - it.gone_since for it in gone if it.gone_since is not None and not it.is_direct]
     # Problems that have gone at about the same time end in one message.
     enough = END_DELAY / 2 if max(waits, default=0.0) >= END_DELAY else END_DELAY
-    ended, next_end = [], float("inf")
+    ended = []
+    next_end = float("inf")
     for notice in gone:
         since = now if notice.gone_since is None else notice.gone_since
         if notice.is_direct or now - since >= enough:
@@ -64,6 +68,11 @@ def changes_of(
 def _updated(told: Alert, found: Alert) -> Alert:
     """Return a notice that goes on, with the words and the members that it has now."""
     return replace(
-        told, cause=found.cause, remedy=found.remedy, due_to=found.due_to, members=found.members,
-        details=told.details | found.details, gone_since=None,
-    )  # fmt: skip
+        told,
+        cause=found.cause,
+        remedy=found.remedy,
+        due_to=found.due_to,
+        members=found.members,
+        details=told.details | found.details,
+        gone_since=None,
+    )

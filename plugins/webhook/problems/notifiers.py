@@ -87,7 +87,8 @@ class MessageNotifier:
         return [each for each in going_on if each.key in self._in_doubt and not each.is_muted]
 
     async def _post(self, news: list[Alert]) -> bool:
-        agent, backlog = self._agent, self._backlog
+        agent = self._agent
+        backlog = self._backlog
         report = Report(new_id(agent), agent.wall_clock(), PROBLEMS, (), notices=news)
         report = backlog.as_first_attempted(report)
         reply = await self._poster.post_once(report, backlog.refusals(news[0]))

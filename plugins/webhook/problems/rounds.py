@@ -53,9 +53,15 @@ class Rounds:
     """Runs a round whenever something may have changed. Create it in the plugin's `start`."""
 
     def __init__(
-        self, agent: Agent, poster: Poster, findings: AlertRules, duty: SenderChoice,
-        *, surveys_resources: bool, kept: object,
-    ) -> None:  # fmt: skip
+        self,
+        agent: Agent,
+        poster: Poster,
+        findings: AlertRules,
+        duty: SenderChoice,
+        *,
+        surveys_resources: bool,
+        kept: object,
+    ) -> None:
         """`kept` is what `told.kept` has returned before a reload, or None."""
         self._agent = agent
         self._poster = poster
@@ -105,7 +111,8 @@ class Rounds:
         if self._pace is not _Pace.IDLE:
             self._pace = _Pace.OVERTAKEN
             return
-        self._pace, delay = _Pace.BUSY, RETRY_INTERVAL
+        self._pace = _Pace.BUSY
+        delay = RETRY_INTERVAL
         try:
             delay = await self._take_turn()
         finally:
@@ -114,13 +121,16 @@ class Rounds:
 
     async def _take_turn(self) -> float:
         """Do this node's part, as reporter or not; return the seconds until the next round."""
-        agent, duty, now = self._agent, self._duty, self._agent.reactor.seconds()
+        agent = self._agent
+        duty = self._duty
+        now = self._agent.reactor.seconds()
         before, self._role = self._role, Role.BYSTANDER
         if self._findings.wants_problems and situation_of(agent).is_catching_up:
             self._settled_at = now + RETURN_TIME
         if now < self._settled_at or not self._may_look():
             return RETRY_INTERVAL
-        is_troubled, is_survey_due = self._is_troubled(), now >= self._survey_at
+        is_troubled = self._is_troubled()
+        is_survey_due = now >= self._survey_at
         if is_survey_due:
             self._survey_at = now + ROUND_INTERVAL + duty.spacing
         to_survey: float = self._survey_at - now
@@ -130,16 +140,21 @@ class Rounds:
         reporter = await duty.reporter()
         role = role_in(
             Position(
-                agent.name, reporter, before, is_troubled=is_troubled,
-                has_open_notices=bool(self.told.open), is_near_front=duty.is_near_front,
+                agent.name,
+                reporter,
+                before,
+                is_troubled=is_troubled,
+                has_open_notices=bool(self.told.open),
+                is_near_front=duty.is_near_front,
             )
-        )  # fmt: skip
+        )
         if role is Role.STANDBY:
             await self.told.exchange([reporter])
         elif role is Role.SUCCESSOR:
             await self.told.exchange(duty.standbys())
         if not role.reports:
-            self._unheld, self._gathered = None, {}
+            self._unheld = None
+            self._gathered = {}
             return min(to_survey, ROUND_INTERVAL + duty.spacing)
         if is_survey_due:
             await self._survey()
@@ -253,7 +268,8 @@ class Rounds:
 
     def _time_to_gather(self, changes: Changes) -> float:
         """Return for how many seconds new problems wait for more, so that they are one post."""
-        now, news = self._agent.reactor.seconds(), changes.news
+        now = self._agent.reactor.seconds()
+        news = changes.news
         begun = [each.key for each in news if each.ended is None]
         self._gathered = {key: self._gathered.get(key, now) for key in begun}
         if not begun or any(each.is_direct for each in news):

@@ -120,7 +120,8 @@ class SharedSenderChoice(SenderChoice):
     @asynccontextmanager
     async def claim(self) -> AsyncIterator[bool]:
         """Also ask the next members in the order whether one of them is posting."""
-        me, search = self._agent.name, _Search(self._agent, self._peers)
+        me = self._agent.name
+        search = _Search(self._agent, self._peers)
         order = self._ranked(set(self._order))
         place = order.index(me) if me in order else len(order)
         if await search.first_able(order[:place]):

@@ -26,7 +26,8 @@ class Subscription(NamedTuple):
 
 def subscriptions_of(events: Collection[str], *, as_alerts: bool) -> dict[str, Subscription]:
     """Return the table of subscriptions, by the names of notices."""
-    problems, services = PROBLEMS in events, SERVICE_CHANGED in events
+    problems = PROBLEMS in events
+    services = SERVICE_CHANGED in events
     failures = "*" in events or "member-failed" in events
     joins = "*" in events or "member-join" in events
     if as_alerts:

@@ -112,16 +112,22 @@ class Presence:
         self._services[service].lost.clear()
 
     def replace(
-        self, name: str, new: Member | None, now: float,
-        *, before: Sequence[Instance], after: Sequence[Instance],
-    ) -> bool:  # fmt: skip
+        self,
+        name: str,
+        new: Member | None,
+        now: float,
+        *,
+        before: Sequence[Instance],
+        after: Sequence[Instance],
+    ) -> bool:
         """Take the change of a member and its instances; return whether a count may have changed.
 
         `new` is None if the member is no longer alive.
         """
         if not self._services:
             return False
-        was_attended, was_down = name in self._attended, self._left_down.pop(name, set())
+        was_attended = name in self._attended
+        was_down = self._left_down.pop(name, set())
         self._attended.discard(name)
         if is_attended := new is not None and is_taken_out(new):
             self._attended.add(name)
@@ -153,7 +159,8 @@ class Presence:
             marked = _left_down(missing[name]) if name in missing else self._left_down.get(name, ())
             return service in marked and not is_attended(name)
 
-        counted, census = self._services[service], Census()
+        counted = self._services[service]
+        census = Census()
         drained = {name for name, share in counted.shares.items() if share.is_drained}
         census.healthy.update({name: it.healthy for name, it in counted.shares.items()})
         census.withdrawn.update({name: it.withdrawn for name, it in counted.shares.items()})

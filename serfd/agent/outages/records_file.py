@@ -54,7 +54,8 @@ class RecordsFile:
 
     def _resumed(self, stored: Record) -> Record:
         """Return a stored record on the reactor's clock, which a date set back cannot stretch."""
-        agent, now = self._agent, self._agent.reactor.seconds()
+        agent = self._agent
+        now = self._agent.reactor.seconds()
         record = stored.shifted(now - agent.wall_clock())
         gaps = {name: replace(it, since=min(it.since, now)) for name, it in record.gaps.items()}
         # A service that has never been seen is still waiting for its cluster to start.

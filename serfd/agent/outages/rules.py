@@ -158,10 +158,12 @@ class OutageRules:
                     is_pending.get(outage.service, True) and outage.is_pending
                 )
         services = {name: _of_service(name, is_pending=it) for name, it in is_pending.items()}
-        shortages, is_starting = [], now < expected.due_at
+        shortages = []
+        is_starting = now < expected.due_at
         for name, census in self._censuses(expected.counts, missing, now, return_timeout):
             broken = [each for each in found if each.service == name]
-            was_short, count = self._records[name].is_short, expected.counts[name]
+            was_short = self._records[name].is_short
+            count = expected.counts[name]
             record = self._judged(name, census, broken, expected, now)
             deadlines += (census.valid_until, expected.due_at, record.down_at or -inf)
             if record.is_down:
@@ -219,7 +221,8 @@ class OutageRules:
 
     def _of_missing(self, missing: Missing, *, is_pending: bool) -> Iterator[Outage]:
         """Yield the outage of a missing member, and those of its instances."""
-        member, is_overdue = missing.member, bool(missing.member.unattended)
+        member = missing.member
+        is_overdue = bool(missing.member.unattended)
         if is_overdue:
             state = "has not come back from its maintenance within return_timeout"
         else:
@@ -227,18 +230,26 @@ class OutageRules:
         held = ", ".join(held_by(member))
         cause = f"{member.name} {state}; it held {held}" if held else f"{member.name} {state}"
         whole = Outage(
-            kind="member", member=member.name, cause=printable(cause),
-            remedy=printable(_START_IT.format(shlex.quote(member.name))), address=member.address,
-            since=member.since, is_pending=is_pending, is_overdue=is_overdue,
-        )  # fmt: skip
+            kind="member",
+            member=member.name,
+            cause=printable(cause),
+            remedy=printable(_START_IT.format(shlex.quote(member.name))),
+            address=member.address,
+            since=member.since,
+            is_pending=is_pending,
+            is_overdue=is_overdue,
+        )
         yield whole
         for each in self._catalog.instances([member]):
             if each.service.health != "maint":
                 yield replace(
-                    whole, kind="instance", service=each.key[1], instance=each.service.id,
+                    whole,
+                    kind="instance",
+                    service=each.key[1],
+                    instance=each.service.id,
                     cause=printable(f"{each.service.id} is down, because {member.name} {state}"),
                     address=each.address,
-                )  # fmt: skip
+                )
 
 
 def vanished(service: str, *, is_pending: bool = False) -> Outage:
@@ -285,16 +296,24 @@ def _of_living(instance: Instance, *, is_pending: bool) -> Outage:
     state = "has not returned within return_timeout" if is_overdue else "is critical"
     remedy = (_END_IT if is_overdue else _LOOK_THERE).format(member)
     return Outage(
-        kind="instance", member=member, service=service, instance=id_,
-        cause=printable(f"{id_} on {member} {state}"), remedy=printable(remedy),
-        address=instance.address, checks=instance.service.checks, is_pending=is_pending,
+        kind="instance",
+        member=member,
+        service=service,
+        instance=id_,
+        cause=printable(f"{id_} on {member} {state}"),
+        remedy=printable(remedy),
+        address=instance.address,
+        checks=instance.service.checks,
+        is_pending=is_pending,
         is_overdue=is_overdue,
-    )  # fmt: skip
+    )
 
 
 def _of_service(name: str, *, is_pending: bool) -> Outage:
     return Outage(
-        kind="service", service=name, cause=printable(f"{name} has no healthy instance"),
+        kind="service",
+        service=name,
+        cause=printable(f"{name} has no healthy instance"),
         remedy="repair one of its instances, or start another",
         is_pending=is_pending,
-    )  # fmt: skip
+    )

@@ -35,11 +35,14 @@ class ServiceRule(NamedTuple):
         words = tuple(f"{k}={value}" if value else k for k, value in tags.items() if k not in used)
         return [
             Service(
-                id=name if port == ports[0] else f"{name}:{port}", name=name, port=port, tags=words,
+                id=name if port == ports[0] else f"{name}:{port}",
+                name=name,
+                port=port,
+                tags=words,
                 weight=int(weight) if weight == "0" or is_port(weight) else 1,
             )
             for port in ports
-        ]  # fmt: skip
+        ]
 
 
 @checks_arguments

@@ -34,9 +34,13 @@ class ServiceChanges:
     """Tells listeners when instances in the cluster appear, go or change."""
 
     def __init__(
-        self, watches: Watches, reactor: Any,
-        *, wall_clock: Callable[[], float], has_suspects: Callable[[], bool],
-    ) -> None:  # fmt: skip
+        self,
+        watches: Watches,
+        reactor: Any,
+        *,
+        wall_clock: Callable[[], float],
+        has_suspects: Callable[[], bool],
+    ) -> None:
         self._watches = watches
         self.clock = reactor
         self._wall_clock = wall_clock
@@ -60,9 +64,12 @@ class ServiceChanges:
         self._timer: Any = None
 
     def follow(
-        self, listener: Callable[[ServiceEvent], object],
-        *, reports_existing: bool = False, updates: bool = False,
-    ) -> Callable[[], None]:  # fmt: skip
+        self,
+        listener: Callable[[ServiceEvent], object],
+        *,
+        reports_existing: bool = False,
+        updates: bool = False,
+    ) -> Callable[[], None]:
         """Call `listener` when instances appear, go or change health, until the result is called.
 
         If the first listener passes `reports_existing`, the instances in the first trusted member
@@ -86,7 +93,8 @@ class ServiceChanges:
         return self._timer is not None and self._timer.active()
 
     def _start(self, *, reports_existing: bool) -> None:
-        self._has_looked, self._reports_first_look = False, reports_existing
+        self._has_looked = False
+        self._reports_first_look = reports_existing
         self._watch = watch = Watch(self._watches, Catalog.LISTED, trusted=True)
 
         def look_if_due() -> None:
@@ -108,7 +116,8 @@ class ServiceChanges:
         self._cancel_timer()
         if self._watch is None or not self._watches.trust():
             return
-        changed, members = self._watch.changes(), self._watch.by_name
+        changed = self._watch.changes()
+        members = self._watch.by_name
         is_first, self._has_looked = not self._has_looked, True
         names = set(changed)
         if self._rules != self._watches.rules:
@@ -135,7 +144,8 @@ class ServiceChanges:
 
     def _due(self, names: Iterable[str], members: Mapping[str, Member]) -> set[str]:
         """Return the changed members to report now; failed ones wait to be reported together."""
-        now, due = self.clock.seconds(), set()
+        now = self.clock.seconds()
+        due = set()
         for name in names:
             has_failed = name in members and members[name].status is Status.FAILED
             if has_failed and name in self._reported:
@@ -157,7 +167,8 @@ class ServiceChanges:
         self, name: str, members: Mapping[str, Member]
     ) -> Iterator[tuple[Instance | None, Instance | None]]:
         """Record a member's current instances as reported; yield each as a pair of old and new."""
-        before, after = self._reported.pop(name, {}), self._instances(members.get(name))
+        before = self._reported.pop(name, {})
+        after = self._instances(members.get(name))
         if after:
             self._reported[name] = after
         for instances, step in ((before, -1), (after, 1)):
@@ -179,9 +190,13 @@ class ServiceChanges:
         assert instance is not None
         member, service, _ = instance.key
         return ServiceChange(
-            before=old, after=new, time=self._wall_clock(), is_initial=member in met,
-            healthy=self._healthy[service], total=self._total[service],
-        )  # fmt: skip
+            before=old,
+            after=new,
+            time=self._wall_clock(),
+            is_initial=member in met,
+            healthy=self._healthy[service],
+            total=self._total[service],
+        )
 
     def _cancel_timer(self) -> None:
         if self.is_gathering:

@@ -64,7 +64,8 @@ class Watches:
         """The configuration was read again: wake all watches, and call `reload_listeners`."""
         self.reload_listeners.call()
         if are_new := rules != self.rules:
-            self.rules, self._trust = rules, None
+            self.rules = rules
+            self._trust = None
         if are_new or not self.serves_when_all_fail:
             self._failing = None
         if self.serves_when_all_fail or self.failing:
@@ -77,7 +78,8 @@ class Watches:
 
     def update(self) -> None:
         """Bring all open watches up to date."""
-        names, trust = self.source.take_changed(self.update), self.trust()
+        names = self.source.take_changed(self.update)
+        trust = self.trust()
         if names or trust is not self._trust:
             self._trust = trust
             changed = {name: self.source.member(name) for name in names}

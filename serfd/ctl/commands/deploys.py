@@ -63,12 +63,15 @@ def _service_text(service: Mapping[str, Any]) -> str:
     ]
     rows = [
         (
-            time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(each["time"])), each["id"],
-            each["job"], each["version"] or "-", each["author"] or "-",
+            time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(each["time"])),
+            each["id"],
+            each["job"],
+            each["version"] or "-",
+            each["author"] or "-",
             "; ".join((each["result"], *_remarks(each))),
         )
         for each in service["deploys"]
-    ]  # fmt: skip
+    ]
     name = escape_line(service["service"])
     return f"Versions of {name}:\n{_table(versions)}Deploys of {name}:\n{_table(rows)}"
 

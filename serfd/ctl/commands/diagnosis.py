@@ -34,7 +34,8 @@ _PROGRESS_WIDTH = 72
 
 def doctor(given: Parsed) -> str:
     """Let the agent test its network."""
-    as_json, member = wants_json(given), _member(given)
+    as_json = wants_json(given)
+    member = _member(given)
     with connect(given, "") as client:
         try:
             for record in client.stream("doctor", {"Node": member}):
@@ -53,8 +54,10 @@ def doctor(given: Parsed) -> str:
 
 def history(given: Parsed) -> str:
     """Show what the agent has recorded."""
-    as_json, member = wants_json(given), _member(given)
-    since, limit = int(1e9 * given.seconds("since")), given.integer("limit", ENTRIES)
+    as_json = wants_json(given)
+    member = _member(given)
+    since = int(1e9 * given.seconds("since"))
+    limit = given.integer("limit", ENTRIES)
     if "since" in given.values and since <= 0:
         raise Misuse("-since is how far to look back: it must be longer than 0.")
     if not 0 < limit <= _NUMBER_MAX:
@@ -87,7 +90,8 @@ def _errors(diagnosis: Mapping[str, Any]) -> int:
 
 
 def _diagnosis_text(diagnosis: Mapping[str, Any]) -> str:
-    found, errors = [*diagnosis["findings"], *diagnosis.get("advice", ())], _errors(diagnosis)
+    found = [*diagnosis["findings"], *diagnosis.get("advice", ())]
+    errors = _errors(diagnosis)
     counts = f"{errors} error(s), {len(found) - errors} warning(s)" if found else "no fault found"
     tested = escape_line(", ".join(diagnosis["tested"])) or "nobody"
     return columns(

@@ -37,7 +37,8 @@ _PACKAGED_BIND = "127.0.0.1:7946"
 
 def init(given: Parsed) -> str:
     """Write the configuration, and return the next steps."""
-    as_json, seeds = wants_json(given), given.texts("join")
+    as_json = wants_json(given)
+    seeds = given.texts("join")
     if seeds and not given.text("key-file"):
         raise Misuse("-join needs the cluster's key: add -key-file FILE, or -key-file - for stdin.")
     folder = os.path.abspath(given.text("dir") or CONFIG_DIR)
@@ -56,7 +57,8 @@ def init(given: Parsed) -> str:
         raise Failure(f"{error}; nothing was written") from None
     joins = [word for seed in _distinct([*seeds, address]) for word in ("-join", seed)]
     further = shlex.join(["serfctl", "init", *joins, *same_port, "-key-file", KEY_FILE])
-    start, drain = _start_command(folder), _drain_command()
+    start = _start_command(folder)
+    drain = _drain_command()
     warning = "" if effective.get("drop_in_dir") else _why_no_drop_ins(folder)
     if as_json:
         if warning:
@@ -154,9 +156,11 @@ def _why_no_drop_ins(folder: str) -> str:
     """Return the paragraph that says why `drop_in_dir` was not set, and how to set it."""
     path = os.path.join(folder, DROP_IN_DIR)
     if os.path.isdir(path):
-        why, step = "already has files", "If all plugins in it should run,"
+        why = "already has files"
+        step = "If all plugins in it should run,"
     else:
-        why, step = "is not a directory", "Move it aside, create the directory, and"
+        why = "is not a directory"
+        step = "Move it aside, create the directory, and"
     return (
         f"Warning: drop-in plugins stay off, because {path} {why}.\n"
         f"{step} add this line to {CONFIG_FILE}:\n    drop_in_dir = {value_text(path)}\n\n"
@@ -290,7 +294,8 @@ def _start_command(folder: str) -> str:
 
 
 def _drain_command() -> str:
-    enable, unit = "systemctl enable --now serfd-drain", "serfd-drain.service"
+    enable = "systemctl enable --now serfd-drain"
+    unit = "serfd-drain.service"
     if any(os.path.exists(os.path.join(folder, unit)) for folder in _UNIT_DIRS):
         return enable
     return f"serfd --print-drain-unit > {_UNIT_DIRS[0]}/{unit} && {enable}"

@@ -73,7 +73,8 @@ def inventory_of(
     by_tag: dict[str, dict[str, list[str]]] = {}
     """For each group the tags that have its name, usually one, with their hosts."""
     for member in sorted(members, key=member_name):
-        name, status = member_name(member), member["Status"]
+        name = member_name(member)
+        status = member["Status"]
         address = address_text(member).rpartition(":")[0].strip("[]")
         if not _is_host(name):
             left_out.append(f"member {shown(name)}: Ansible could misread its name")

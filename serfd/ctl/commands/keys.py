@@ -51,7 +51,8 @@ def keygen(given: Parsed) -> str:
     """Generate an encryption key."""
     from binascii import b2a_base64
 
-    as_json, key = wants_json(given), b2a_base64(os.urandom(32)).decode()
+    as_json = wants_json(given)
+    key = b2a_base64(os.urandom(32)).decode()
     return json_text({"key": key.rstrip()}) if as_json else key
 
 
@@ -101,7 +102,8 @@ def keys(given: Parsed) -> str:
                 change = getattr(client, f"{action}_key")
                 answer = change(trimmed(given.text(action)))
         except RpcError as error:
-            answer, failure = error.body, error
+            answer = error.body
+            failure = error
     if as_json and answer:
         say(render(_keys_json, answer))
     messages = render(failures_text, answer.get("Messages") or {})

@@ -33,7 +33,9 @@ if TYPE_CHECKING:
 def maint(given: Parsed) -> str:
     """Begin or end the maintenance of an instance, of a service on one node, or of the node."""
     as_json = wants_json(given)
-    instance, enable, node = given.text("service"), given.flag("enable"), given.text("node")
+    instance = given.text("service")
+    enable = given.flag("enable")
+    node = given.text("node")
     _check(given)
     notice = "" if enable else find_notice(given, "other_maintenance", node, instance)
     state: Mapping[str, Any] = {}
@@ -43,9 +45,12 @@ def maint(given: Parsed) -> str:
     else:
         with connect(given) as client:
             request = commands.maintenance(
-                instance, enable=enable, reason=given.text("reason"),
-                until_restart=given.flag("until-restart"), until_gone=given.flag("until-gone"),
-            )  # fmt: skip
+                instance,
+                enable=enable,
+                reason=given.text("reason"),
+                until_restart=given.flag("until-restart"),
+                until_gone=given.flag("until-gone"),
+            )
             client.ask(_with_sudo_user(request))
             if enable and not instance:
                 state = {"kept": client.call("problems").get("Kept")}
@@ -88,14 +93,19 @@ def _check(given: Parsed) -> None:
 
 
 def _request(given: Parsed) -> Request[Any, Any]:
-    instance, enable = given.text("service"), given.flag("enable")
+    instance = given.text("service")
+    enable = given.flag("enable")
     timeout = given.seconds("timeout", commands.DRAIN_TIMEOUT)
     if enable:
         request = commands.drain(
-            instance, reason=given.text("reason"), force=given.flag("force"),
-            until_restart=given.flag("until-restart"), timeout=timeout,
-            delay=given.seconds("delay", commands.DRAIN_DELAY), until_gone=given.flag("until-gone"),
-        )  # fmt: skip
+            instance,
+            reason=given.text("reason"),
+            force=given.flag("force"),
+            until_restart=given.flag("until-restart"),
+            timeout=timeout,
+            delay=given.seconds("delay", commands.DRAIN_DELAY),
+            until_gone=given.flag("until-gone"),
+        )
     else:
         request = commands.undrain(instance, timeout=timeout, delay=given.seconds("delay", 0.0))
     if node := given.text("node"):  # a command of its own, which an older agent cannot mistake

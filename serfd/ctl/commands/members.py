@@ -121,7 +121,8 @@ def force_leave(given: Parsed) -> str:
     as_json = wants_json(given)
     if len(given.arguments) != 1:
         raise Misuse("A node name must be specified to force leave.")
-    name, prune = given.arguments[0], given.flag("prune")
+    name = given.arguments[0]
+    prune = given.flag("prune")
     notice = find_notice(given, "not_failed", given)
     with connect(given, "the agent to spread the news (at most 5 s)") as client:
         names = render(_known_names, client.call("members"))
@@ -144,7 +145,8 @@ def _known_names(reply: Mapping[str, Any]) -> list[str]:
 
 def reachability(given: Parsed) -> str:
     """Test whether gossip reaches all members and their answers come back."""
-    as_json, verbose = wants_json(given), given.flag("verbose")
+    as_json = wants_json(given)
+    verbose = given.flag("verbose")
     acks: list[str] = []
     duplicates: list[str] = []
     with connect(given, "the members to answer; the agent ends the query in time") as client:
@@ -165,8 +167,10 @@ def reachability(given: Parsed) -> str:
                     complain(f"Duplicate response from '{name}'")
         except KeyboardInterrupt:
             raise Failure("Test interrupted") from None
-    took, until_last = monotonic() - started, last - started
-    missing, unexpected = sorted(live.difference(acks)), sorted(set(acks) - live)
+    took = monotonic() - started
+    until_last = last - started
+    missing = sorted(live.difference(acks))
+    unexpected = sorted(set(acks) - live)
     if as_json:
         say(
             json_text(

@@ -51,7 +51,9 @@ def _list(given: Parsed) -> str:
 
 
 def _move(given: Parsed) -> str:
-    as_json, name, to = wants_json(given), given.text("move"), given.text("to")
+    as_json = wants_json(given)
+    name = given.text("move")
+    to = given.text("to")
     if not (name and to):
         raise Misuse("A move needs both -move NAME and -to NODE.")
     if (timeout := given.seconds("timeout", MOVE_TIMEOUT)) < 1e-3:
@@ -62,7 +64,8 @@ def _move(given: Parsed) -> str:
 
 
 def _moved_text(resource: Mapping[str, Any]) -> str:
-    name, holder = resource["name"], resource["holder"]
+    name = resource["name"]
+    holder = resource["holder"]
     return escape_line(f"{holder} holds {name}. {_outlook(resource)}") + "\n"
 
 

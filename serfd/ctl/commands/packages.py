@@ -79,7 +79,8 @@ def change_packages(action: str, packages: Sequence[str]) -> str:
 
 
 def _differences(old: Generation, new: Generation) -> str:
-    before, after = old.versions(), new.versions()
+    before = old.versions()
+    after = new.versions()
     lines = []
     for name in sorted(before.keys() | after.keys()):
         if name not in after:
@@ -113,8 +114,12 @@ def _check() -> _Checked:
     done = subprocess.run(
         [sys.executable, "-IB", "-m", "serfd.daemon", "--config-dir", CONFIG_DIR, "--check"],
         cwd=STATE_DIR if os.path.isdir(STATE_DIR) else "/",
-        stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace", check=False,
-    )  # fmt: skip
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        errors="replace",
+        check=False,
+    )
     output = done.stdout.rstrip()
     if done.returncode != EXIT_DROP_INS:
         return _Checked(not done.returncode, set(), output)

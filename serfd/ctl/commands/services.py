@@ -25,7 +25,8 @@ def services(given: Parsed) -> str:
     as_json = wants_json(given)
     if len(given.arguments) > 1:
         raise Misuse("At most one service can be named.")
-    name, healthy = "".join(given.arguments), given.flag("healthy")
+    name = "".join(given.arguments)
+    healthy = given.flag("healthy")
     with connect(given) as client:
         found = client.services(name, healthy=healthy, stale=given.flag("stale"))
     if not (found or as_json):

@@ -101,7 +101,8 @@ def _forbid_suspending(keyboard: int) -> None:
 
 def _show(follower: Follower, keyboard: int) -> None:
     """Draw until q is pressed. Raises the follower's error if it has one."""
-    coloured, first = wants_colour(), 0
+    coloured = wants_colour()
+    first = 0
     drawn: tuple[str, int, int] | None = None
     while follower.is_alive():
         # A terminal that does not know its size reports 0.
@@ -258,7 +259,8 @@ def _state(
 ) -> list[tuple[str, str]]:
     """Return the rows of `serfctl status`, and figures that change all the time."""
     status = status_of(stats, members, report, instances)
-    rows, serf = status_rows(status, at_terminal=True), stats["serf"]
+    rows = status_rows(status, at_terminal=True)
+    serf = stats["serf"]
     problems = [
         (_PROBLEM_HEADINGS[each["severity"]], escape_line(each["cause"]))
         for each in status.get("findings", ())

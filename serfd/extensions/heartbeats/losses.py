@@ -7,11 +7,13 @@ from serfd.context import Context
 from serfd.gossip.member_table import MemberTable
 from serfd.gossip.peer import Peer
 
-FLAPS, FLAP_TIME = 3, 600.0
+FLAPS = 3
+FLAP_TIME = 600.0
 """A member that has failed this often within that many seconds is flapping."""
 FLAPPING_MAX = 1024
 """Members whose failures are remembered."""
-WAVE_MIN, WAVE_SHARE = 2, 0.02
+WAVE_MIN = 2
+WAVE_SHARE = 0.02
 """Lost members that make a wave: at least two, and at least this share of the cluster."""
 WAVE_MAX = 64
 """Lost members that make a wave in a cluster of any size."""

@@ -7,9 +7,13 @@ from functools import lru_cache
 from serfd.address import unmap_ipv4
 from serfd.gossip.peer import IPV4_SIZE, Peer
 
-SAME_MACHINE, SAME_ZONE, SAME_DISTANCE, SAME_NETWORK = 6, 3, 2, 1
+SAME_MACHINE = 6
+SAME_ZONE = 3
+SAME_DISTANCE = 2
+SAME_NETWORK = 1
 """How much each sign counts that two nodes share their fate. Zones replace the last two signs."""
-NETWORK_SIZE_V4, NETWORK_SIZE_V6 = 3, 8
+NETWORK_SIZE_V4 = 3
+NETWORK_SIZE_V6 = 8
 """Bytes that the addresses of one network have in common."""
 ROUND_TRIP_NOISE = 0.002
 """Seconds by which round trips within one site differ."""
@@ -37,7 +41,8 @@ class Place:
             return signs + SAME_ZONE if self.zone == other.zone else signs
         if our_network == their_network:
             signs += SAME_NETWORK
-        ours, theirs = self.round_trip, other.round_trip
+        ours = self.round_trip
+        theirs = other.round_trip
         if ours <= 2 * theirs + ROUND_TRIP_NOISE and theirs <= 2 * ours + ROUND_TRIP_NOISE:
             signs += SAME_DISTANCE
         return signs

@@ -313,9 +313,14 @@ class Voter:
     ) -> tuple[Vote, list[Vote]]:
         """Vote on a ballot that repeats the holder's last one, by updating the cached votes."""
         entry.requests[last.member, ballot.session] = _Request(
-            ballot.number, now + min(ballot.duration, DURATION_MAX), is_holding=True, has_held=True,
-            arrived_at=now, announced=ballot.announced, restart_wait=ballot.restart_wait,
-        )  # fmt: skip
+            ballot.number,
+            now + min(ballot.duration, DURATION_MAX),
+            is_holding=True,
+            has_held=True,
+            arrived_at=now,
+            announced=ballot.announced,
+            restart_wait=ballot.restart_wait,
+        )
         if last.member == self._name and (role := ballot.local_role) is not None:
             entry.local[ballot.session] = _Local(ballot, role, now + role.lasts)
         news = [self._later(now, each, each.ballot, now - last.at) for each in last.news]
@@ -326,13 +331,15 @@ class Voter:
         if (local := vote.local).questions:
             questions = [(name, age + seconds) for name, age in local.questions]
             local = replace(local, questions=tuple(questions))
-        uptime, memory = now - self._started, now - self._remembers_since
+        uptime = now - self._started
+        memory = now - self._remembers_since
         return replace(vote, ballot=ballot, uptime=uptime, memory=memory, local=local)
 
     def _record(
         self, now: float, entry: _Entry, member: str, ballot: Ballot, before: _Request
     ) -> None:
-        own, duration = (member, ballot.session), min(ballot.duration, DURATION_MAX)
+        own = (member, ballot.session)
+        duration = min(ballot.duration, DURATION_MAX)
         is_renewal = before.until > now and duration > 0
         if not is_renewal:
             entry.requests.pop(own, None)  # it loses its place
@@ -346,10 +353,17 @@ class Voter:
             now + min(ballot.chosen_for, DURATION_MAX) if ballot.chosen_for else -math.inf
         )
         entry.requests[own] = _Request(
-            ballot.number, now + duration, ballot.is_holding, has_held, is_question, chosen_until,
-            is_refused=ballot.duration > 0 and not duration, arrived_at=now,
-            announced=ballot.announced, restart_wait=ballot.restart_wait,
-        )  # fmt: skip
+            ballot.number,
+            now + duration,
+            ballot.is_holding,
+            has_held,
+            is_question,
+            chosen_until,
+            is_refused=ballot.duration > 0 and not duration,
+            arrived_at=now,
+            announced=ballot.announced,
+            restart_wait=ballot.restart_wait,
+        )
 
     def _catch_up(self, now: float, entry: _Entry, ballot: Ballot) -> None:
         """End the requests that `ballot` reports as ended, whose last ballots this voter missed."""
@@ -490,7 +504,8 @@ def _remembered(now: float, member: str, session: int, request: _Request) -> Rem
     and tells n2. Such news ends only a request with a lower sequence number than the expired one,
     so the request is stored with its number lowered by one.
     """
-    number, remaining = request.number, max(0.0, request.until - now)
+    number = request.number
+    remaining = max(0.0, request.until - now)
     wait = min(request.restart_wait, DURATION_MAX) if remaining else 0.0
     if wait and request.is_holding:
         number, remaining = max(0, number - 1), remaining + wait

@@ -104,11 +104,13 @@ class Check:
             return outcome._replace(note=one_line(outcome.note))
         if not outcome.check(TimeoutError):
             _ = outcome.trap(OSError, ValueError, ConnectError, CannotListenError)
-            health, note = Health.CRITICAL, str(outcome.value)
+            health = Health.CRITICAL
+            note = str(outcome.value)
         elif unfinished:
             health, note = self._judge(unfinished[0])
         else:
-            health, note = Health.CRITICAL, f"no answer within {self._timeout:g} s"
+            health = Health.CRITICAL
+            note = f"no answer within {self._timeout:g} s"
         return Finding(health, one_line(note))
 
     async def _run(self, unfinished: list[Response]) -> Finding:
@@ -118,7 +120,8 @@ class Check:
         response's status and headers are appended to `unfinished`, so that the caller can still
         judge them.
         """
-        settings, reactor = self._settings, self._agent.reactor
+        settings = self._settings
+        reactor = self._agent.reactor
         if settings.http:
             return await self._http(unfinished)
         if settings.tcp:

@@ -10,8 +10,10 @@ from twisted.internet.protocol import DatagramProtocol
 from serfd.features.checks.verdict import Finding, Health
 
 _HEADER = struct.Struct("!6H")
-_RECURSION_DESIRED, _RESPONSE = 0x0100, 0x8000
-_ADDRESS, _INTERNET = 1, 1
+_RECURSION_DESIRED = 0x0100
+_RESPONSE = 0x8000
+_ADDRESS = 1
+_INTERNET = 1
 _CODES = {1: "FORMERR", 2: "SERVFAIL", 3: "NXDOMAIN", 4: "NOTIMP", 5: "REFUSED"}
 
 

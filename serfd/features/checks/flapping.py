@@ -6,7 +6,8 @@ from serfd.features.checks.check import CheckOwner
 from serfd.net.timer import Timer
 from serfd.problems import NodeProblem, ProblemSlot
 
-FALLS, FALLS_TIME = 3, 600.0
+FALLS = 3
+FALLS_TIME = 600.0
 """A check whose status has become worse this often within that many seconds is flapping."""
 
 

@@ -22,7 +22,10 @@ RECEIVED_MAX = 32_768
 _STREAM = 1
 _PREFIX = struct.Struct("!?I")
 """Before each message: whether it is compressed, and its length."""
-_NUMBER, _EIGHT_BYTES, _BYTES, _FOUR_BYTES = 0, 1, 2, 5
+_NUMBER = 0
+_EIGHT_BYTES = 1
+_BYTES = 2
+_FOUR_BYTES = 5
 """The types of fields in Protocol Buffers."""
 _STATUSES = {0: "UNKNOWN", 1: "SERVING", 2: "NOT_SERVING", 3: "SERVICE_UNKNOWN"}
 _CAUSES = {
@@ -54,10 +57,14 @@ class HealthCall:
         self._connection = H2Connection(H2Configuration(header_encoding="latin-1"))
         self._connection.initiate_connection()
         headers = {
-            ":method": "POST", ":scheme": scheme, ":authority": authority,
-            ":path": "/grpc.health.v1.Health/Check", "content-type": "application/grpc",
-            "te": "trailers", "user-agent": "serfd",
-        }  # fmt: skip
+            ":method": "POST",
+            ":scheme": scheme,
+            ":authority": authority,
+            ":path": "/grpc.health.v1.Health/Check",
+            "content-type": "application/grpc",
+            "te": "trailers",
+            "user-agent": "serfd",
+        }
         self._connection.send_headers(_STREAM, list(headers.items()))
         self._connection.send_data(_STREAM, _request(service), end_stream=True)
 
@@ -132,7 +139,8 @@ def _status_in(body: bytes) -> int:
     is_compressed, length = _PREFIX.unpack_from(body)
     if is_compressed or len(body) != _PREFIX.size + length:
         raise ValueError
-    status, unread = 0, iter(body[_PREFIX.size :])
+    status = 0
+    unread = iter(body[_PREFIX.size :])
     for first in unread:
         field, kind = divmod(_read_varint(first, unread), 8)
         if kind == _NUMBER:

@@ -127,7 +127,8 @@ class Rounds:
         self._problems.replace(())
         while self._flapping:
             self._flapping.popitem()[1].stop()
-        self._plans, self._checks = {}, {}
+        self._plans = {}
+        self._checks = {}
         return self._reports.stop()
 
     def is_reported(self, name: str) -> bool:
@@ -209,9 +210,11 @@ class Rounds:
         self._changed(name)
 
     def _list_problem(self, name: str) -> None:
-        finding, problem = self.verdicts[name].latest, None
+        finding = self.verdicts[name].latest
+        problem = None
         if finding.health is Health.CRITICAL:
-            cause, is_outage = _described(name, finding), self.is_outage(name)
+            cause = _described(name, finding)
+            is_outage = self.is_outage(name)
             remedy = "its service or member is unhealthy until you fix the fault that it reports"
             problem = NodeProblem("check", cause, remedy, subject=name, is_outage=is_outage)
         self._problems.set(name, problem)
@@ -249,8 +252,10 @@ class Rounds:
             finding = Finding(Health.CRITICAL, "internal error: see serfd's log")
         if self._running.pop(name, None) is None:
             return
-        plan, now = self._plans[name], agent.reactor.seconds()
-        interval, failures = plan.interval, self._early_failures.pop(name, None)
+        plan = self._plans[name]
+        now = agent.reactor.seconds()
+        interval = plan.interval
+        failures = self._early_failures.pop(name, None)
         if failures is not None and finding.health is Health.CRITICAL:
             self._early_failures[name] = failures + 1
             interval = min(interval, EARLY_RETRY.pause(failures + 1))

@@ -32,7 +32,8 @@ async def try_announced_address(reactor: Any, instance: Instance) -> list[NodePr
 
     Other failures prove nothing: many routers do not send a host's own connection back to it.
     """
-    name, port = instance.service.id, instance.service.port
+    name = instance.service.id
+    port = instance.service.port
     connecting = Deferred.fromCoroutine(dial(reactor, instance.host, port))
     try:
         (await connecting.addTimeout(CONNECT_TIMEOUT, reactor)).close()

@@ -46,9 +46,12 @@ class DrainContext:
         """What each wait, by its number, is about to withdraw. No other drain may count on that."""
 
     def ask(
-        self, member: str, message: wire.Message,
-        *, interval: float = asking.INTERVAL,
-    ) -> Deferred[wire.Message | NoAnswer | None]:  # fmt: skip
+        self,
+        member: str,
+        message: wire.Message,
+        *,
+        interval: float = asking.INTERVAL,
+    ) -> Deferred[wire.Message | NoAnswer | None]:
         """Ask a member, and send it this node's tags, so that nobody waits for gossip."""
         return asking.request(
             self.parts, member, DRAINS, message, interval=interval, with_tags=True

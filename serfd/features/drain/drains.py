@@ -35,10 +35,19 @@ class Drains:
         self._running: set[Deferred[DrainState]] = set()
 
     def drain(
-        self, instance: str | Withdrawal, *, reason: str, keep: int, force: bool,
-        until_restart: bool, timeout: float, delay: float, progress: ShowProgress | None,
-        by: str = "", until_gone: bool = False,
-    ) -> Deferred[DrainState]:  # fmt: skip
+        self,
+        instance: str | Withdrawal,
+        *,
+        reason: str,
+        keep: int,
+        force: bool,
+        until_restart: bool,
+        timeout: float,
+        delay: float,
+        progress: ShowProgress | None,
+        by: str = "",
+        until_gone: bool = False,
+    ) -> Deferred[DrainState]:
         """See `ClusterAgent.drain`, and `Withdrawal.by`."""
         if keep < 0:
             raise ValueError(f"keep is {keep}, expected a number of instances")
@@ -48,9 +57,14 @@ class Drains:
         return self._run(wait, wait.drain(asked, 0 if force else keep, force=force))
 
     def undrain(
-        self, instance: str | Withdrawal, *, healthy_for: float | None, timeout: float,
-        delay: float, progress: ShowProgress | None,
-    ) -> Deferred[DrainState]:  # fmt: skip
+        self,
+        instance: str | Withdrawal,
+        *,
+        healthy_for: float | None,
+        timeout: float,
+        delay: float,
+        progress: ShowProgress | None,
+    ) -> Deferred[DrainState]:
         """See `ClusterAgent.undrain`."""
         _check_seconds("healthy_for", healthy_for or 0)
         wait = self._new_wait(DrainTarget(self._context, instance), timeout, delay, progress)

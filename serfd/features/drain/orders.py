@@ -71,7 +71,8 @@ class Orders:
         A new ticket begins its order. A used one gets that order's state, and ends the order's wait
         if it comes without the order.
         """
-        agent, key = self._agent, (member, ask.ticket)
+        agent = self._agent
+        key = (member, ask.ticket)
         now = agent.reactor.seconds()
         if key not in self._begun:
             if not agent.allows_remote_maint:
@@ -103,26 +104,40 @@ class Orders:
     def _begin(
         self, order: MaintenanceOrder, by: str, progress: ShowProgress | None
     ) -> Deferred[DrainState]:
-        drains, registry = self._agent.drains, self._agent.registry
+        drains = self._agent.drains
+        registry = self._agent.registry
         if order.wait and order.enable:
             return drains.drain(
-                order.instance, reason=order.reason, by=by, keep=order.keep, force=order.force,
-                until_restart=order.until_restart, timeout=order.timeout, delay=order.delay,
-                until_gone=order.until_gone, progress=progress,
-            )  # fmt: skip
+                order.instance,
+                reason=order.reason,
+                by=by,
+                keep=order.keep,
+                force=order.force,
+                until_restart=order.until_restart,
+                timeout=order.timeout,
+                delay=order.delay,
+                until_gone=order.until_gone,
+                progress=progress,
+            )
         if order.wait:
             return drains.undrain(
-                order.instance, healthy_for=None, timeout=order.timeout, delay=order.delay,
+                order.instance,
+                healthy_for=None,
+                timeout=order.timeout,
+                delay=order.delay,
                 progress=progress,
-            )  # fmt: skip
+            )
         kept: list[str] = []
         if order.enable:
             kept = [] if order.instance else self._agent.resources.kept_in_maintenance()
             scope = registry.scope_of(order.instance)
             asked = requested(
-                scope, order.reason, by=by, until_restart=order.until_restart,
+                scope,
+                order.reason,
+                by=by,
+                until_restart=order.until_restart,
                 until_gone=order.until_gone,
-            )  # fmt: skip
+            )
             stored = registry.withdraw(asked)
         else:
             stored = registry.set_maintenance(order.instance, enable=False)

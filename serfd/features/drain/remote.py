@@ -85,7 +85,8 @@ async def _follow(
     agent: _Agent, member: str, ask: Ask, progress: ShowProgress | None
 ) -> DrainState:
     """Repeat the order, which begins only once, until its state is final."""
-    shown, silent_rounds = None, 0
+    shown = None
+    silent_rounds = 0
     while silent_rounds < SILENT_ROUNDS_MAX:
         reply = await agent.maintenance_topic.ask(member, ask)
         silent_rounds = silent_rounds + 1 if isinstance(reply, NoAnswer) else 0

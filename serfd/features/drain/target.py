@@ -111,7 +111,8 @@ class DrainTarget:
 
         Raises CommandError if the target has been removed or withdrawn again during its return.
         """
-        fault, registry = self.fault(), self._registry
+        fault = self.fault()
+        registry = self._registry
         ids = self.changed(is_withdrawn=False)
         if any(map(registry.authors, ids)):
             raise CommandError(f"the maintenance of {self.what} was begun again meanwhile")

@@ -44,9 +44,14 @@ class MaintenanceChange:
     """An instance or a member has been withdrawn or has returned, and somebody waits for that."""
 
     def __init__(
-        self, member: str, instance: str, report: Callable[[str, bool], None],
-        *, is_withdrawn: bool, share: Callable[[str], None] = lambda _: None,
-    ) -> None:  # fmt: skip
+        self,
+        member: str,
+        instance: str,
+        report: Callable[[str, bool], None],
+        *,
+        is_withdrawn: bool,
+        share: Callable[[str], None] = lambda _: None,
+    ) -> None:
         self.member = member
         """The member's name."""
         self.instance = instance

@@ -51,16 +51,21 @@ class DrainWait:
     """Carries out one call of `drain` or `undrain`, and reports its progress to the caller."""
 
     def __init__(
-        self, context: DrainContext, target: DrainTarget, timeout: float, delay: float,
+        self,
+        context: DrainContext,
+        target: DrainTarget,
+        timeout: float,
+        delay: float,
         progress: ShowProgress | None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._context = context
         self._node = node = context.node
         self._registry = context.registry
         self._target = target
         self.number = node.random.getrandbits(63)
         self._what = target.what
-        self._timeout, self._delay = timeout, delay
+        self._timeout = timeout
+        self._delay = delay
         self._deadline = self._now + timeout
         self._progress = progress
         self._shown: DrainState | None = None
@@ -88,7 +93,8 @@ class DrainWait:
         # A reader with nothing better may keep an instance that fails requests anyway. Waiting for
         # it would only hold up the repair.
         target = self._target
-        is_broken, is_node = target.is_broken(), target.scope == WHOLE_NODE
+        is_broken = target.is_broken()
+        is_node = target.scope == WHOLE_NODE
         try:
             if is_node and not force:
                 await self._claim_resources()
@@ -152,9 +158,13 @@ class DrainWait:
     # Questions.
 
     def _ask(
-        self, member: str, message: wire.Message, round_: PeerRound | ReaderRound,
-        *, interval: float = INTERVAL,
-    ) -> None:  # fmt: skip
+        self,
+        member: str,
+        message: wire.Message,
+        round_: PeerRound | ReaderRound,
+        *,
+        interval: float = INTERVAL,
+    ) -> None:
         def ended(_: object) -> None:
             self._questions.discard(question)
             self._wake_if_done(round_)
@@ -207,7 +217,8 @@ class DrainWait:
 
         Raises LastInstance if too few would be left.
         """
-        node, context = self._node, self._context
+        node = self._node
+        context = self._context
         services = {it.service.name.lower() for it in self._target.instances() if it.is_healthy}
         for service in sorted(services) if keep else ():
             self._peers[service] = peers = PeerRound(node.name, keep)
@@ -254,7 +265,8 @@ class DrainWait:
 
         The checks are run afresh at the start and at the end of that time.
         """
-        target, registry = self._target, self._registry
+        target = self._target
+        registry = self._registry
         self._recheck()
         while True:
             await self._await_checks(target.fault)
@@ -293,7 +305,8 @@ class DrainWait:
                 self._kept = kept
             self._wakeup.wake()
 
-        self._kept, self._is_handing_over = None, True
+        self._kept = None
+        self._is_handing_over = True
         self._registry.give_up_resources()
         over = self._context.parts.resources.handed_over(max(0.0, self._deadline - self._now))
         return over.addErrback(lambda failure: [failure.getErrorMessage()]).addCallback(done)
@@ -303,7 +316,9 @@ class DrainWait:
 
         Return False instead if a returning instance fails its checks again meanwhile.
         """
-        node, version, target = self._node, None, self._target
+        node = self._node
+        version = None
+        target = self._target
         incarnation = node.incarnation(node.name)
         service = target.scope.service if is_withdrawn else ""
         self._readers = {}
@@ -361,7 +376,8 @@ class DrainWait:
         return True
 
     async def _finish(self, storing: list[Failure | None], *, is_withdrawn: bool) -> DrainState:
-        until, self._deadline = self._now + self._delay, inf
+        until = self._now + self._delay
+        self._deadline = inf
         while self._now < until:
             await self._pause("delay", {}, until=until)
             if is_withdrawn:

@@ -53,7 +53,8 @@ class DeploySurvey:
         ]
 
     async def _survey(self) -> ClusterDeploys:
-        agent, present = self._agent, (Status.ALIVE, Status.LEAVING)
+        agent = self._agent
+        present = (Status.ALIVE, Status.LEAVING)
         members = {it.name: it.status for it in agent.members()}
         asked = [name for name, it in members.items() if it in present or name == agent.name]
         answers = await self._topic.survey(asked, _Ask())
@@ -62,7 +63,8 @@ class DeploySurvey:
             for each in () if isinstance(answer, NoAnswer) else answer:
                 reports.setdefault(each.service, {})[member] = each
         silent = {name for name, answer in answers.items() if answer is NoAnswer.SILENT}
-        services, unknown = [], set[str]()
+        services = []
+        unknown = set[str]()
         for service, by_member in sorted(reports.items()):
             versions = {k: it.versions[k] for k, it in by_member.items() if k in it.versions}
             deploys = await self._records(service, by_member, silent)

@@ -54,11 +54,13 @@ class Overview:
         return retraction
 
     def _reply(self, member: str, ask: _Ask) -> MemberReport:
-        agent, deploys = self._agent, [*self._deploys.values()]
+        agent = self._agent
+        deploys = [*self._deploys.values()]
         return own_report(agent.problems(), self._registry, deploys, agent.outages.expected)
 
     async def _survey(self) -> ClusterStatus:
-        agent, present = self._agent, (Status.ALIVE, Status.LEAVING)
+        agent = self._agent
+        present = (Status.ALIVE, Status.LEAVING)
         members = list(agent.members())
         asked = [it.name for it in members if it.status in present or it.name == agent.name]
         status = conclude(members, await self._topic.survey(asked, _Ask()), agent.outages.expected)
@@ -68,7 +70,8 @@ class Overview:
             status = replace(status, problems=[it for it in status.problems if it not in unmet])
         # A member that has left for a reboot has not failed before it is overdue.
         excused = {it.name for it in members if it.status is Status.LEFT}
-        down, doubt = {it.member for it in outages}, agent.outages.doubt
+        down = {it.member for it in outages}
+        doubt = agent.outages.doubt
         missing = [it.name for it in agent.outages.missing_members()]
         status = replace(
             status,

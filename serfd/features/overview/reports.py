@@ -120,11 +120,19 @@ def _problems(reports: Mapping[str, MemberReport]) -> list[ClusterProblem]:
             members[with_printable_text(each, nodes)][name] = None
     return [
         ClusterProblem(
-            it.kind, it.cause, it.remedy, it.severity, list(members[it]), list(it.nodes),
-            it.subject, it.is_outage, it.may_pass, it.due_to,
+            it.kind,
+            it.cause,
+            it.remedy,
+            it.severity,
+            list(members[it]),
+            list(it.nodes),
+            it.subject,
+            it.is_outage,
+            it.may_pass,
+            it.due_to,
         )
         for it in sorted(members, key=lambda each: (urgency(each), -len(members[each])))
-    ]  # fmt: skip
+    ]
 
 
 def _maintenance(withdrawn: Mapping[str, Sequence[Withdrawn]]) -> list[ClusterMaintenance]:

@@ -65,9 +65,13 @@ class ProblemFeed:
         self._signs = signs
         self._beacon = Beacon(agent, signs)
         self._topic = LongTopic(
-            agent, "/problems", _Ask, _Answer, lambda *_: _Answer(self._beacon.read_now()),
+            agent,
+            "/problems",
+            _Ask,
+            _Answer,
+            lambda *_: _Answer(self._beacon.read_now()),
             new_keys=["due_to"],
-        )  # fmt: skip
+        )
         self._survey = SharedSurvey(self._collect)
         self._heard: dict[str, _Heard] = {}
         self._listeners: Listeners[[]] = Listeners()
@@ -135,7 +139,8 @@ class ProblemFeed:
             name for name, it in digests.items() if name not in heard or heard[name].digest != it
         ]
         answers = await self._topic.survey({agent.name: None, **dict.fromkeys(changed)}, _Ask())
-        now, silent = agent.reactor.seconds(), []
+        now = agent.reactor.seconds()
+        silent = []
         for name, answer in answers.items():
             if isinstance(answer, _Answer):
                 problems = [_checked(each) for each in answer.problems[:ANNOUNCED_MAX]]

@@ -85,7 +85,9 @@ class Downtime:
         survey: Callable[[Iterable[str], Ask], Awaitable[Survey]],
     ) -> None:
         """`reports` returns this node's current reports, and `survey` asks living members."""
-        self._agent, self._reports, self._survey = agent, reports, survey
+        self._agent = agent
+        self._reports = reports
+        self._survey = survey
         self._problems = ProblemSet(agent.report_problem)
         """By subject, a problem for each outage in `_down` that its lease does not report."""
         self._down: dict[str, Down] = {}
@@ -159,7 +161,8 @@ class Downtime:
 
     async def _ask(self, report: Report, outage_in: float) -> None:
         """Tell the voters that the start fails here, or ask the holder whether it has succeeded."""
-        subject, is_failing_here = _subject(report), report.outage_at is not None
+        subject = _subject(report)
+        is_failing_here = report.outage_at is not None
         members = report.voters[:KEEPERS_MAX] if is_failing_here else (report.holder,)
         others = [name for name in members if name != self._agent.name]
         self._asking.add(subject)

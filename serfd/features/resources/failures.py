@@ -64,7 +64,9 @@ class Failures:
         ended: Callable[[str, str], None],
     ) -> None:
         """`survey` asks living members. `ended` gets the plugin and name when a warning ends."""
-        self._agent, self._survey, self._ended = agent, survey, ended
+        self._agent = agent
+        self._survey = survey
+        self._ended = ended
         self._open: dict[tuple[str, str], _Failure] = {}
         """By the plugin and the name of the resource."""
         self._is_stopped = False

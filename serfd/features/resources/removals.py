@@ -26,7 +26,9 @@ class Removals:
         removed: Callable[[str, str], None],
     ) -> None:
         """`reports` returns this node's current reports; `removed` gets a plugin and a name."""
-        self._agent, self._reports, self._removed = agent, reports, removed
+        self._agent = agent
+        self._reports = reports
+        self._removed = removed
         self._missing: set[tuple[str, str]] = set()
         """The plugin and the name of each resource whose lease has ended, and may be replaced."""
         self._timer = Timer(agent.reactor, self._look)

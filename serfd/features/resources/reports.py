@@ -145,7 +145,8 @@ def conclude(reports: Reports, date: float) -> Resource:
     known = [each for each in reports.values() if each.holder and each.holder not in reports]
     if running and not (known and reports[running[0]].state == RELEASING):
         holder = running.pop(0)
-        best, state = reports[holder], reports[holder].state
+        best = reports[holder]
+        state = reports[holder].state
     else:
         best = max(known or reports.values(), key=lambda each: len(each.answering))
         holder, state = (best.holder, HELD) if known else ("", UNHELD)

@@ -6,7 +6,8 @@ from typing import Any
 from serfd.limits import Bucket
 from serfd.net.timer import Timer
 
-ANNOUNCEMENT_RATE, ANNOUNCEMENT_BURST = 10.0, 5.0
+ANNOUNCEMENT_RATE = 10.0
+ANNOUNCEMENT_BURST = 5.0
 """How often the results of checks are announced, per second and in one moment. Further results
 wait for at most a tenth of a second, and are announced together."""
 

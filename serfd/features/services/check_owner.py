@@ -34,7 +34,8 @@ class NodeCheckOwner:
         self._metric_name = metric_name
         self.reactor, self.random = node.reactor, node.random
         self.wall_clock, self.in_thread = node.wall_clock, node.in_thread
-        self.report_problem, self.record = node.report_problem, record
+        self.report_problem = node.report_problem
+        self.record = record
         self.logger = logger
         self.metrics = self
 

@@ -143,9 +143,14 @@ class Checks:
                 self._node, self._record, logger, lambda name: f"plugins.{plugin}.{name}"
             )
             self._of_plugins[plugin] = NodeChecks(
-                plugin, self._path(plugin), owner, self._health, self._maintenance,
-                self._opened_last_health(), self._node_checked,
-            )  # fmt: skip
+                plugin,
+                self._path(plugin),
+                owner,
+                self._health,
+                self._maintenance,
+                self._opened_last_health(),
+                self._node_checked,
+            )
         return self._of_plugins[plugin]
 
     def keep_plugins(self, plugins: Container[str]) -> None:
@@ -232,7 +237,8 @@ class Checks:
         found = []
         for check, (instance, settings, plan) in sorted(self._defined.items()):
             assert self._rounds is not None
-            verdict, status = self._rounds.verdicts[check], self.statuses[check].text
+            verdict = self._rounds.verdicts[check]
+            status = self.statuses[check].text
             output = "" if verdict.health is None else verdict.latest.note
             texts = settings.name, settings.notes
             found.append(CheckStatus(check, instance, plan.kind, status, output, *texts))
@@ -347,7 +353,8 @@ class Checks:
         assert self._rounds is not None
         if (health := self._rounds.verdicts[check].health) is not None:
             return health
-        settings, inherited = self._defined[check].settings, self._before_result[check].inherited
+        settings = self._defined[check].settings
+        inherited = self._before_result[check].inherited
         if settings.sets_status or inherited is None:
             return _STATUSES[settings.status]
         return inherited

@@ -127,7 +127,8 @@ class Definitions(NamedTuple):
 
         Raises CommandError if together they have too many checks, or start them too often.
         """
-        instances, checks = dict(self.instances), dict(self.checks)
+        instances = dict(self.instances)
+        checks = dict(self.checks)
         for other in others:
             instances |= other.instances
             checks |= other.checks

@@ -89,7 +89,8 @@ class NodeChecks:
             rate: the most checks that will start per second.
         """
         _ = self.stop()
-        self._failed, self._is_complete = failed, False
+        self._failed = failed
+        self._is_complete = False
         file = None if self._folder is None else self._folder / "reports.json"
         self._rounds = self._owner.rounds(
             lambda _: self._announcement.request(), rate=rate, file=file
@@ -109,7 +110,8 @@ class NodeChecks:
             hold: a status other than critical is announced this many seconds after the one before.
             tag_each: give each check that is not passing a tag of its own, `health-NAME`.
         """
-        self._hold, self._tag_each = hold, tag_each
+        self._hold = hold
+        self._tag_each = tag_each
         self._running.run(plans)
         self._is_awaited = self._is_expected = False
         self._announce()

@@ -177,7 +177,8 @@ class NodeHealth:
             if (wait := self._announced_at + hold - now) > 0:
                 self._held.set(wait)
                 return
-        self._announced, self._announced_at = tags, now
+        self._announced = tags
+        self._announced_at = now
         for each in self._plugins.values():
             each.owner.logger.info("this node is %s", tags[HEALTH_TAG])
             each.owner.count("announced")

@@ -78,7 +78,8 @@ class Provisions:
             entries[plugin, instance] = entry
         awaited = {instance: owner for instance, owner in self.awaited.items() if owner != plugin}
         has_changed = (entries, awaited) != (self._entries, self.awaited)
-        self._entries, self.awaited = entries, awaited
+        self._entries = entries
+        self.awaited = awaited
         return has_changed
 
     def presume(self, plugin: str, instances: Mapping[str, ProvidedInstance]) -> None:
@@ -205,7 +206,9 @@ class Provisions:
         return len(msgspec.json.encode(definitions.instances, enc_hook=duration_text)), key
 
     def _without_taken_ids(self, keys: Sequence[_Key], others: Definitions) -> list[_Key]:
-        instances, checks, free = {*others.instances}, {*others.checks}, []
+        instances = {*others.instances}
+        checks = {*others.checks}
+        free = []
         for key in keys:
             own = self._entries[key].definitions
             if taken := (own.instances.keys() & instances) or (own.checks.keys() & checks):

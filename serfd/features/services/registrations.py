@@ -144,7 +144,8 @@ class Registrations:
 
     def _change(self, registered: Definitions) -> None:
         configured = self._configured
-        instances, checks = registered.instances.keys(), registered.checks.keys()
+        instances = registered.instances.keys()
+        checks = registered.checks.keys()
         _refuse_configured("instance", instances, configured.instances)
         _refuse_configured("check", checks, configured.checks)
         self.provisions.refuse_change(instances, checks)

@@ -57,10 +57,15 @@ class Registry:
         self._maintenance = Maintenance(node, self._health, record, self._changed_by_hand)
         self._announcement = BatchedCall(node.reactor, self._publish)
         self._checks = Checks(
-            node, record, self._registrations, self._health, self._maintenance,
-            announce=self._announcement.request, node_checked=self._node_checked,
+            node,
+            record,
+            self._registrations,
+            self._health,
+            self._maintenance,
+            announce=self._announcement.request,
+            node_checked=self._node_checked,
             deregister=self._remove,
-        )  # fmt: skip
+        )
         self._returns = Returns(
             self._registrations, self._checks, self._maintenance, lambda: self._file.save_soon()
         )
@@ -126,9 +131,15 @@ class Registry:
         self._announcement.flush()
 
     def set_maintenance(
-        self, instance: str, *, enable: bool, reason: str = "", until_restart: bool = False,
-        until_gone: bool = False, by: str = "",
-    ) -> Deferred[None]:  # fmt: skip
+        self,
+        instance: str,
+        *,
+        enable: bool,
+        reason: str = "",
+        until_restart: bool = False,
+        until_gone: bool = False,
+        by: str = "",
+    ) -> Deferred[None]:
         """Withdraw an instance or a service, or bring it back; without `instance`, the whole node.
 
         Bringing it back ends the withdrawals of all authors. With `until_restart`, maintenance ends
@@ -371,7 +382,8 @@ class Registry:
 
         Raises ConfigError.
         """
-        registrations, node = self._registrations, self._node
+        registrations = self._registrations
+        node = self._node
         folder = self._checks.state_dir = Path(state_dir) if state_dir else None
         path = None if folder is None else folder / services_file.FILE
         self._file = StateFile(path, self._stored, node.in_thread, node.reactor)

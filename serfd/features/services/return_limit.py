@@ -55,7 +55,8 @@ class ReturnLimit:
 
     def resume(self, dates: Mapping[str, float]) -> None:
         """Continue with what `dates` returned before a restart. A future date counts as now."""
-        date, now = self._node.wall_clock(), self._node.reactor.seconds()
+        date = self._node.wall_clock()
+        now = self._node.reactor.seconds()
         self._beginnings = {k: _Beginning(it, now - max(0, date - it)) for k, it in dates.items()}
 
     def dates(self) -> dict[str, float]:
@@ -144,11 +145,14 @@ class ReturnLimit:
         name = withdrawal.scope.name
         if withdrawal.is_ending:
             fault = next(filter(None, map(self._returns.fault, away)), "it has no instance")
-            why, action = fault, "repair it"
+            why = fault
+            action = "repair it"
         elif withdrawal.author == "shutdown":
-            why, action = "serfd has not been restarted", "restart serfd or the host"
+            why = "serfd has not been restarted"
+            action = "restart serfd or the host"
         else:
-            why, action = withdrawal.reason or "a deploy has withdrawn it", "complete the deploy"
+            why = withdrawal.reason or "a deploy has withdrawn it"
+            action = "complete the deploy"
         option = f" -service {shlex.quote(name)}" if name else ""
         return NodeProblem(
             "return",

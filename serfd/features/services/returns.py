@@ -64,7 +64,8 @@ class Returns:
         There are two exceptions: it has exited during the deploy that asks (`is_deploy`), or all
         instances in the scope have exited.
         """
-        instances, excused = self._maintenance.withdrawals.instances_in(scope), self._exited()
+        instances = self._maintenance.withdrawals.instances_in(scope)
+        excused = self._exited()
         if is_deploy:
             excused &= self._deploys[scope].exited_before if scope in self._deploys else set()
         return [each for each in instances if each not in excused] or instances

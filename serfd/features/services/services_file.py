@@ -118,7 +118,8 @@ class _Table(Generic[T]):
                 encoded[escaped(key)] = msgspec.Raw(msgspec.json.encode(plain))
             else:
                 encoded.pop(escaped(key), None)
-        self._values, self._encoded = values, encoded
+        self._values = values
+        self._encoded = encoded
         return encoded
 
 

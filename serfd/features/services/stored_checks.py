@@ -83,7 +83,8 @@ def read_check(
         return read
 
     for form in ("whole", "exact", "check"):
-        at, value = ("checks", key, form), getattr(stored, form)
+        at = ("checks", key, form)
+        value = getattr(stored, form)
         if value is not None:
             try:
                 return defined(unknown.read_entry(value, ServiceCheck, at=at))

@@ -99,9 +99,13 @@ def requested(
 ) -> Withdrawal:
     """Return the withdrawal that `serfctl maint -enable` and its equivalents ask for."""
     return Withdrawal(
-        author="shutdown" if until_restart else "operator", instance=scope.instance,
-        service=scope.service, reason=reason, by=by, until_gone=until_gone,
-    )  # fmt: skip
+        author="shutdown" if until_restart else "operator",
+        instance=scope.instance,
+        service=scope.service,
+        reason=reason,
+        by=by,
+        until_gone=until_gone,
+    )
 
 
 class WithdrawalSet:
@@ -157,7 +161,8 @@ class WithdrawalSet:
         A scope that has instances wins over one that is only withdrawn, and then an instance's id
         wins over a service's name.
         """
-        instance, service = Scope(name), Scope(service=name.lower())
+        instance = Scope(name)
+        service = Scope(service=name.lower())
         existing = [scope for scope in (instance, service) if self.instances_in(scope)]
         withdrawn = [scope for scope in (instance, service) if self.of(scope)]
         return next(iter(existing + withdrawn), None)
@@ -209,9 +214,13 @@ class WithdrawalSet:
         return found
 
     def follow(
-        self, services: Mapping[str, str], *, awaited: Collection[str], returning: Collection[str],
+        self,
+        services: Mapping[str, str],
+        *,
+        awaited: Collection[str],
+        returning: Collection[str],
         identities: Mapping[str, str],
-    ) -> list[Withdrawal]:  # fmt: skip
+    ) -> list[Withdrawal]:
         """Record which instances exist now; remove and return the withdrawals of those that went.
 
         Args:
@@ -220,7 +229,8 @@ class WithdrawalSet:
             returning: instances that may go and come back, and whose withdrawals outlast them.
             identities: the `identity` of each provided instance that has one, by its id.
         """
-        self._present, self._returning = set(services), returning
+        self._present = set(services)
+        self._returning = returning
         self._identities = identities
         ended = []
         for each in [each for each in self._all.values() if each.instance]:

@@ -66,9 +66,12 @@ class PluginReader:
                 running.cancel()
             return
         change = MaintenanceChange(
-            member, request.instance, partial(self._explain, job),
-            is_withdrawn=request.is_withdrawn, share=lambda name: self._readers.share(job, name),
-        )  # fmt: skip
+            member,
+            request.instance,
+            partial(self._explain, job),
+            is_withdrawn=request.is_withdrawn,
+            share=lambda name: self._readers.share(job, name),
+        )
         self._running[job] = running = self._agent.as_task(self._run(job, change))
         _ = running.addErrback(lambda failure: failure.trap(CancelledError, asyncio.CancelledError))
 

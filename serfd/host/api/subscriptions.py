@@ -107,7 +107,8 @@ class Failures:
 
     def __init__(self, owner: Subscriptions, *, interval: float = 0.0) -> None:
         """`interval` is the seconds between two calls, if those are fixed."""
-        self._owner, self._interval = owner, interval
+        self._owner = owner
+        self._interval = interval
         self.count = 0
         self._told: Caller | None = None
         """The caller that shows the plugin as failing because of this function, if any does."""
@@ -131,7 +132,10 @@ class _Timer:
     def __init__(
         self, owner: Subscriptions, delay: float, step: Step, *, is_repeated: bool
     ) -> None:
-        self._owner, self._delay, self._step, self._is_repeated = owner, delay, step, is_repeated
+        self._owner = owner
+        self._delay = delay
+        self._step = step
+        self._is_repeated = is_repeated
         self._call: IDelayedCall | None = None
         """The next call, or the one under way; None after the end."""
         self._failures = Failures(owner, interval=delay)

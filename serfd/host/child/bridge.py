@@ -236,7 +236,9 @@ class Remote:
     """In the daemon, an object of a child. Calls return None at once."""
 
     def __init__(self, bridge: Bridge, number: int) -> None:
-        self._bridge, self._number, self._times = bridge, number, 0
+        self._bridge = bridge
+        self._number = number
+        self._times = 0
 
     def __del__(self) -> None:
         self._bridge.released.append([self._number, self._times])

@@ -52,9 +52,13 @@ class MemberFeed(Watch):
             self._unfetched.pop().callback(None)
         agent = self._agent
         return Update(
-            members, agent.trust, agent.members_version, agent.watches.rules, self._reloads,
+            members,
+            agent.trust,
+            agent.members_version,
+            agent.watches.rules,
+            self._reloads,
             agent.watches.serves_when_all_fail,
-        )  # fmt: skip
+        )
 
     def wake(self, *, select_again: bool) -> None:
         self._reloads += 1

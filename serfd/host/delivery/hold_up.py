@@ -43,5 +43,7 @@ class HoldUp:
         self.hook = self._postponing
         log.warning(
             "plugin %s: its events are held up, %s has postponed one with RetryLater for %g s",
-            self._plugin, self.hook, HOLD_UP_MAX,
-        )  # fmt: skip
+            self._plugin,
+            self.hook,
+            HOLD_UP_MAX,
+        )

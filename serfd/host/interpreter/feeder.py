@@ -44,7 +44,8 @@ class Feeder:
 
     def start(self, feed: Callable[[], None], interval: float) -> Callable[[], None]:
         """Feed with `feed`, every `interval` seconds; return a function that ends the thread."""
-        self._feed, self.interval = feed, interval
+        self._feed = feed
+        self.interval = interval
         is_over = threading.Event()
 
         def feed_in_thread() -> None:

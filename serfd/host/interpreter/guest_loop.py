@@ -61,11 +61,13 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
     def at_once(self, act: Callable[[], T]) -> T:
         """Call `act`, and then what it has scheduled: a coroutine resumes as soon as in Twisted."""
         outer = self._due, self._is_eager
-        self._due, self._is_eager = [], True
+        self._due = []
+        self._is_eager = True
         try:
             return act()
         finally:
-            due, (self._due, self._is_eager) = self._due, outer
+            due = self._due
+            (self._due, self._is_eager) = outer
             for callback in due:
                 self._run(callback)
 
@@ -219,7 +221,8 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
         """Run a callback, maybe inside another, with asyncio's functions for third-party loops."""
         if callback.handle.cancelled():
             return
-        running, hooks = switch_to(self), sys.get_asyncgen_hooks()
+        running = switch_to(self)
+        hooks = sys.get_asyncgen_hooks()
         outer, self._afterwards = self._afterwards, []
         sys.set_asyncgen_hooks(None, self._close_generator)
         step = partial(callback.context.run, callback.function, *callback.args)

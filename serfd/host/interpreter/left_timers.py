@@ -133,7 +133,8 @@ class LeftTimers:
 
     def _callee(self, function: object) -> _Callee | None:
         """Return what a function calls of a stopped plugin; None if it leads to no such plugin."""
-        reached, places = [function], list[object]()
+        reached = [function]
+        places = list[object]()
         for each in reached:
             plugin = next((name for name, it in self._instances.items() if it is each), "")
             match each:

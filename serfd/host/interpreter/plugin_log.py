@@ -74,9 +74,14 @@ class _Warnings:
         self._show = show
 
     def __call__(
-        self, message: Warning | str, category: type[Warning], filename: str, lineno: int,
-        file: TextIO | None = None, line: str | None = None,
-    ) -> None:  # fmt: skip
+        self,
+        message: Warning | str,
+        category: type[Warning],
+        filename: str,
+        lineno: int,
+        file: TextIO | None = None,
+        line: str | None = None,
+    ) -> None:
         logger = _logger_of(filename)
         if logger is not None:
             logger.warning("%s:%d: %s: %s", filename, lineno, category.__name__, message)
@@ -128,8 +133,10 @@ def _watching(method: Callable[..., "Deferred[Any]"]) -> Callable[..., "Deferred
         unhandled.failResult = None
         agent.logger.error(
             "agent.%s() has failed, and nothing has awaited it or handled the error: %s: %s",
-            method.__name__, type(failure.value).__name__, redacted(failure.getErrorMessage()),
-        )  # fmt: skip
+            method.__name__,
+            type(failure.value).__name__,
+            redacted(failure.getErrorMessage()),
+        )
 
     return call
 

@@ -37,7 +37,8 @@ class SignalTimer:
         """Ring after so many seconds, and not before; infinity switches the timer off."""
         # A plugin may have taken the signal. `signal.getsignal` would take ten times as long.
         if _signal.getsignal(signal.SIGALRM) is _handle_signal and self._is_main:
-            SignalTimer._latest, self._delay = self, seconds
+            SignalTimer._latest = self
+            self._delay = seconds
             signal.setitimer(signal.ITIMER_REAL, 0 if seconds == math.inf else seconds)
 
     def set_within(self, seconds: float) -> None:

@@ -58,7 +58,8 @@ LOOK_INTERVAL = Seconds(BLOCKING_MAX / 2)
 """Seconds between two inspections of the stack for plugin code that serfd has not called itself,
 such as a Twisted callback. The duration of such code is known only this precisely."""
 
-_RETRY, _CLEANUP_TIME = 0.0005, 1.0
+_RETRY = 0.0005
+_CLEANUP_TIME = 1.0
 """Seconds until the watchdog tries again to interrupt a blocking plugin: the first if serfd's own
 code was running and had to be spared, the second after it has raised an exception, which the plugin
 may be handling."""
@@ -275,8 +276,11 @@ class Watchdog:
             log.log(
                 step.report_level,
                 "plugin %s: %s holds up the daemon, for %.0f s so far; it is here:",
-                step.plugin, step.call, took, extra={"details": place_of(frame)},
-            )  # fmt: skip
+                step.plugin,
+                step.call,
+                took,
+                extra={"details": place_of(frame)},
+            )
 
     def _interrupt_if_safe(self, step: Step, took: float, frame: FrameType | None) -> None:
         """Raise an exception, which appears in the code at `frame`; return if that is not safe."""

@@ -119,7 +119,8 @@ def _defined_twice(scope: ast.Module | ast.ClassDef) -> Iterator[str]:
 
 def _misnamed(tree: ast.Module, content: bytes) -> Iterator[str]:
     """Find undecorated functions such as `on_join`, whose names occur only once in the file."""
-    functions, own_classes = list(tree.body), {"object"}
+    functions = list(tree.body)
+    own_classes = {"object"}
     for node in tree.body:
         # A library may call the methods of a listener, or of a class that derives from its own.
         if isinstance(node, ast.ClassDef) and own_classes.issuperset(map(ast.unparse, node.bases)):

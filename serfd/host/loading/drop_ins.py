@@ -146,7 +146,8 @@ def _scan(folder: Path) -> tuple[list[str], list[Refusal]]:
     files: list[str] = []
     refusals: list[Refusal] = []
     for entry in sorted(os.listdir(folder)):
-        path, why = folder / entry, ""
+        path = folder / entry
+        why = ""
         if os.path.isdir(path) or ("." not in entry and not os.path.exists(path)):
             name = entry
             if _IGNORED_FOLDER.fullmatch(entry):

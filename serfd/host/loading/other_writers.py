@@ -42,7 +42,9 @@ class _Search:
 
     def verdicts(self, path: Path) -> Iterator[str]:
         """Yield who else can change each thing on the way to `path` and in it; "" for nobody."""
-        links, targets, seen = [path], list[str](), set[str]()
+        links = [path]
+        targets = list[str]()
+        seen = set[str]()
         while links or targets:
             if not targets:
                 *above, real = _passed(links.pop())
@@ -134,7 +136,9 @@ class _Search:
 
 def _passed(path: Path) -> Iterator[Path]:
     """Yield each directory and link that the kernel passes to open a path, and last its target."""
-    place, parts, links = Path("/"), list(path.parts), 0
+    place = Path("/")
+    parts = list(path.parts)
+    links = 0
     while parts:
         entry = Path(os.path.normpath(place / parts.pop(0)))
         if not entry.is_symlink():

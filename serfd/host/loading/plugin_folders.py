@@ -78,7 +78,8 @@ def entries_of(folder: Path) -> tuple[list[Path], list[Path]]:
 
 def stamps_of(paths: Iterable[Path]) -> dict[str, Stamp]:
     """Return the stamp of each of a plugin's data files, by its path."""
-    stamps, room = {}, COMPARED_TOTAL_MAX
+    stamps = {}
+    room = COMPARED_TOTAL_MAX
     for path in paths:
         stamp = Stamp(None)
         with suppress(OSError):
@@ -145,7 +146,8 @@ def outdated_modules(folder: Path) -> list[str]:
 
 def _walk(folder: Path, ignored: list[Path]) -> Iterator[Path]:
     """Yield a folder's entries, the deepest last, and add the skipped directories to `ignored`."""
-    folders, visited = [folder], {os.path.realpath(folder)}
+    folders = [folder]
+    visited = {os.path.realpath(folder)}
     for current in folders:
         names: list[str] = []
         with suppress(PermissionError, FileNotFoundError):  # closed to the plugin too, or removed

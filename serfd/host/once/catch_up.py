@@ -24,9 +24,14 @@ class CatchUp:
     """Sends nothing unless user events are listed as failed, and a member has joined lately."""
 
     def __init__(
-        self, agent: Agent, book: Logbook, ledger: Ledger, poller: Poller, *,
+        self,
+        agent: Agent,
+        book: Logbook,
+        ledger: Ledger,
+        poller: Poller,
+        *,
         learned: Callable[[], None],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """`learned` is called when the ledger may have new receipts."""
         self._agent = agent
         self._book = book

@@ -16,7 +16,8 @@ class Outlook:
 
     def __init__(self, agent: Agent, sightings: Sightings, has_started: Callable[[], bool]) -> None:
         """`has_started` returns whether the daemon has begun to start its plugins."""
-        self._agent, self._sightings = agent, sightings
+        self._agent = agent
+        self._sightings = sightings
         self._has_started = has_started
         self._now: Callable[[], float] = agent.reactor.seconds
         self._stored: list[MemberEvent | UserEvent] = []
@@ -25,7 +26,8 @@ class Outlook:
 
     def start(self, stored: Iterable[MemberEvent | UserEvent]) -> None:
         """Note the members that live now, and the events that have waited since before."""
-        now, date = self._now(), self._agent.wall_clock()
+        now = self._now()
+        date = self._agent.wall_clock()
         self._stored = list(stored)
         for event in (each for each in self._stored if isinstance(each, MemberEvent)):
             for member in event.members:

@@ -22,7 +22,9 @@ class RollCall:
 
     def __init__(self, agent: Agent, poller: Poller, report: Callable[[MemberEvent], None]) -> None:
         """`report` takes the failure of the absent members."""
-        self._agent, self._poller, self._report = agent, poller, report
+        self._agent = agent
+        self._poller = poller
+        self._report = report
         self._timer = Timer(agent.reactor, self._look)
         self._due_at = agent.reactor.seconds() + MEETING_TIME
         self._has_asked = False
@@ -45,7 +47,8 @@ class RollCall:
     def _look(self) -> None:
         if not (absent := self._absent()):
             return
-        event, can_tell = MemberEvent(MemberEventKind.FAILED, absent), not self._agent.outages.doubt
+        event = MemberEvent(MemberEventKind.FAILED, absent)
+        can_tell = not self._agent.outages.doubt
         if can_tell and self._agent.reactor.seconds() > self._due_at:
             self._report(event)
             return

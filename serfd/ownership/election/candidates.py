@@ -36,7 +36,8 @@ class Candidates:
         self._rules = rules
         self._terms = rules.terms
         self._minds_maintenance = rules.minds_maintenance
-        self._changed, self._own_tags_changed = changed, own_tags_changed
+        self._changed = changed
+        self._own_tags_changed = own_tags_changed
         self.is_released = False
         """Whether this node has given up everything."""
         self._electable: frozenset[str] = frozenset()
@@ -80,7 +81,8 @@ class Candidates:
 
     def electable(self) -> frozenset[str]:
         """Return the candidates that have settled; none if they are no quorum."""
-        agent, now = self._agent, self._agent.reactor.seconds()
+        agent = self._agent
+        now = self._agent.reactor.seconds()
         self._index.catch_up()
         if now < self._valid_until:
             return self._electable
@@ -118,7 +120,8 @@ class Candidates:
         self, key: str, *, is_fit: bool, last_owner: str, chosen: str = "", is_held: bool = False
     ) -> View:
         """Return the voters and candidates for a key. The two flags are about this node."""
-        me, elected = self._agent.name, self.elected(key)
+        me = self._agent.name
+        elected = self.elected(key)
         order = rank(key, self._rules.prefer, self._index.hashes)
         voters = self._voters(order)
         if elected:

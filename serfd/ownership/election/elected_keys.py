@@ -38,7 +38,9 @@ class ElectedKeys:
 
         `has_newcomer` returns whether another candidate has yet to settle. A drain waits for it.
         """
-        self._agent, self._changed, self._has_newcomer = agent, changed, has_newcomer
+        self._agent = agent
+        self._changed = changed
+        self._has_newcomer = has_newcomer
         self._scope = hash_of(rules.scope).to_bytes(8)
         self._keys: dict[str, _Key] = {}
         self._is_drained = False
@@ -65,10 +67,16 @@ class ElectedKeys:
         for name, key in self._keys.items():
             is_mine = key.owner == agent.name
             report = Report(
-                agent.plugin, name, self._scope, HELD if is_mine else RELEASED, key.owner,
-                key.since, hindrance=_NO_LEASE, minds_maintenance=self._minds_maintenance,
+                agent.plugin,
+                name,
+                self._scope,
+                HELD if is_mine else RELEASED,
+                key.owner,
+                key.since,
+                hindrance=_NO_LEASE,
+                minds_maintenance=self._minds_maintenance,
                 kept_because=self._why_kept(name, tags) if is_mine and self._is_drained else "",
-            )  # fmt: skip
+            )
             agent.resources.report(key.session, report)
 
     @property

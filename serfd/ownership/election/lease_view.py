@@ -50,7 +50,8 @@ def lease_view(view: View, own: Position, *, is_held_back: bool, lacks_unfit_tag
         lacks_unfit_tag: whether this node must say in its votes that it cannot serve the key,
             because it does not set the tag `unfit-KEY`, or has no room for it.
     """
-    order, settled = view.order, view.settled
+    order = view.order
+    settled = view.settled
     if own.is_booting:
         # This node goes last, even among the unfit. n1 returns from a shutdown, and should not go
         # before n2, which has kept running with one failed check (leases.md §10).

@@ -348,7 +348,8 @@ class Owners:
         return self._leases[key]
 
     def _leave_inheritances(self) -> None:
-        agent, now = self._agent, self._agent.reactor.seconds()
+        agent = self._agent
+        now = self._agent.reactor.seconds()
         # In a reload, one hook lets go, and another may take as long to start.
         until = now + 2 * agent.hook_timeout
         for key, lease in self._leases.items():
@@ -358,10 +359,13 @@ class Owners:
 
     def _update_leases(self) -> None:
         own = Position(
-            self._agent.name, self._agent.trust, self._rules.terms.quorum,
-            acts_alone=self.acts_alone, is_booting=self._is_booting,
+            self._agent.name,
+            self._agent.trust,
+            self._rules.terms.quorum,
+            acts_alone=self.acts_alone,
+            is_booting=self._is_booting,
             population=self._candidates.count if self._rules.is_majority else 0,
-        )  # fmt: skip
+        )
         for key, lease in list(self._leases.items()):
             if self._is_stopped:
                 lease.close()
@@ -372,7 +376,8 @@ class Owners:
         self._view_changed()
 
     def _take_inheritance(self, key: str, lease: Lease) -> None:
-        plugin, now = self._agent.plugin, self._agent.reactor.seconds()
+        plugin = self._agent.plugin
+        now = self._agent.reactor.seconds()
         if not self.is_released and (left := self._inheritances.take(plugin, key, now=now)):
             lease.inherit(is_chosen=left.is_chosen)
 
@@ -461,8 +466,10 @@ class Owners:
             self._candidates_max = math.inf
             self._agent.logger.warning(
                 "quorum: %d is no majority of %d %s, so a partition can have two owners",
-                self._rules.terms.quorum, size, "voters" if self._rules.witnesses else "candidates",
-            )  # fmt: skip
+                self._rules.terms.quorum,
+                size,
+                "voters" if self._rules.witnesses else "candidates",
+            )
         self._update_leases()
         if not self._listeners.has_queued_round:  # a queued round will include this change
             await self._listeners.run_round(self._report)
@@ -478,7 +485,8 @@ class Owners:
         """Return the inputs of the election without leases, to detect changes; None if unused."""
         if self._listeners.leases and not self._has_unleased_keys:
             return None
-        agent, candidates = self._agent, self._candidates
+        agent = self._agent
+        candidates = self._candidates
         is_trusted = self._rules.terms.quorum > 1 and bool(agent.trust)
         is_waiting = agent.awaits_others and not self.acts_alone
         return candidates.electable(), candidates.ownership_tags(), is_waiting, is_trusted

@@ -34,7 +34,8 @@ class ResourceTags:
 
         `leases` and `elected` are the keys with and without a lease; `Owners` keeps adding to them.
         """
-        self._agent, self._changed = agent, changed
+        self._agent = agent
+        self._changed = changed
         self._leases = leases
         self._elected = elected
         # The order of the keys in each table decides which tags get the remaining room.
@@ -118,9 +119,11 @@ class ResourceTags:
     async def _apply(self, wanted: Mapping[str, str], *, unwanted: Collection[str]) -> None:
         """Delete the `unwanted` tags, and set as many `wanted` ones as fit, in their order."""
         leased = [prefix + key for key in self._leases for prefix in (STICKY, UNFIT)]
-        agent, self._wanted = self._agent, wanted
+        agent = self._agent
+        self._wanted = wanted
         tags = agent.tags
-        old, new = [tag for tag in unwanted if tag in tags], dict[str, str]()
+        old = [tag for tag in unwanted if tag in tags]
+        new = dict[str, str]()
         for tag, value in wanted.items():
             # Votes stand in for these, but nothing does for the sign that this node has problems.
             is_dispensable = tag in leased and tag.startswith(UNFIT) and value != DRAINED

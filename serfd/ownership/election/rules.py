@@ -13,7 +13,8 @@ from serfd.serf.patterns import matcher
 
 HEALTH = "health"
 """The tag that shows failed checks and maintenance."""
-TERM_MIN, TERM_MAX = 0.5, 3600.0
+TERM_MIN = 0.5
+TERM_MAX = 3600.0
 """The least and greatest seconds for which a lease may last without a renewal."""
 
 

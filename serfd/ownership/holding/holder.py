@@ -69,13 +69,16 @@ class Holder:
                 of `run` may take.
             stepped: is called when a step has begun or ended.
         """
-        self._agent, self._name, self._lease = agent, name, lease
+        self._agent = agent
+        self._name = name
+        self._lease = lease
         self._state = HolderState(timeout=timeout, retry_max=retry_max)
         self._timeout = timeout
         self._pid_file = _pid_file(agent, name)
         self._has_begun = False
         self._steps = {True: take, False: release}
-        self._changed, self._stepped = changed, stepped
+        self._changed = changed
+        self._stepped = stepped
         self._repeated: Callable[[], Awaitable[object]] | None = None
         """A function passed to `repeat`, such as `gained`, that is due while the resource is
         held."""
@@ -206,7 +209,8 @@ class Holder:
             self._has_begun = True
             await self._await_earlier_program()
         while self._has_work():
-            goal, was_held = state.is_wanted, state.is_held
+            goal = state.is_wanted
+            was_held = state.is_held
             # A step that begins now makes up for a repetition that was asked for before.
             repeated, self._repeated = self._repeated if goal and was_held else None, None
             began = self._agent.reactor.seconds()
@@ -250,7 +254,9 @@ class Holder:
         return self._agent.running_for(self._pid_file) if self._pid_file else None
 
     def _succeeded(self) -> None:
-        state, was_held, was_taken = self._state, self._state.is_held, self._state.was_taken
+        state = self._state
+        was_held = self._state.is_held
+        was_taken = self._state.was_taken
         state.step_succeeded()
         if state.is_held:
             self._failing_since = math.inf
@@ -264,7 +270,8 @@ class Holder:
 
     def _failed(self, error: Exception) -> float:
         """Report a failed `take` or `release`; return the seconds until the next attempt."""
-        state, before = self._state, self.error
+        state = self._state
+        before = self.error
         pause = state.step_failed(redacted(error_message(error)) or type(error).__name__)
         what = f"{self._name}: cannot be {'taken' if state.is_taking else 'released'}: {self.error}"
         details = {} if isinstance(error, HolderError) else {"details": error}
@@ -283,7 +290,8 @@ class Holder:
 
         A start that has been failing for longer than a failover may take is an outage.
         """
-        agent, lease = self._agent, self._lease
+        agent = self._agent
+        lease = self._lease
         outage_at = math.inf
         if what and self._state.has_failed_start and not self.is_held:
             memory = TERM + ALLOWANCE if lease is None else lease.terms.memory
@@ -291,11 +299,12 @@ class Holder:
         is_outage = agent.reactor.seconds() >= outage_at
         self._outage_timer.set_at(math.inf if is_outage else outage_at)
         problem = NodeProblem(
-            "owner", f"{agent.plugin} {what}",
+            "owner",
+            f"{agent.plugin} {what}",
             "remove the cause, which the log shows; serfd keeps trying",
             subject=subject_of(agent, self._name) if lease is None else lease.subject,
             is_outage=is_outage,
-        )  # fmt: skip
+        )
         self._problem.set(problem if what else None)
         if lease is not None:
             lease.set_error(self, self.error if what else "", outage_at=outage_at)

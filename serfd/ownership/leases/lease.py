@@ -45,9 +45,11 @@ class Lease:
         `changed` is called when `is_held` has changed, and `moved` when `holder`, `chosen`,
         `needs_unfit_tag`, `wants_unfit_tag` or `strangers` has.
         """
-        self._agent, self._name = agent, name
+        self._agent = agent
+        self._name = name
         self._now: Callable[[], float] = agent.reactor.seconds
-        self._changed, self._moved = changed, moved
+        self._changed = changed
+        self._moved = moved
         # These bytes must never change. An upgraded n1 would ask for another lease than n2, and
         # both would hold (leases.md §2).
         key = sha256(ascii((agent.plugin, name, scope)).encode()).digest()[:8]
@@ -349,7 +351,8 @@ class Lease:
     def update_members(self, view: View, *, excluded: str = "") -> None:
         """Set the lease's voters and candidates; `excluded` says why this node is no candidate."""
         self._status.set_excluded(excluded)
-        now, before = self._now(), self.view.voters
+        now = self._now()
+        before = self.view.voters
         if view.voters != before and self.terms.quorum:
             self._departures.note_voters(now, before, view.voters, most=self.terms.members)
         is_reserved = self.end_reservation is not None
@@ -404,7 +407,8 @@ class Lease:
             self._moved()
 
     def _tell_users(self, change: Change) -> None:
-        state, log = self._state, self._agent.logger
+        state = self._state
+        log = self._agent.logger
         if change is Change.LOST:
             log.warning("%s: the other candidates have not renewed the lease", self._name)
             self._agent.metrics.count("leases_lost")

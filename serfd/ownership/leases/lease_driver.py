@@ -98,7 +98,8 @@ class LeaseDriver:
             self._workload.note_steps(began, self._now(), most=self._state.known.terms.term)
 
     def _voted(self, vote: Vote) -> None:
-        now, due = self._now(), self._state.due
+        now = self._now()
+        due = self._state.due
         self._lateness.note_vote(now, vote)
         if self._routine.absorbs(now, vote):
             if self._state.due != due:
@@ -173,7 +174,8 @@ class LeaseDriver:
 
     def _timed_step_once(self) -> None:
         """Advance the lease after its timer has fired, by a cheap routine renewal if possible."""
-        now, is_same_term = self._now(), (self._agent.fail_after or math.inf) == self._fail_after
+        now = self._now()
+        is_same_term = (self._agent.fail_after or math.inf) == self._fail_after
         self._set_patience(now)
         if not is_same_term or (ballots := self._routine.ballots(now)) is None:
             self._step_once()

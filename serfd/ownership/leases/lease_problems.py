@@ -99,7 +99,8 @@ class LeaseProblems:
         is_waiting = bool(self._facts.leader) and not state.known.view.order
         is_unheld = _lacks_holder(state) and not (self._facts.is_job and _is_handing_over(state))
         if is_waiting or not (is_unheld or self._is_held_by_stranger(state)):
-            self._unheld_since, self.outage = math.inf, ""
+            self._unheld_since = math.inf
+            self.outage = ""
             self._set(self._outage, None)
             return math.inf
         self._unheld_since = min(self._unheld_since, now)
@@ -139,11 +140,14 @@ class LeaseProblems:
         if now < (due := self._unwitnessed_since + state.known.terms.term + GRACE):
             return due
         if silent[0] not in state.known.view.voters:
-            why, remedy = "is no member", "start it, or correct `witnesses`"
+            why = "is no member"
+            remedy = "start it, or correct `witnesses`"
         elif silent[0] in self._too_old:
-            why, remedy = "cannot vote", "run serfd 0.3.0 or newer on it"
+            why = "cannot vote"
+            remedy = "run serfd 0.3.0 or newer on it"
         else:
-            why, remedy = "does not answer", "start it, or check that UDP reaches it"
+            why = "does not answer"
+            remedy = "start it, or check that UDP reaches it"
         cause = f"{self._agent.plugin} {self._name}: the witness {silent[0]} {why}"
         due_to = due_to_any(it.name for it in self._agent.missing_members() if it.name == silent[0])
         self._set(self._witness, NodeProblem("quorum", cause, remedy, due_to=due_to))
@@ -151,7 +155,8 @@ class LeaseProblems:
 
     def _update_spare(self, now: float, state: LeaseState) -> float:
         """The holder warns if it has just a quorum, unless it warns of a witness already."""
-        known, terms = state.known, state.known.terms
+        known = state.known
+        terms = state.known.terms
         is_judged = state.phase is Phase.HOLDING and 1 < terms.quorum < terms.members
         if not is_judged or self._facts.leader or len(answering := known.answering) != terms.quorum:
             self._scarce_since = math.inf
@@ -175,7 +180,9 @@ class LeaseProblems:
 
     def _too_many_voters(self, state: LeaseState) -> NodeProblem | None:
         """Return a problem if the quorum is no majority of the voters, the unhealthy included."""
-        known, view, quorum = state.known, state.known.view, state.known.terms.quorum
+        known = state.known
+        view = state.known.view
+        quorum = state.known.terms.quorum
         if self._facts.leader or not view.population or not state.is_involved():
             return None
         unwell = [
@@ -208,11 +215,14 @@ class LeaseProblems:
         It follows from failed members only if their failure alone explains it. Otherwise a member
         that failed yesterday would hide what a shutdown or a firewall has done today.
         """
-        view, quorum, me = state.known.view, state.known.terms.quorum, state.known.name
+        view = state.known.view
+        quorum = state.known.terms.quorum
+        me = state.known.name
         answering = sorted(vote.voter for vote in state.known.answering)
         # Nobody is alerted to the absence of a member that is in maintenance.
         down = {it.name for it in self._agent.missing_members() if health_in(it.tags) != "maint"}
-        kind, at_fault = "owner", set()
+        kind = "owner"
+        at_fault = set()
         if self._is_held_by_stranger(state):
             why = f"a voter has granted it to {state.holder}, which is no candidate"
             remedy = "resources that have a witness in common need different names"
@@ -267,7 +277,8 @@ class LeaseProblems:
         return NodeProblem(kind, cause, remedy, is_outage=is_outage, due_to=due_to)
 
     def _differing_settings(self, state: LeaseState) -> NodeProblem | None:
-        known, own = state.known, state.known.terms.digest
+        known = state.known
+        own = state.known.terms.digest
         for name in known.view.voters if state.is_involved() else ():
             if (heard := known.heard.get(name)) is None:
                 continue

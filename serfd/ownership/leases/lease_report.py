@@ -18,7 +18,9 @@ class LeaseReport:
     def __init__(
         self, agent: PluginAgent, name: str, key: bytes, session: Session, facts: Circumstances
     ) -> None:
-        self._plugin, self._name, self._key = agent.plugin, name, key
+        self._plugin = agent.plugin
+        self._name = name
+        self._key = key
         self._resources = agent.resources
         self._session, self._state, self._overrides = session, session.state, session.overrides
         self._known = session.state.known
@@ -40,7 +42,8 @@ class LeaseReport:
         """Withdraw the report."""
         if self._unsubscribe is not None:
             self._unsubscribe()
-        self._unsubscribe, self._last = None, None
+        self._unsubscribe = None
+        self._last = None
 
     def update(self, now: float, *, error: str, outage: str, outage_at: float) -> float:
         """Look at the state; return when to do so again even if nothing happens.
@@ -51,7 +54,9 @@ class LeaseReport:
             outage: why nobody holds it.
             outage_at: when the start that fails here becomes an outage; infinite if none fails.
         """
-        state, known, members = self._state, self._known, self._session.members
+        state = self._state
+        known = self._known
+        members = self._session.members
         is_holding = state.phase is Phase.HOLDING
         self._note_holder(now, state.holder or state.unleased_holder)
         is_moved = is_holding and self._overrides.is_chosen(now)
@@ -59,7 +64,9 @@ class LeaseReport:
         returns = is_moved and first != known.name and not known.terms.is_sticky
         kept_at = self._kept_at() if is_holding else math.inf
         report = Report(
-            self._plugin, self._name, self._key,
+            self._plugin,
+            self._name,
+            self._key,
             state=self._own_state(error),
             holder=self._holder,
             since=self._since,
@@ -79,7 +86,7 @@ class LeaseReport:
             outage_at=outage_at if is_holding and outage_at < math.inf else None,
             condition=self._facts.condition,
             fault=self._facts.fault,
-        )  # fmt: skip
+        )
         if report != self._last and self._unsubscribe is not None:
             self._last = report
             self._resources.report(self._number, report)
@@ -106,7 +113,8 @@ class LeaseReport:
         return tuple(name for name in voters if name in heard and heard[name].asked_at >= recent)
 
     def _hindrance(self, members: View) -> str:
-        older, me = self._state.older, self._known.name
+        older = self._state.older
+        me = self._known.name
         if self._facts.leader:
             return f"it is in the group of {self._facts.leader}: move that"
         if self._overrides.is_drained:
@@ -134,7 +142,8 @@ class LeaseReport:
 
     def _kept_at(self) -> float:
         """Return when a drained holder has waited long enough for the vote of a successor."""
-        known, drained_at = self._known, self._overrides.drained_at
+        known = self._known
+        drained_at = self._overrides.drained_at
         answered = {name for name, heard in known.heard.items() if heard.asked_at >= drained_at}
         is_known = answered.issuperset(known.view.order)
         return drained_at if is_known else drained_at + known.terms.term / 2

@@ -35,7 +35,8 @@ class LeaseStatus:
     def set_condition(self, condition: str, fault: NodeProblem | None) -> bool:
         """Record whether the resource works here, and why not; return whether that is news."""
         is_news = (condition, fault) != (self._facts.condition, self._facts.fault)
-        self._facts.condition, self._facts.fault = condition, fault
+        self._facts.condition = condition
+        self._facts.fault = fault
         return is_news
 
     def set_leader(self, name: str) -> None:

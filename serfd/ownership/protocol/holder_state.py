@@ -111,7 +111,8 @@ class HolderState:
         """Set the goal. Return false if a step towards it has failed, and waits to be repeated."""
         if is_wanted is self.is_wanted:
             return not self.error
-        self.is_wanted, self._failures = is_wanted, 0
+        self.is_wanted = is_wanted
+        self._failures = 0
         return True
 
     def note_gone(self) -> None:
@@ -134,7 +135,8 @@ class HolderState:
         """
         self.is_taking = self.is_wanted
         if self.is_taking:
-            self.was_taken, self._stop_by = True, None
+            self.was_taken = True
+            self._stop_by = None
         elif self.was_taken and self._stop_by is None:
             self._stop_by = now + self._timeout
         if not is_repetition:
@@ -145,7 +147,9 @@ class HolderState:
         self.is_held = self.was_taken = self.is_taking
         self.has_acted = True
         self.has_failed_start = False
-        self.error, self._failures, self._stop_by = "", 0, None
+        self.error = ""
+        self._failures = 0
+        self._stop_by = None
 
     def step_failed(self, error: str) -> float:
         """Record a failure, and return the seconds to wait before the next attempt."""

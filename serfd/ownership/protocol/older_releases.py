@@ -64,7 +64,8 @@ class OlderReleases:
     def note_unleased(self, member: str) -> None:
         """Record which member of 0.2.0 probably runs the resource now; empty if none does."""
         if member:
-            since, answered_at = self._known.now, self._known.heard[member].asked_at
+            since = self._known.now
+            answered_at = self._known.heard[member].asked_at
             if self._is_unleased and self.unleased is not None:
                 since, answered_at = self.unleased.since, max(answered_at, self.unleased.until)
             self.unleased = Unleased(member, since, answered_at)
@@ -88,7 +89,8 @@ class OlderReleases:
         request, and goes on until a newcomer has settled. If membership elects n1, which runs
         0.2.0, then n2 must not hold even though all voters grant its request (leases.md §5).
         """
-        known, view = self._known, self._known.view
+        known = self._known
+        view = self._known.view
         if view.elected != known.name and (release := self.release_of(view.elected)) is not None:
             asked_at = self._older_questions.get(view.elected, -math.inf)
             if release is Release.V0_2 or asked_at >= known.now - known.terms.term / 2:

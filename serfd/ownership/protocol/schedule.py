@@ -45,7 +45,9 @@ class Schedule:
 
     def address(self, phase: Phase, duration: float) -> list[str]:
         """Return the other members that get a new ballot, and record that they have it."""
-        known, now, voters = self._known, self._known.now, self._known.view.voters
+        known = self._known
+        now = self._known.now
+        voters = self._known.view.voters
         if phase is Phase.STANDBY:
             asks_all = now >= self.surveys_at or voters != self._surveyed
         else:
@@ -53,7 +55,8 @@ class Schedule:
         others = []
         if asks_all:
             others = [name for name in voters if name != known.name]
-            self._surveyed_at, self._surveyed = now, voters
+            self._surveyed_at = now
+            self._surveyed = voters
         if phase not in REQUESTING:
             return others + [name for name in self.requested if name not in others]
         for name in others:
@@ -62,7 +65,8 @@ class Schedule:
 
     def next_ballot(self, phase: Phase, *, is_calm: bool) -> float:
         """Return when a ballot is due if nothing changes. A calm holder renews less often."""
-        known, terms = self._known, self._known.terms
+        known = self._known
+        terms = self._known.terms
         if phase is Phase.HOLDING:
             return self._after(terms.term / (RENEWALS if is_calm else STEPS), phase)
         if phase is Phase.STANDBY and not self.requested:

@@ -89,7 +89,8 @@ class Session:
         self, now: float, user: object, *, is_running: bool, is_starting: bool, stuck_for: float
     ) -> bool:
         """Record what one user does with the resource; the request covers all users."""
-        state, before = self.state, (self.state.work, self.state.stuck_until)
+        state = self.state
+        before = (self.state.work, self.state.stuck_until)
         self._work[user] = Work.STARTING if is_starting else Work(is_running)
         self._stuck_until[user] = now + stuck_for if stuck_for else -math.inf
         state.work = max(self._work.values())
@@ -106,7 +107,8 @@ class Session:
         """Ask the voters at once, and report a change when `is_confirmed` holds for this time."""
         if since == self._doubted_at:
             return False
-        self._doubted_at, self.is_urgent = since, True
+        self._doubted_at = since
+        self.is_urgent = True
         return True
 
     def ask_now(self) -> None:
@@ -144,7 +146,8 @@ class Session:
         """Start or stop handing the resource to other candidates."""
         if is_drained is self.overrides.is_drained:
             return False
-        self.overrides.drained_at, self.is_urgent = now if is_drained else math.inf, True
+        self.overrides.drained_at = now if is_drained else math.inf
+        self.is_urgent = True
         return True
 
     def choose(self, now: float, seconds: float) -> None:
@@ -166,7 +169,8 @@ class Session:
         return True
 
     def _note_own_vote(self, now: float, vote: Vote) -> None:
-        state, chosen = self.state, vote.local.chosen
+        state = self.state
+        chosen = vote.local.chosen
         self.is_urgent |= chosen != self.overrides.chosen(now)
         self.overrides.note_chosen(now, chosen)
         # A holder answers each ballot of a move's target with one of its own. n1 may have asked n2
@@ -182,7 +186,8 @@ class Session:
 
     def advance(self, now: float, fail_after: float = math.inf) -> None:
         """Make the transitions that are due."""
-        state, known = self.state, self.state.known
+        state = self.state
+        known = self.state.known
         if (term := min(self.term, FAIL_AFTER_SHARE * fail_after)) != known.terms.term:
             known.terms = known.terms._replace(term=term)
         known.view = self._view(now)
@@ -192,7 +197,8 @@ class Session:
 
     def take_change(self, now: float) -> Change | None:
         """Return what the users must be told now, if anything. They answer with `use`."""
-        state, was_held = self.state, self._told
+        state = self.state
+        was_held = self._told
         is_held = state.phase is Phase.HOLDING
         if self.is_confirmed(now, self._doubted_at):
             self._doubted_at = math.inf

@@ -77,7 +77,8 @@ class LeaseState:
     """After each input, and at `due`: call `advance`, act on `phase`, and send the `ballots`."""
 
     def __init__(self, name: str, key: bytes, session: int, terms: Terms) -> None:
-        self._key, self._session = key, session
+        self._key = key
+        self._session = session
         self.known = Knowledge(name, terms)
         """Its `terms` and `view` are inputs."""
         self.work = Work.NONE
@@ -263,7 +264,8 @@ class LeaseState:
 
     def should_start_asking(self) -> bool:
         """Whether this member has a better right to the resource than the holder."""
-        rivals, name = self.known.own_rivals(), self.known.name
+        rivals = self.known.own_rivals()
+        name = self.known.name
         return bool(rivals) and self._may_take() and self._succession.may_replace(name, rivals[0])
 
     def should_stop_asking(self) -> bool:
@@ -416,7 +418,9 @@ class LeaseState:
         return self._schedule.next_ballot(self.phase, is_calm=is_calm)
 
     def _new_ballots(self) -> list[tuple[list[str], Ballot]]:
-        known, watermark, duration = self.known, self.watermark, self._duration()
+        known = self.known
+        watermark = self.watermark
+        duration = self._duration()
         restart_wait = 0.0
         if self.phase is Phase.HOLDING and known.terms.assumes_restart:
             restart_wait = known.terms.restart_wait
@@ -468,7 +472,8 @@ class LeaseState:
         return Role.CANDIDATE if self._is_candidate() else Role.VOTER
 
     def _local_role(self) -> LocalRole:
-        role, terms = self._role(), self.known.terms
+        role = self._role()
+        terms = self.known.terms
         if role is Role.ASKING:
             lasts = terms.term / 2
         elif self.phase is Phase.IDLE or self.phase in REQUESTING:

@@ -63,7 +63,8 @@ class Succession:
     def note_unfit(self) -> None:
         """Remember which of the holders after this member have given up too."""
         if self._turns:
-            view, turns = self._known.view, self._turns
+            view = self._known.view
+            turns = self._turns
             self._turns = {it: turns[it] or it in view.unfit for it in view.order if it in turns}
 
     def note_collision(self, rival: str) -> None:
@@ -79,7 +80,8 @@ class Succession:
 
     def may_replace(self, name: str, holder: str) -> bool:
         """Whether a candidate may ask a holder for the resource; both of them check this."""
-        view, is_sticky = self._known.view, self._known.terms.is_sticky
+        view = self._known.view
+        is_sticky = self._known.terms.is_sticky
         if name == holder:
             return False
         if name in view.unfit:  # If all are, as after a power cut, `rank` must still decide.
@@ -128,7 +130,8 @@ class Succession:
 
     def bid_time(self) -> float:
         """Return when this member bids if the lease stays free: one step later for each place."""
-        view, terms = self._known.view, self._known.terms
+        view = self._known.view
+        terms = self._known.terms
         if self._free_since == math.inf:
             return math.inf
         if view.is_reserved and not self._collisions:
@@ -179,7 +182,8 @@ class Succession:
 
     def _fit_candidates(self) -> list[str]:
         """Return the other fit candidates that may want the resource."""
-        view, heard = self._known.view, self._known.heard
+        view = self._known.view
+        heard = self._known.heard
         return [
             name
             for name in view.order
@@ -201,7 +205,8 @@ class Succession:
 
     def _better(self) -> list[str]:
         """Return the candidates before this one, without those that seem to be out."""
-        votes, line = self._known.votes, self._line()
+        votes = self._known.votes
+        line = self._line()
         return [
             name
             for name in line[: line.index(self._known.name)]
@@ -223,7 +228,8 @@ class Succession:
         returned, all others are new. A member whose request has outlasted its restart keeps its
         place, because nobody else can win.
         """
-        known, view = self._known, self._known.view
+        known = self._known
+        view = self._known.view
         new = {
             name
             for name, (vote, asked_at) in known.heard.items()

@@ -88,7 +88,9 @@ class Fitness:
         give_up_after: float,
     ) -> None:
         """`changed` is called when `is_fit` may have changed, except by `note_start`."""
-        self._agent, self._name, self._changed = agent, name, changed
+        self._agent = agent
+        self._name = name
+        self._changed = changed
         self._giving_up = GivingUp(agent, give_up_after, changed)
         self._passes: dict[str, bool | None] = dict.fromkeys(requires)
         """For each requirement, whether it passes; None before its first result."""
@@ -139,8 +141,9 @@ class Fitness:
         ):
             self._agent.logger.warning(
                 "%s: not started after %g s; leaving it to another candidate, if there is one",
-                self._name, self._giving_up.turn,
-            )  # fmt: skip
+                self._name,
+                self._giving_up.turn,
+            )
         if is_retried:
             self._giving_up.lengthen_next_turn()
 
@@ -150,7 +153,8 @@ class Fitness:
 
     def report(self, view: View, *, is_held: bool, strangers: Collection[str]) -> None:
         """Update what `serfctl status` says. `strangers` lack the resource's table."""
-        me, what = self._agent.name, subject_of(self._agent, self._name)
+        me = self._agent.name
+        what = subject_of(self._agent, self._name)
         problem = None
         if self._unknown and me in view.order:
             cause = f"{what} requires {self._unknown[0]!r}, but {me} has no such check or service"

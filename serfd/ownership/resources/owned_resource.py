@@ -65,7 +65,9 @@ class OwnedResource:
             linger: the further seconds that its stop may take, but only until `granted_until`.
                 Unlike the other times, they do not delay the next holder after a crash.
         """
-        self._agent, self._settings, self._changed = agent, settings, changed
+        self._agent = agent
+        self._settings = settings
+        self._changed = changed
         self.plugin, self.name, self.follows = agent.plugin, name, settings.follows
         self._stop_time = stop_time + linger
         common = common_resource_settings(settings)
@@ -77,11 +79,16 @@ class OwnedResource:
         self.owners = settings.owners(agent)
         """The `Owners` that elects this resource's holder; `OwnedThings` releases and closes it."""
         self._lease = self.owners.group_lease(
-            name, self._lease_changed, self._view_changed, start_max=start_max,
-            is_ranked=bool(settings.rank), follows=settings.follows,
-            wait_for_restart=common.wait_for_restart, linger=linger,
+            name,
+            self._lease_changed,
+            self._view_changed,
+            start_max=start_max,
+            is_ranked=bool(settings.rank),
+            follows=settings.follows,
+            wait_for_restart=common.wait_for_restart,
+            linger=linger,
             assume_restart=common.assume_restart,
-        )  # fmt: skip
+        )
         if settings.follows:
             self._lease.set_leader(settings.follows)
         self._lease.when_abandoned(self._abandoned)
@@ -103,9 +110,13 @@ class OwnedResource:
         self._scores: Scores | None = None
         if settings.rank:
             self._scores = Scores(
-                agent, name, self._lease, program=settings.rank, timeout=settings.rank_timeout,
+                agent,
+                name,
+                self._lease,
+                program=settings.rank,
+                timeout=settings.rank_timeout,
                 decided=self._update,
-            )  # fmt: skip
+            )
         self._restart: RestartWait | None = None
         if common.wait_for_restart:
             self._restart = RestartWait(agent, self._lease)
@@ -129,9 +140,16 @@ class OwnedResource:
         `gained` again.
         """
         holder = Holder(
-            self._agent, name, take=take, release=release, changed=changed, retry_max=retry_max,
-            lease=self._lease, timeout=self._settings.timeout, stepped=self._update,
-        )  # fmt: skip
+            self._agent,
+            name,
+            take=take,
+            release=release,
+            changed=changed,
+            retry_max=retry_max,
+            lease=self._lease,
+            timeout=self._settings.timeout,
+            stepped=self._update,
+        )
         self._holders.append(holder)
         return holder
 
@@ -323,7 +341,8 @@ class OwnedResource:
                     successor._update()
 
     def _find_followed(self) -> None:
-        before, found = self._followed, None
+        before = self._followed
+        found = None
         if not self.owners.is_closed:
             with suppress(NoLeaderError):
                 found = self._groups.followed_by(self)
@@ -347,7 +366,8 @@ class OwnedResource:
             self._groups.followed_by(self)
         except NoLeaderError as why:
             subject = subject_of(self._agent, self.name)
-            cause, remedy = f"{subject} cannot start: {why}", "correct `follows`, and reload"
+            cause = f"{subject} cannot start: {why}"
+            remedy = "correct `follows`, and reload"
             self._agent.logger.error("%s", cause)
             self._problem.set(
                 NodeProblem("settings", cause, remedy, subject=subject, may_pass=False)
@@ -358,9 +378,12 @@ class OwnedResource:
 
         This also copies the terms of the leader's lease to that lease.
         """
-        leader, lease, me = self._leader(), self._lease, self._agent.name
+        leader = self._leader()
+        lease = self._lease
+        me = self._agent.name
         if leader.follows:
-            view, candidate = lease.view, ""
+            view = lease.view
+            candidate = ""
         else:
             lease.adopt_terms(leader._lease, leader._settings.allowance + self._stop_time)
             holder = leader._lease.holder
@@ -380,7 +403,8 @@ class OwnedResource:
         is_open = self._reported is None and (self._lease.is_undecided or self._is_held_back())
         if is_wanted is self._reported or is_open:
             return
-        self._reported, self._splits = is_wanted, None
+        self._reported = is_wanted
+        self._splits = None
         self._changed()
         if is_wanted and self._settings.repeat_gained and not self._lease.terms.quorum:
             self._splits = Splits(self._agent.reactor.seconds(), self._lease.view.voters)
@@ -402,9 +426,11 @@ class OwnedResource:
             holder.keeps_lease for holder in followers
         )
         self._lease.use(
-            self, is_running=is_following, is_starting=is_about_to_start,
+            self,
+            is_running=is_following,
+            is_starting=is_about_to_start,
             stuck_for=max((holder.stuck_for for holder in followers), default=0.0),
-        )  # fmt: skip
+        )
         has_acted = bool(self._holders) and all(holder.has_acted for holder in followers)
         self._lease.set_acted(self, has_acted=has_acted)
 
@@ -413,7 +439,9 @@ class OwnedResource:
         self._deadline.set_at(self._waits_until() if awaits_followers else math.inf)
 
     def _judge_fitness(self) -> None:
-        fitness, lease, parts = self._fitness, self._lease, self._parts()
+        fitness = self._fitness
+        lease = self._lease
+        parts = self._parts()
         has_failed_start = any(it.has_failed_start for part in parts for it in part._holders)
         fitness.note_start(
             is_held=lease.is_held,
@@ -449,7 +477,9 @@ class OwnedResource:
     def _look_for_split(self, splits: Splits) -> None:
         if splits is not self._splits:
             return
-        agent, settings, term = self._agent, self._settings, self._lease.terms.term
+        agent = self._agent
+        settings = self._settings
+        term = self._lease.terms.term
         if splits.has_healed(
             agent.reactor.seconds(), self._lease.view.voters, self._lease.heard, term
         ):

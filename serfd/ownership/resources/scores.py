@@ -82,8 +82,12 @@ class Scores:
         decided: Callable[[], None],
     ) -> None:
         """`decided` is called when `is_comparing` ends because this node is to start."""
-        self._agent, self._name, self._lease = agent, name, lease
-        self._program, self._timeout, self._decided = program, timeout, decided
+        self._agent = agent
+        self._name = name
+        self._lease = lease
+        self._program = program
+        self._timeout = timeout
+        self._decided = decided
         self._comparison: _Comparison | None = None
         self._timer = Timer.in_plugin(agent, self._go_on)
         self._runs: dict[str, _Run] = {}
@@ -125,13 +129,15 @@ class Scores:
             _cancel(self._comparison.questions.popitem()[1])
 
     def _go_on(self) -> None:
-        comparison, now = self._comparison, self._agent.reactor.seconds()
+        comparison = self._comparison
+        now = self._agent.reactor.seconds()
         if comparison is None:
             return
         if comparison.better is None and (now >= comparison.until or self._has_all(comparison)):
             comparison.better, comparison.until = self._better(comparison), now + OFFER
         elif comparison.better and now >= comparison.until:
-            late, comparison.until = comparison.better.pop(0), now + OFFER
+            late = comparison.better.pop(0)
+            comparison.until = now + OFFER
             self._agent.logger.warning("%s: %s has not taken over", self._name, late)
         if comparison.better == [] or self._lease.is_chosen:
             self._end_comparison()
@@ -150,7 +156,8 @@ class Scores:
 
     def _candidates(self) -> list[str]:
         """Return the fit candidates, or all if none of those would take the resource."""
-        view, heard = self._lease.view, self._lease.heard
+        view = self._lease.view
+        heard = self._lease.heard
         fit = [name for name in view.order if name not in view.unfit]
         is_any_willing = any(it not in heard or heard[it].vote.role is not Role.VOTER for it in fit)
         return fit if is_any_willing else list(view.order)
@@ -208,7 +215,8 @@ class Scores:
     # Each candidate.
 
     async def _reply(self, winner: str, ask: _Ask) -> bytes | NoAnswer:
-        view, run = self._lease.view, self._runs.get(winner)
+        view = self._lease.view
+        run = self._runs.get(winner)
         if self._agent.name not in view.order or winner not in view.voters:
             return NoAnswer.ABSENT
         # n1 and n2 have given up, and it is n3's turn. A higher score would bring n1 back.

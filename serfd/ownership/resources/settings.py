@@ -82,10 +82,17 @@ class OwnedSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
         common = _common(self)
         agent.registry.note_resource()
         return Owners(
-            agent, tags=self.tags, settle=self.settle, quorum=self.quorum, prefer=self.prefer,
-            sticky=self.sticky, lease=common.lease, allowance=common.allowance,
-            witnesses=common.witnesses, alone_after=common.alone_after,
-        )  # fmt: skip
+            agent,
+            tags=self.tags,
+            settle=self.settle,
+            quorum=self.quorum,
+            prefer=self.prefer,
+            sticky=self.sticky,
+            lease=common.lease,
+            allowance=common.allowance,
+            witnesses=common.witnesses,
+            alone_after=common.alone_after,
+        )
 
 
 def _common(settings: OwnedSettings) -> OwnedSettings:

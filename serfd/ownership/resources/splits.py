@@ -40,7 +40,8 @@ class Splits:
             if asked_at < max(self._since, now - SILENCE * term):
                 continue
             has_rival |= bool(vote.rivals or vote.holder)
-            last, contact = self._last.get(name), _Contact(asked_at, vote.uptime or 0.0)
+            last = self._last.get(name)
+            contact = _Contact(asked_at, vote.uptime or 0.0)
             if last is None or asked_at > last.at + SILENCE * term or contact.uptime < last.uptime:
                 self._is_in_doubt = True
             self._last[name] = contact

@@ -55,7 +55,8 @@ class ReportedUnit:
     def __init__(
         self, failed_unit: Callable[[], Awaitable[str]], has_started: Callable[[], bool | None]
     ) -> None:
-        self._failed_unit, self._has_started = failed_unit, has_started
+        self._failed_unit = failed_unit
+        self._has_started = has_started
         self.name = ""
 
     @property
@@ -104,9 +105,15 @@ class Supervision:
             when_granted: calls a function that starts something, once the lease allows that.
             changed: is called when a test may have changed `is_working` or `condition`.
         """
-        self._agent, self._name, self._holder = agent, name, holder
-        self._check, self._timeout, self._unit = check, timeout, unit
-        self._take, self._when_granted, self._changed = take, when_granted, changed
+        self._agent = agent
+        self._name = name
+        self._holder = holder
+        self._check = check
+        self._timeout = timeout
+        self._unit = unit
+        self._take = take
+        self._when_granted = when_granted
+        self._changed = changed
         # A plugin that has nothing to test may never call `holder_changed`.
         self.condition: str = UNTESTED if check or unit.name else WORKS
         """What the last test has found since this node took the resource."""
@@ -149,7 +156,8 @@ class Supervision:
         if self._testing is not None:
             self._testing.cancel()
         self._failures = self._restarts = 0
-        self.condition, self.fault = UNTESTED, None
+        self.condition = UNTESTED
+        self.fault = None
         self._passes = None if self._check else True
         if self._holder.is_held:
             self._timer.set(INTERVAL)
@@ -211,11 +219,9 @@ class Supervision:
         self.condition = FAILS if self.fault is not None else WORKS if works else UNTESTED
 
     def _fault(self, error: str) -> NodeProblem | None:
-        subject, unit, state = (
-            subject_of(self._agent, self._name),
-            self._unit.name,
-            self._unit.state,
-        )
+        subject = subject_of(self._agent, self._name)
+        unit = self._unit.name
+        state = self._unit.state
         if self._failures >= FAILURES:
             remedy = "remove the cause, which the log shows; serfd keeps starting it"
             return NodeProblem(

@@ -26,7 +26,8 @@ from twisted.python.failure import Failure
 from serfd.ownership.resources.unit_runs import UnitRuns
 
 SOCKET = "/run/dbus/system_bus_socket"
-_SYSTEMD, _ROOT = "org.freedesktop.systemd1", "/org/freedesktop/systemd1"
+_SYSTEMD = "org.freedesktop.systemd1"
+_ROOT = "/org/freedesktop/systemd1"
 
 
 class UnitBus(Protocol):
@@ -47,7 +48,8 @@ class UnitBus(Protocol):
     def follow(self, reader: object, unit: str) -> UnitRuns:
         """Follow a unit in place of the reader's previous one, and return its runs."""
         label = re.sub(r"^\d|[^A-Za-z0-9]", lambda it: f"_{ord(it[0]):02x}", unit)
-        path, before = f"{_ROOT}/unit/{label}", self._followed.get(reader)
+        path = f"{_ROOT}/unit/{label}"
+        before = self._followed.get(reader)
         if before is None or before[0] != path:
             self.drop(reader)
             self._followed[reader] = path, UnitRuns()
