@@ -72,7 +72,9 @@ class _Parameter(NamedTuple):
 
 def checks_arguments(kind: C) -> C:
     """Let a class's public methods, also inherited ones, raise ArgumentError for wrong types."""
-    members = {name: each for base in reversed(kind.__mro__) for name, each in vars(base).items()}
+    members = {
+        name: attribute for base in reversed(kind.__mro__) for name, attribute in vars(base).items()
+    }
     for name, method in members.items():
         is_public = isinstance(method, FunctionType) and not name.startswith("_")
         if is_public and not is_checked(method) and _has_parameters(method):
@@ -165,16 +167,16 @@ def _parameters(method: Any) -> tuple[list[_Parameter], dict[str, _Parameter]]:
     hints = _hints(method)
     positional = []
     named = {}
-    for each in list(inspect.signature(method).parameters.values())[1:]:
-        if each.kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY):
-            hint, is_duration = hints.get(each.name, Any), each.name in _DURATIONS
-            plain = (it for it in (hint, *get_args(hint)) if it in _NEED_NO_LOOK)
+    for parameter in list(inspect.signature(method).parameters.values())[1:]:
+        if parameter.kind in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
+            hint, is_duration = hints.get(parameter.name, Any), parameter.name in _DURATIONS
+            plain = (option for option in (hint, *get_args(hint)) if option in _NEED_NO_LOOK)
             is_single = get_origin(hint) in (None, Union, UnionType)
             usual = next(plain, None) if is_single and not is_duration else None  # NaN is a float
             convert = _conversion(hint, is_duration=is_duration)
-            named[each.name] = _Parameter(each.name, usual, convert, each.default)
-            if each.kind is each.POSITIONAL_OR_KEYWORD:
-                positional.append(named[each.name])
+            named[parameter.name] = _Parameter(parameter.name, usual, convert, parameter.default)
+            if parameter.kind is parameter.POSITIONAL_OR_KEYWORD:
+                positional.append(named[parameter.name])
     return positional, named
 
 
@@ -182,8 +184,10 @@ def _conversion(hint: Any, *, is_duration: bool = False) -> _Convert:
     origin = get_origin(hint) or hint
     parts = get_args(hint)
     if origin in (Union, UnionType):
-        options = [_conversion(it, is_duration=is_duration) for it in parts if it is not NoneType]
-        if [get_origin(it) for it in parts] == [Mapping, Iterable]:  # pairs may repeat a key
+        options = [
+            _conversion(part, is_duration=is_duration) for part in parts if part is not NoneType
+        ]
+        if [get_origin(part) for part in parts] == [Mapping, Iterable]:  # pairs may repeat a key
             return lambda value: options[0 if isinstance(value, Mapping) else 1](value)
         return partial(_any_of, options, parts)
     if origin is Literal:
@@ -395,8 +399,8 @@ def _any_of(options: Sequence[_Convert], kinds: tuple[object, ...], value: objec
             return convert(value)
         except _Refused as refused:
             refusals.append(refused)
-    expected = " or ".join(dict.fromkeys(each.expected for each in refusals))
-    raise next((each for each in refusals if each.place), _Refused(value, expected))
+    expected = " or ".join(dict.fromkeys(refusal.expected for refusal in refusals))
+    raise next((refusal for refusal in refusals if refusal.place), _Refused(value, expected))
 
 
 def _at(place: str, convert: _Convert, value: object) -> object:

@@ -166,7 +166,11 @@ class Member(Struct, frozen=True):
         """Show the address and the status as text, and the optional fields only if they are set."""
         shown = {"name": self.name, "address": self.address, "status": self.status.text}
         optional = {"since": self.since, "services": self.services, "unattended": self.unattended}
-        fields = {**shown, "tags": self.tags, **{key: it for key, it in optional.items() if it}}
+        fields = {
+            **shown,
+            "tags": self.tags,
+            **{key: value for key, value in optional.items() if value},
+        }
         return f"Member({', '.join(f'{key}={value!r}' for key, value in fields.items())})"
 
     @property
@@ -234,7 +238,7 @@ class Instance(Struct, frozen=True):
     @property
     def is_implied(self) -> bool:
         """Whether the instance is only derived from tags, and so has no maintenance of its own."""
-        return all(each.name != self.service.name for each in self.member.services)
+        return all(service.name != self.service.name for service in self.member.services)
 
     @property
     def is_overdue(self) -> bool:

@@ -136,8 +136,8 @@ class Unknowns:
         if fields is not None and isinstance(value, dict):
             self._parts += [_Part((*path, key), value[key]) for key in value if key not in fields]
             return {
-                key: self._known(each, fields[key], (*path, key), is_entry=is_entry)
-                for key, each in value.items()
+                key: self._known(child, fields[key], (*path, key), is_entry=is_entry)
+                for key, child in value.items()
                 if key in fields
             }
         if element is None:
@@ -146,22 +146,22 @@ class Unknowns:
         elements = value.values() if isinstance(value, dict) else value
         has_maps = _layout(element, is_map=True)[1] is not None
         known = []
-        for step, each in zip(steps, elements, strict=True):
+        for step, child in zip(steps, elements, strict=True):
             at = (*path, step)
             if is_entry:
-                known.append((step, self._known(each, element, at, is_entry=True)))
+                known.append((step, self._known(child, element, at, is_entry=True)))
                 continue
             try:
-                known.append((step, self._read(each, element, at, is_entry=not has_maps)[0]))
+                known.append((step, self._read(child, element, at, is_entry=not has_maps)[0]))
             except ValueError as error:
-                self._parts.append(_Part(at, each, str(error)))
-        return dict(known) if isinstance(value, dict) else [each for _, each in known]
+                self._parts.append(_Part(at, child, str(error)))
+        return dict(known) if isinstance(value, dict) else [child for _, child in known]
 
     def _items(self, elements: list[Any], kind: Any) -> list[_Item]:
         names = self._identifying or _layout(kind, is_map=True)[0] or ()
         return [
-            _Item(position, _identity(each, names) if isinstance(each, dict) else {})
-            for position, each in enumerate(elements)
+            _Item(position, _identity(element, names) if isinstance(element, dict) else {})
+            for position, element in enumerate(elements)
         ]
 
 
@@ -210,7 +210,7 @@ def unknown_from_members(what: str, by_member: Mapping[str, Sequence[str]]) -> N
     if not by_member:
         return None
     members = sorted(by_member)
-    parts = list(dict.fromkeys(each for member in members for each in by_member[member]))
+    parts = list(dict.fromkeys(part for member in members for part in by_member[member]))
     cause = (
         f"the {what} of {_listed(members, ', ')} have parts that this serfd does not know: "
         f"{_listed(parts)}"
@@ -231,11 +231,11 @@ def _layout(kind: Any, *, is_map: bool) -> tuple[dict[str, Any] | None, Any]:
     if origin is Annotated:
         return _layout(arguments[0], is_map=is_map)
     if origin in (Union, UnionType):
-        layouts = (_layout(each, is_map=is_map) for each in arguments)
-        fitting = [each for each in layouts if each != (None, None)]
+        layouts = (_layout(argument, is_map=is_map) for argument in arguments)
+        fitting = [layout for layout in layouts if layout != (None, None)]
         return fitting[0] if len(fitting) == 1 else (None, None)
     if is_map and isinstance(origin, type) and issubclass(origin, msgspec.Struct):
-        fields = {each.encode_name: each.type for each in msgspec.structs.fields(kind)}
+        fields = {field.encode_name: field.type for field in msgspec.structs.fields(kind)}
         tag = origin.__struct_config__.tag_field
         return fields | ({tag: Any} if tag else {}), None
     if is_map and origin in _MAPS and arguments:
@@ -267,9 +267,9 @@ def _place_of(part: _Part, document: Any) -> Any:
 def _element(elements: Any, item: _Item) -> Any:
     if not isinstance(elements, list):
         return None
-    for each in (*elements[item.position : item.position + 1], *elements):
-        if isinstance(each, dict) and _identity(each, item.identity) == item.identity:
-            return each
+    for element in (*elements[item.position : item.position + 1], *elements):
+        if isinstance(element, dict) and _identity(element, item.identity) == item.identity:
+            return element
     return None
 
 

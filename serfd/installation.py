@@ -53,7 +53,7 @@ def environment() -> str:
     """Return the versions of Python and of the packages that are installed beside serfd."""
     beside = os.listdir(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
     packages = sorted(name for name in beside if name.endswith(".dist-info"))
-    return "".join(f"{each}\n" for each in (sys.implementation.cache_tag, *packages))
+    return "".join(f"{line}\n" for line in (sys.implementation.cache_tag, *packages))
 
 
 def are_added_packages_outdated() -> bool:

@@ -125,7 +125,7 @@ class ProblemSet:
     @property
     def current(self) -> dict[Hashable, NodeProblem]:
         """The problems that are listed now, by their keys."""
-        return {key: it.current for key, it in self._slots.items() if it.current is not None}
+        return {key: slot.current for key, slot in self._slots.items() if slot.current is not None}
 
     def set(self, key: Hashable, problem: NodeProblem | None) -> None:
         """List a problem in place of the one that had this key; None ends that one."""
@@ -163,10 +163,10 @@ class Causes:
     def __init__(self, listed: Iterable[_Listed]) -> None:
         self._is_outage: dict[str, bool] = {}
         """For each problem that follows from no other, by its kind and subject."""
-        for each in listed:
-            if not each.due_to:  # so that no two problems can hide each other
-                name = problem_id(each.kind, each.subject)
-                self._is_outage[name] = each.is_outage or self._is_outage.get(name, False)
+        for problem in listed:
+            if not problem.due_to:  # so that no two problems can hide each other
+                name = problem_id(problem.kind, problem.subject)
+                self._is_outage[name] = problem.is_outage or self._is_outage.get(name, False)
 
     def explain(self, problem: _Listed) -> bool:
         """Whether a problem's cause is listed. A lesser problem never stands for an outage."""

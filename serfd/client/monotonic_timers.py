@@ -84,7 +84,7 @@ class _Schedule:
                 self._wakes_at = min(timer.due for timer in self._pending)
                 self._changed.wait(min(self._wakes_at - monotonic(), TIMEOUT_MAX))
                 now = monotonic()
-                for timer in [each for each in self._pending if each.due <= now]:
+                for timer in [pending for pending in self._pending if pending.due <= now]:
                     self._pending.discard(timer)
                     timer.ring()
             self._thread = None

@@ -36,7 +36,7 @@ class Roster:
     def replace(self, members: Iterable[Member]) -> bool:
         """Take a complete list from the agent; return whether anything changed."""
         before = self.members
-        self.members = {each.name: each for each in members if self._matches(each)}
+        self.members = {member.name: member for member in members if self._matches(member)}
         return self.members != before or _any_has_services(self.members.values())
 
     def apply(self, event: MemberEvent) -> bool:

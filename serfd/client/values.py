@@ -282,7 +282,7 @@ class Resources(Value):
     __slots__ = ("older", "resources", "silent")
 
     def __init__(self, fields: Mapping[str, Any]) -> None:
-        self.resources = [Resource(each) for each in fields["Resources"]]
+        self.resources = [Resource(resource) for resource in fields["Resources"]]
         self.silent: list[str] = fields["Silent"]
         """The living members that did not answer."""
         self.older: list[str] = fields["Older"]

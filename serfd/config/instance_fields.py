@@ -55,9 +55,13 @@ def later_fields(kind: type[InstanceFields]) -> type[Struct]:
     serfd stores and sends these fields apart, so that those releases can read the rest.
     """
     fields = [
-        (it.name, it.type, it.default if it.default is not msgspec.NODEFAULT else _made_by(it))
-        for it in msgspec.structs.fields(kind)
-        if it.name not in _FIRST
+        (
+            field.name,
+            field.type,
+            field.default if field.default is not msgspec.NODEFAULT else _made_by(field),
+        )
+        for field in msgspec.structs.fields(kind)
+        if field.name not in _FIRST
     ]
     return msgspec.defstruct("LaterFields", fields, frozen=True, kw_only=True, omit_defaults=True)
 
@@ -84,8 +88,8 @@ def texts_in(value: object) -> Iterator[str]:
     elif isinstance(value, Mapping):
         yield from texts_in((*value, *value.values()))
     elif isinstance(value, tuple | list):
-        for each in value:
-            yield from texts_in(each)
+        for element in value:
+            yield from texts_in(element)
 
 
 def _made_by(field: msgspec.structs.FieldInfo) -> Any:

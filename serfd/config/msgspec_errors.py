@@ -111,15 +111,19 @@ def parse(
     missing = re.fullmatch(r"Object missing required field `(.*)`", what)
     items = _types_at(inspect.type_info(kind), [*steps, 0]) if "Expected `array" in what else []
     tables = _types_at(inspect.type_info(kind), steps) if unknown else []
-    fields = (each for it in tables if isinstance(it, inspect.StructType) for each in it.fields)
+    fields = (
+        field for info in tables if isinstance(info, inspect.StructType) for field in info.fields
+    )
     return Invalid(
         what,
         "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in steps)[1:],
         found,
         unknown_key=unknown[1] if unknown is not None else "",
         missing_key=missing[1] if missing is not None else "",
-        takes_strings=any(isinstance(it, inspect.StrType | inspect.LiteralType) for it in items),
-        known_keys=tuple(each.encode_name for each in fields),
+        takes_strings=any(
+            isinstance(item, inspect.StrType | inspect.LiteralType) for item in items
+        ),
+        known_keys=tuple(field.encode_name for field in fields),
     )
 
 
@@ -131,8 +135,8 @@ def unknown_keys(table: Mapping[str, Any], kind: type) -> list[tuple[str, str]]:
             case inspect.Metadata(type=inner), _:
                 yield from within(value, inner, place)
             case inspect.UnionType(types=types), _:
-                for each in types:
-                    yield from within(value, each, place)
+                for option in types:
+                    yield from within(value, option, place)
             case inspect.StructType(fields=fields) as struct, Mapping():
                 known = {field.encode_name: field.type for field in fields}
                 for key, entry in value.items():
@@ -161,7 +165,9 @@ def _requirement(types: str, constraint: str, got: str, *, found: object) -> str
     if constraint.startswith((" at ", " more ", " less ")):
         return f"must be{constraint}" + (f", not {shown}" if shown else "")
     words = {**_TYPES, "bool": "true or false"}
-    allowed = " or ".join(words.get(it, f"a {it}") for it in types.split(" | ") if it != "null")
+    allowed = " or ".join(
+        words.get(name, f"a {name}") for name in types.split(" | ") if name != "null"
+    )
     if got:
         kind = _TYPES.get(got, f"a {got}")
         shown = f"the {kind.split()[-1]} {shown}" if shown else kind
@@ -194,12 +200,14 @@ def _types_at(info: inspect.Type, steps: Sequence[Any]) -> list[inspect.Type]:
         case inspect.Metadata(type=inner), _:
             return _types_at(inner, steps)
         case inspect.UnionType(types=types), _:
-            return [found for each in types for found in _types_at(each, steps)]
+            return [found for option in types for found in _types_at(option, steps)]
         case inspect.DictType(key_type=inner), []:
             return _types_at(inner, steps)
         case inspect.DictType(value_type=inner) | inspect.CollectionType(item_type=inner), _:
             return _types_at(inner, steps[1:])
         case inspect.StructType(fields=fields), [key, *rest]:
-            return [it for f in fields if f.encode_name == key for it in _types_at(f.type, rest)]
+            return [
+                found for f in fields if f.encode_name == key for found in _types_at(f.type, rest)
+            ]
         case _:
             return [] if steps else [info]

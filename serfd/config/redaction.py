@@ -55,7 +55,7 @@ def redacted(text: str) -> str:
 def without_secrets(text: str) -> str:
     """Return `text` without the known secrets, but with its URLs, which may be examples."""
     found = {secret for secrets in _secrets.values() for secret in secrets if secret in text}
-    for secret in sorted(found, key=lambda each: (-len(each), each)):
+    for secret in sorted(found, key=lambda known: (-len(known), known)):
         text = text.replace(secret, HIDDEN)
     return text
 
@@ -66,7 +66,7 @@ def program_of(command: str) -> str:
     The other words may be secret.
     """
     words: list[str] = _WORD.findall(command)
-    rest = (each for each in words if not re.match(rf"\w+\+?=|cd$|{_PREPARATION}", each))
+    rest = (word for word in words if not re.match(rf"\w+\+?=|cd$|{_PREPARATION}", word))
     return next(rest, HIDDEN).strip("\"'")
 
 
@@ -93,7 +93,7 @@ def remember_secrets(node: str, values: Iterable[str], *, is_reload: bool = Fals
         if len(value) >= LENGTH_MIN
         for form in _forms_of(value)
     )
-    former = [each for each in _secrets.get(node, ()) if is_reload and each not in forms]
+    former = [secret for secret in _secrets.get(node, ()) if is_reload and secret not in forms]
     _secrets[node] = [*former[-FORMER_MAX:], *forms]
     set_outside_secrets(_secrets.values())
 

@@ -65,8 +65,8 @@ def meant(key: str, known: Collection[str]) -> str:
             return setting
     words = set(key.split("_"))
     # `snapshot` is short for one setting, but `timeout` could be any of five.
-    partial = [it for it in known if words < {*it.split("_")} or words > {*it.split("_")}]
-    misspelled = [it for it in known if _is_misspelling(key, it)]
+    partial = [name for name in known if words < {*name.split("_")} or words > {*name.split("_")}]
+    misspelled = [name for name in known if _is_misspelling(key, name)]
     return nearest(key, misspelled or (partial if len(partial) == 1 else ()), cutoff=0.5)
 
 

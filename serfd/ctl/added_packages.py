@@ -52,8 +52,11 @@ class Generation:
             if stored["version"] > FORMAT:
                 raise Failure(f"{file} was written by a later release of serfd")
             return {
-                name: {**each, **{key: str(each[key]) for key in ("source", "extras", "wheel")}}
-                for name, each in stored["packages"].items()
+                name: {
+                    **package,
+                    **{key: str(package[key]) for key in ("source", "extras", "wheel")},
+                }
+                for name, package in stored["packages"].items()
             }
         except (FileNotFoundError, ValueError, LookupError, TypeError, AttributeError):
             advice = f"delete {self.folder.parent}, and install the packages again"
@@ -61,12 +64,15 @@ class Generation:
 
     def versions(self) -> dict[str, str]:
         """Return the version of each installed package, by its name."""
-        return {normalized(it.name): it.version for it in distributions(path=[str(self.site)])}
+        return {
+            normalized(package.name): package.version
+            for package in distributions(path=[str(self.site)])
+        }
 
     def plugins(self) -> set[str]:
         """Return the names of the plugins that the packages offer."""
-        offered = (it.entry_points for it in distributions(path=[str(self.site)]))
-        return {it.name for each in offered for it in each.select(group="serfd.plugins")}
+        offered = (package.entry_points for package in distributions(path=[str(self.site)]))
+        return {point.name for points in offered for point in points.select(group="serfd.plugins")}
 
     def has_all_of(self, other: "Generation") -> bool:
         """Whether this generation has each wheel of the other one, with the same content."""
@@ -105,7 +111,7 @@ class Change:
                 known = ", ".join(requested) or "none"
                 raise Failure(f"{name} was not installed by this command; these were: {known}")
         gone = set(map(normalized, names))
-        self.rebuild({name: each for name, each in requested.items() if name not in gone})
+        self.rebuild({name: package for name, package in requested.items() if name not in gone})
 
     def rebuild(self, requested: Requested) -> None:
         """Install these packages from the kept wheels, or else with an index. Raises Failure."""
@@ -162,10 +168,14 @@ class Change:
                 entry = wanted | self._fetch(wanted["source"], fetched)[1]
             keep_wheel(entry["wheel"])
             entries[name] = entry
-        own = {name: each for name, each in requested.items() if name not in entries}
-        named = [f"{new.wheels / each['wheel']}{each['extras']}" for each in entries.values()]
+        own = {name: package for name, package in requested.items() if name not in entries}
+        named = [
+            f"{new.wheels / package['wheel']}{package['extras']}" for package in entries.values()
+        ]
         named += [
-            it["wheel"].partition("-")[0] + it["extras"] for it in own.values() if it["extras"]
+            package["wheel"].partition("-")[0] + package["extras"]
+            for package in own.values()
+            if package["extras"]
         ]
         if named:
             where = ["--find-links", str(kept)] if kept.exists() else []
@@ -175,8 +185,8 @@ class Change:
         if wheels := sorted(new.wheels.glob("*.whl")):
             self._pip.unpack(wheels, new.site)
         # A package that serfd brings along stays requested, for `remove` and for a downgrade.
-        for each in own.values():
-            keep_wheel(each["wheel"])
+        for package in own.values():
+            keep_wheel(package["wheel"])
         record = new.folder / _REQUESTED
         record.touch(0o600)  # a URL may contain a password
         record.write_text(json.dumps({"version": FORMAT, "packages": entries | own}, indent=2))
@@ -195,9 +205,9 @@ def changing(root: Path, pip: Pip) -> Iterator[Change]:
                 yield Change(root, pip)
             finally:
                 current = (root / "current").resolve().name
-                for each in root.iterdir():
-                    if each.name.isdecimal() and each.name != current:
-                        shutil.rmtree(each)
+                for folder in root.iterdir():
+                    if folder.name.isdecimal() and folder.name != current:
+                        shutil.rmtree(folder)
     finally:
         os.umask(umask)
 

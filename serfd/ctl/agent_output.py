@@ -80,7 +80,9 @@ def status_of(
     if (findings := report.get("Problems")) is None:
         status["problems"] = _inferred_problems(status, here, stats)
     else:
-        status["problems"] = [each["cause"] for each in findings if each["severity"] == "error"]
+        status["problems"] = [
+            finding["cause"] for finding in findings if finding["severity"] == "error"
+        ]
         status["findings"] = findings
     return status
 
@@ -114,10 +116,10 @@ def _inferred_problems(
 def problem_rows(findings: Sequence[Mapping[str, Any]]) -> list[tuple[str, str]]:
     """Return two rows for each problem: its cause, and where to do what."""
     rows = []
-    for each in findings:
-        remedy = f"On {' or '.join(each['nodes'])}: {each['remedy']}"
-        heading = "Error:" if each["severity"] == "error" else "Warning:"
-        rows += [(heading, escape_line(each["cause"])), ("", escape_line(remedy))]
+    for finding in findings:
+        remedy = f"On {' or '.join(finding['nodes'])}: {finding['remedy']}"
+        heading = "Error:" if finding["severity"] == "error" else "Warning:"
+        rows += [(heading, escape_line(finding["cause"])), ("", escape_line(remedy))]
     return rows
 
 
@@ -213,19 +215,24 @@ def plugins_text(plugins: Sequence[Mapping[str, Any]]) -> str:
 
 def hooks_text(plugins: Sequence[Mapping[str, Any]]) -> str:
     """Format a line for each plugin whose hooks the agent names."""
-    lines = [f"Hooks of {it['Name']}: {', '.join(it['Hooks'])}" for it in plugins if "Hooks" in it]
+    lines = [
+        f"Hooks of {plugin['Name']}: {', '.join(plugin['Hooks'])}"
+        for plugin in plugins
+        if "Hooks" in plugin
+    ]
     return "".join(f"{escape_line(line)}\n" for line in lines)
 
 
 def changes_text(changes: Sequence[Mapping[str, Any]]) -> str:
     """Format what a reload has done with each plugin, and the warnings about it."""
     lines = []
-    for each in changes:
-        hooks = f" (hooks: {', '.join(each['Hooks']) or 'none'})"
-        if not each["Hooks"] and each.get("KeepsInStep"):
+    for change in changes:
+        hooks = f" (hooks: {', '.join(change['Hooks']) or 'none'})"
+        if not change["Hooks"] and change.get("KeepsInStep"):
             hooks = " (uses keep_in_step)"
         lines.append(
-            f"Plugin {each['Name']}: {each['Change']}{'' if each['Change'] == 'removed' else hooks}"
+            f"Plugin {change['Name']}: {change['Change']}"
+            f"{'' if change['Change'] == 'removed' else hooks}"
         )
-        lines += [f"  Warning for {each['Name']}: {warning}" for warning in each["Warnings"]]
+        lines += [f"  Warning for {change['Name']}: {warning}" for warning in change["Warnings"]]
     return "".join(f"{escape_line(line)}\n" for line in lines)

@@ -40,9 +40,12 @@ def with_services(
     An instance that is down counts as critical, also if the catalog lacks it because its member is
     only remembered, or lists it as in maintenance because its member is overdue.
     """
-    by_key = {(each["Node"], each["Name"].lower(), each["ID"]): each for each in instances}
-    for each in _outages(status, "instance"):
-        node, name, id_ = key = each["member"], each["service"], each["instance"]
+    by_key = {
+        (instance["Node"], instance["Name"].lower(), instance["ID"]): instance
+        for instance in instances
+    }
+    for outage in _outages(status, "instance"):
+        node, name, id_ = key = outage["member"], outage["service"], outage["instance"]
         by_key[key] = {"Node": node, "Name": name, "ID": id_, "Health": "critical"}
     expected = status.get("expected_instances", {})
     return {**status, "services": services_of(list(by_key.values()), expected)}
@@ -50,7 +53,7 @@ def with_services(
 
 def cluster_faults(status: Mapping[str, Any]) -> list[str]:
     """Return the reasons for the exit status 1, each with its count."""
-    errors = sum(each["severity"] == "error" for each in status["problems"])
+    errors = sum(problem["severity"] == "error" for problem in status["problems"])
     return _counted({"error(s)": errors, "silent member(s)": len(status["silent"])})
 
 
@@ -83,8 +86,8 @@ def cluster_text(status: Mapping[str, Any]) -> str:
     if off := status.get("switched_off"):
         rows.append(("Maintenance:", f"{_names(off)}: {_SWITCHED_OFF}"))
         rows += [row for name in off for row in results.pop(due_to_any([name]), ())]
-    rows += [("Maintenance:", _maintenance_text(each)) for each in status["maintenance"]]
-    rows += [("Deploy:", _deploy_text(each)) for each in status["deploys"]]
+    rows += [("Maintenance:", _maintenance_text(entry)) for entry in status["maintenance"]]
+    rows += [("Deploy:", _deploy_text(deploy)) for deploy in status["deploys"]]
     escaped = [(heading, escape_line(text)) for heading, text in rows]
     return columns(escaped + health_rows(status["services"]))
 
@@ -99,8 +102,11 @@ def _with_planned_absences(status: Mapping[str, Any]) -> dict[str, Any]:
     for name, service in status["services"].items():
         services[name] = {
             **service,
-            "critical": [it for it in service["critical"] if it["node"] not in off],
-            "maint": service["maint"] + [it for it in service["critical"] if it["node"] in off],
+            "critical": [
+                instance for instance in service["critical"] if instance["node"] not in off
+            ],
+            "maint": service["maint"]
+            + [instance for instance in service["critical"] if instance["node"] in off],
         }
     failed = [name for name in status["failed"] if name not in off]
     return {**status, "failed": failed, "services": services}
@@ -109,9 +115,9 @@ def _with_planned_absences(status: Mapping[str, Any]) -> dict[str, Any]:
 def _result_rows(status: Mapping[str, Any]) -> dict[str, list[tuple[str, str]]]:
     """Return a row for each problem that follows from another, by the name of that cause."""
     results: dict[str, list[tuple[str, str]]] = {}
-    for each in status["problems"]:
-        if cause := each.get("due_to"):
-            text = f"as a result, on {_names(each['members'])}: {each['cause']}"
+    for problem in status["problems"]:
+        if cause := problem.get("due_to"):
+            text = f"as a result, on {_names(problem['members'])}: {problem['cause']}"
             results.setdefault(cause, []).append(("", text))
     return results
 
@@ -122,19 +128,19 @@ def _problem_rows(
     """Return the members' problems and the members that were not heard, each with its results."""
     outages: list[tuple[str, str]] = []
     lesser: list[tuple[str, str]] = []
-    for each in status["problems"]:
-        if each.get("due_to"):
+    for problem in status["problems"]:
+        if problem.get("due_to"):
             continue
-        heading = "Error:" if each["severity"] == "error" else "Warning:"
-        if _is_lesser_outage(each):
+        heading = "Error:" if problem["severity"] == "error" else "Warning:"
+        if _is_lesser_outage(problem):
             heading = "Down:"
-        where = " or ".join(each["nodes"]) or (
-            "each" if each["members"][1:] else each["members"][0]
+        where = " or ".join(problem["nodes"]) or (
+            "each" if problem["members"][1:] else problem["members"][0]
         )
         rows = lesser if heading == "Warning:" else outages
-        rows.append((heading, f"{_names(each['members'])}: {each['cause']}"))
-        rows.append(("", f"On {where}: {each['remedy']}"))
-        rows += results.pop(problem_id(each["kind"], each.get("subject", "")), ())
+        rows.append((heading, f"{_names(problem['members'])}: {problem['cause']}"))
+        rows.append(("", f"On {where}: {problem['remedy']}"))
+        rows += results.pop(problem_id(problem["kind"], problem.get("subject", "")), ())
     for key, heading, meaning in _UNHEARD:
         if status[key]:
             rows = lesser if key == "older" else outages
@@ -144,7 +150,7 @@ def _problem_rows(
 
 
 def _summary(status: Mapping[str, Any]) -> str:
-    lesser = [each for each in status["problems"] if each["severity"] != "error"]
+    lesser = [problem for problem in status["problems"] if problem["severity"] != "error"]
     outages = sum(map(_is_lesser_outage, lesser))
     others = {
         "service(s) down": len(_outages(status, "service")),
@@ -157,7 +163,7 @@ def _summary(status: Mapping[str, Any]) -> str:
 
 
 def _outages(status: Mapping[str, Any], kind: str) -> list[Mapping[str, Any]]:
-    return [each for each in status.get("outages", ()) if each["kind"] == kind]
+    return [outage for outage in status.get("outages", ()) if outage["kind"] == kind]
 
 
 def _outage_rows(
@@ -168,29 +174,31 @@ def _outage_rows(
     The row `Failed` stands for the failed members, and the problem of a check for its instance.
     """
     checks = {
-        (member, each.get("subject"))
-        for each in status["problems"]
-        if each["kind"] == "check"
-        for member in each["members"]
+        (member, problem.get("subject"))
+        for problem in status["problems"]
+        if problem["kind"] == "check"
+        for member in problem["members"]
     }
-    told = [_down(each["cause"], each["remedy"]) for each in _outages(status, "service")]
-    overdue = [each["member"] for each in _outages(status, "member") if each["is_overdue"]]
+    told = [_down(outage["cause"], outage["remedy"]) for outage in _outages(status, "service")]
+    overdue = [outage["member"] for outage in _outages(status, "member") if outage["is_overdue"]]
     if overdue:
         cause = f"{_names(overdue)}: not back from a reboot or a deploy within return_timeout"
         told.append(_down(cause, _filled(_START_IT, overdue)))
     alike: dict[str, list[Mapping[str, Any]]] = {}
-    for each in _outages(status, "instance"):
-        check = next((it for it in each["checks"] if (each["member"], it) in checks), None)
-        if each["since"] is None and check is None:
-            alike.setdefault(each["service"], []).append(each)
-        head = f"instances of {each['service']}" if check is None else problem_id("check", check)
-        subject = instance_subject(each["service"], each["instance"], each["member"])
+    for outage in _outages(status, "instance"):
+        check = next(
+            (name for name in outage["checks"] if (outage["member"], name) in checks), None
+        )
+        if outage["since"] is None and check is None:
+            alike.setdefault(outage["service"], []).append(outage)
+        head = f"instances of {outage['service']}" if check is None else problem_id("check", check)
+        subject = instance_subject(outage["service"], outage["instance"], outage["member"])
         results.setdefault(head, []).extend(results.pop(problem_id("instance", subject), ()))
     for service, (first, *others) in alike.items():
-        places = _names([f"{each['instance']} on {each['member']}" for each in others])
+        places = _names([f"{other['instance']} on {other['member']}" for other in others])
         cause = first["cause"] + (f"; also {places}" if others else "")
         told.append(_down(cause, first["remedy"]) + results.pop(f"instances of {service}"))
-    rows = [row for each in told[:OUTAGES_SHOWN] for row in each]
+    rows = [row for outage_rows in told[:OUTAGES_SHOWN] for row in outage_rows]
     if more := len(told[OUTAGES_SHOWN:]):
         rows.append(("Down:", f"and {more} more, which -format json lists"))
     return rows
@@ -206,7 +214,7 @@ def _is_lesser_outage(problem: Mapping[str, Any]) -> bool:
 
 
 def _critical_count(status: Mapping[str, Any]) -> int:
-    return sum(len(each["critical"]) for each in status["services"].values())
+    return sum(len(service["critical"]) for service in status["services"].values())
 
 
 def _doubts(status: Mapping[str, Any]) -> list[str]:

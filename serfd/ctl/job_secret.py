@@ -31,7 +31,7 @@ def given_secret(given: Parsed) -> str:
 
 def secret_hint(answers: Iterable[Mapping[str, object]]) -> str:
     """Return a further line if a member has refused a message for lack of the secret."""
-    if any(str(each.get("error")).endswith("it is not signed") for each in answers):
+    if any(str(answer.get("error")).endswith("it is not signed") for answer in answers):
         return "\nPass the secret of the plugin runner with -secret-file or SERFD_RUNNER_SECRET"
     return ""
 
@@ -51,7 +51,7 @@ def opened(message: bytes, secret: str) -> bytes:
     """Return a message's JSON. With a secret, raises ValueError unless it is signed with that."""
     signature, body = (b"", message) if message.startswith(b"{") else (message[:64], message[65:])
     right = (_signature(body, secret + end) for end in _LINE_ENDS)
-    if secret and not any(hmac.compare_digest(signature, each) for each in right):
+    if secret and not any(hmac.compare_digest(signature, expected) for expected in right):
         raise ValueError("its signature is wrong")
     return body
 

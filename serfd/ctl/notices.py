@@ -33,7 +33,7 @@ def mistaken_filter(client: Connection, status: str, name: str) -> str:
     if status and _matches_none(status, _STATUSES):
         return f"-status {quote(status)} can match nothing; the statuses are {', '.join(_STATUSES)}"
     names = _members(client) if "*" in name else {}
-    if any(fnmatchcase(each, name) for each in names) and _matches_none(name, names):
+    if any(fnmatchcase(known, name) for known in names) and _matches_none(name, names):
         return f"-name takes a regular expression: try {quote(name.replace('*', '.*'))}"
     return ""
 
@@ -55,19 +55,25 @@ def fruitless_join(client: Connection, addresses: Sequence[str]) -> str:
     members = _members(client)
     own = members.pop(name := _own_name(client))
     ip, port = split_address(address_text(own), default_port=0, key="address")
-    targets = {split_address(each, default_port=port, key="address") for each in addresses}
+    targets = {split_address(address, default_port=port, key="address") for address in addresses}
     # For an agent at 127.0.0.2, localhost is another agent on the same machine.
     has_own_loopback = ip.startswith("127.") and ip != "127.0.0.1"
     hosts = [ip] if has_own_loopback else [ip, "localhost", "127.0.0.1", "::1"]
     if targets <= {(host, port) for host in hosts}:
         return f"{name} has only contacted itself: join the address of another member"
-    if others := [address_text(each) for each in members.values() if each["Status"] == "alive"]:
-        if all(each.startswith(("127.", "[::1]")) for each in others):
+    if others := [
+        address_text(member) for member in members.values() if member["Status"] == "alive"
+    ]:
+        if all(address.startswith(("127.", "[::1]")) for address in others):
             return ""
         if client.stats().get("runtime", {}).get("version", "").startswith("go"):
             return ""  # Serf lacks the request below, and would log it as an error
-        found = (it for it in client.call("problems")["Problems"] if it["kind"] == "loopback")
-        return next((f"{it['cause']}; {it['remedy']}" for it in found), "")
+        found = (
+            problem
+            for problem in client.call("problems")["Problems"]
+            if problem["kind"] == "loopback"
+        )
+        return next((f"{problem['cause']}; {problem['remedy']}" for problem in found), "")
     return (
         f"{name} is still alone. If the other agent is also called {name}, change its node_name "
         "and restart it; if the address leads to this agent, join another one"
@@ -96,7 +102,9 @@ def not_failed(client: Connection, given: Parsed) -> str:
     (name,) = given.arguments
     members = _members(client)
     if name not in members:
-        there = [it for it in members if f"{address_text(members[it])}:".startswith(f"{name}:")]
+        there = [
+            known for known in members if f"{address_text(members[known])}:".startswith(f"{name}:")
+        ]
         return f"pass the name of the member at that address: {some_names(there)}" if there else ""
     status = members[name]["Status"]
     if status == "alive":
@@ -125,10 +133,12 @@ def other_maintenance(client: Connection, node: str, service: str) -> str:
     node = node or _own_name(client)
     if _members(client)[node]["Tags"].get("health") == "maint":
         return f"all of {node} is still in maintenance: repeat without -service" if service else ""
-    instances = [each for each in client.services(stale=True) if each["Node"] == node]
-    withdrawn = [each["ID"] for each in instances if each["Health"] == "maint"]
+    instances = [instance for instance in client.services(stale=True) if instance["Node"] == node]
+    withdrawn = [instance["ID"] for instance in instances if instance["Health"] == "maint"]
     named = {
-        it["ID"] for it in instances if service.lower() in (it["ID"].lower(), it["Name"].lower())
+        instance["ID"]
+        for instance in instances
+        if service.lower() in (instance["ID"].lower(), instance["Name"].lower())
     }
     # A service can be in maintenance while it has no instance.
     if service and (not named or named.intersection(withdrawn)):
@@ -140,16 +150,22 @@ def other_maintenance(client: Connection, node: str, service: str) -> str:
 def unloaded_plugins(client: Connection, running: Iterable[Mapping[str, Any]]) -> str:
     """Name the refused drop-ins: the list of plugins lacks them, or has their earlier version."""
     problems = client.call("problems")["Problems"]
-    faulty = {it["subject"] for it in problems if it["kind"] == "plugin" and it["is_outage"]}
-    names = sorted(faulty - {each["Name"] for each in running})
+    faulty = {
+        problem["subject"]
+        for problem in problems
+        if problem["kind"] == "plugin" and problem["is_outage"]
+    }
+    names = sorted(faulty - {plugin["Name"] for plugin in running})
     parts = [f"serfd could not load {', '.join(names)}"] if names else []
-    headings = (it["cause"].partition(":")[0] for it in problems if it["kind"] == "plugin")
-    parts += [it for it in headings if re.fullmatch("drop-in .* is faulty", it)]
+    headings = (
+        problem["cause"].partition(":")[0] for problem in problems if problem["kind"] == "plugin"
+    )
+    parts += [heading for heading in headings if re.fullmatch("drop-in .* is faulty", heading)]
     return "; ".join([*parts, "serfctl status says why"]) if parts else ""
 
 
 def _members(client: Connection) -> dict[str, dict[str, Any]]:
-    return {member_name(each): each for each in client.members()}
+    return {member_name(member): member for member in client.members()}
 
 
 def _own_name(client: Connection) -> str:
@@ -164,6 +180,6 @@ def _no_such(kind: str, name: str, known: Collection[str]) -> str:
 def _matches_none(pattern: str, values: Iterable[str]) -> bool:
     """Whether an agent's filter matches no value; False for syntax that only Go understands."""
     try:
-        return "[:" not in pattern and not any(re.search(f"^{pattern}$", it) for it in values)
+        return "[:" not in pattern and not any(re.search(f"^{pattern}$", value) for value in values)
     except re.error:
         return False

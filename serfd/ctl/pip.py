@@ -31,10 +31,14 @@ class Pip:
     def __init__(self, added: Path) -> None:
         """`added` is the directory of the added packages. Raises Failure if there is no pip."""
         self._path = [
-            each for each in sys.path if each.startswith("/") and added not in Path(each).parents
+            folder
+            for folder in sys.path
+            if folder.startswith("/") and added not in Path(folder).parents
         ]
-        found = [each for each in distributions(path=self._path) if "Name" in each.metadata]
-        self.own = {normalized(each.name): each.version for each in reversed(found)}
+        found = [
+            package for package in distributions(path=self._path) if "Name" in package.metadata
+        ]
+        self.own = {normalized(package.name): package.version for package in reversed(found)}
         """The versions of the packages that are there without being added, by their names."""
         if "pip" not in self.own:
             wheel = max(_DEBIAN_WHEELS.glob("pip-*.whl"), default=None)
@@ -63,14 +67,14 @@ class Pip:
             planned = json.loads(Path(report.name).read_bytes())["install"]
         named = {normalized(Path(wheel).name.partition("-")[0]) for wheel in wheels}
         missing = []
-        for each in planned:
-            name = normalized(each["metadata"]["name"])
-            version = each["metadata"]["version"]
+        for library in planned:
+            name = normalized(library["metadata"]["name"])
+            version = library["metadata"]["version"]
             if name in self.own:
                 raise Failure(f"{name} {version} is needed, but serfd has {self.own[name]}")
             if name not in named:
                 missing.append(
-                    _url(each["download_info"]) if each["is_direct"] else f"{name}=={version}"
+                    _url(library["download_info"]) if library["is_direct"] else f"{name}=={version}"
                 )
         return missing
 

@@ -39,13 +39,13 @@ def services_of(
     A service that has fewer instances than `expected` says also gets that number.
     """
     found: dict[str, dict[str, Any]] = {}
-    for each in instances:
-        name = each["Name"].lower()
+    for instance in instances:
+        name = instance["Name"].lower()
         service = found.setdefault(name, {"passing": 0, "warning": [], "critical": [], "maint": []})
-        if each["Health"] == "passing":
+        if instance["Health"] == "passing":
             service["passing"] += 1
         else:
-            service[each["Health"]].append({"node": each["Node"], "id": each["ID"]})
+            service[instance["Health"]].append({"node": instance["Node"], "id": instance["ID"]})
     for name, service in found.items():
         if expected.get(name, 0) > _counts(service)[1]:
             service["expected"] = expected[name]
@@ -58,14 +58,14 @@ def maintenance_of(
     """Return the members in maintenance as a whole, and what `problems` reports of this node's."""
     reasons = report.get("Maintenance", {})
     nodes = [
-        member_name(each)
-        for each in members
-        if each["Status"] != "left" and (each.get("Tags") or {}).get("health") == "maint"
+        member_name(member)
+        for member in members
+        if member["Status"] != "left" and (member.get("Tags") or {}).get("health") == "maint"
     ]
     here = [{"id": instance, "reason": reason} for instance, reason in sorted(reasons.items())]
     withdrawals = [
-        {"instance": "", "service": "", "reason": "", **each}
-        for each in report.get("Withdrawals", ())
+        {"instance": "", "service": "", "reason": "", **withdrawal}
+        for withdrawal in report.get("Withdrawals", ())
     ]
     found = {"nodes": sorted(nodes), "here": here}
     return {**found, "withdrawals": withdrawals} if withdrawals else found
@@ -73,9 +73,9 @@ def maintenance_of(
 
 def unwell_instances(instances: Sequence[Mapping[str, Any]]) -> dict[str, str]:
     """Return for each member with an instance that does not pass the worst one: `web:critical`."""
-    unwell = [each for each in instances if each["Health"] != "passing"]
-    unwell.sort(key=lambda each: _HEALTHS.index(each["Health"]))
-    return {each["Node"]: f"{each['ID']}:{each['Health']}" for each in unwell}
+    unwell = [instance for instance in instances if instance["Health"] != "passing"]
+    unwell.sort(key=lambda instance: _HEALTHS.index(instance["Health"]))
+    return {instance["Node"]: f"{instance['ID']}:{instance['Health']}" for instance in unwell}
 
 
 def is_unwell(service: Mapping[str, Any]) -> bool:
@@ -87,15 +87,17 @@ def service_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
     """Return the rows about maintenance, and one for each service, the least healthy first."""
     maintenance = status["maintenance"]
     withdrawals = maintenance.get("withdrawals", ())
-    here = [_withdrawal_text(each) for each in withdrawals]
+    here = [_withdrawal_text(withdrawal) for withdrawal in withdrawals]
     # An older agent reports no withdrawals, and a tag that was set by hand is none.
-    has_node = any(not (each["instance"] or each["service"]) for each in withdrawals)
+    has_node = any(
+        not (withdrawal["instance"] or withdrawal["service"]) for withdrawal in withdrawals
+    )
     here += [
-        _withdrawal_text({"instance": each["id"], "service": "", "reason": each["reason"]})
-        for each in maintenance["here"]
-        if not (withdrawals and (each["id"] or has_node))
+        _withdrawal_text({"instance": entry["id"], "service": "", "reason": entry["reason"]})
+        for entry in maintenance["here"]
+        if not (withdrawals and (entry["id"] or has_node))
     ]
-    explained = [status["node"]] if any(not each["id"] for each in maintenance["here"]) else []
+    explained = [status["node"]] if any(not entry["id"] for entry in maintenance["here"]) else []
     nodes = [name for name in maintenance["nodes"] if name not in explained]
     rows = _under("Maintenance:", [some_names(nodes), *here] if nodes else here)
     return rows + health_rows(status["services"])
@@ -104,7 +106,7 @@ def service_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
 def health_rows(services: Mapping[str, Mapping[str, Any]]) -> list[tuple[str, str]]:
     """Return a row for each service, the least healthy first."""
     ordered = sorted(services.items(), key=lambda pair: _healthy_share(pair[1]))
-    return _under("Services:", [_service_text(*each) for each in ordered])
+    return _under("Services:", [_service_text(*pair) for pair in ordered])
 
 
 def some_names(names: Sequence[str], shown: int = NAMES_SHOWN) -> str:
@@ -141,8 +143,10 @@ def _service_text(name: str, service: Mapping[str, Any]) -> str:
     parts = [f"{name}: {healthy} of {total} healthy"]
     for health in _HEALTHS[1:]:
         places = [
-            it["node"] if it["id"].lower() == name else f"{it['id']} on {it['node']}"
-            for it in service[health]
+            instance["node"]
+            if instance["id"].lower() == name
+            else f"{instance['id']} on {instance['node']}"
+            for instance in service[health]
         ]
         if places:
             parts.append(f"{health}: {some_names(places)}")

@@ -55,7 +55,7 @@ def _ignore(command: str, given: Parsed) -> None:
 
 
 def _leave_refusal(words: Sequence[str], own: str, reply: Mapping[str, Any]) -> str:
-    addresses = {member_name(each): address_text(each) for each in reply["Members"]}
+    addresses = {member_name(member): address_text(member) for member in reply["Members"]}
     meant = {name: name for name in reply.get("Remembered", ())}
     # The agent comes last, so that an IP address which it shares means the agent.
     for name, address in (*addresses.items(), (own, addresses[own])):
@@ -66,7 +66,8 @@ def _leave_refusal(words: Sequence[str], own: str, reply: Mapping[str, Any]) -> 
     other = next((name for name in named if name and name != own), "")
     unlisted = set(words) - {*meant, "localhost"}
     has_unknown = any(
-        {meant[it] for it in meant if _is_alias(word, it)} != {own} for word in unlisted
+        {meant[spelling] for spelling in meant if _is_alias(word, spelling)} != {own}
+        for word in unlisted
     )
     is_refused = (other or has_unknown) if screen_width() else (other and own not in named)
     if not is_refused:

@@ -43,7 +43,7 @@ def with_health(
     found = []
     for member in members:
         tags = member.get("Tags") or {}
-        shown = {key: it for key, it in tags.items() if not key.startswith(_RESERVED_TAGS)}
+        shown = {key: value for key, value in tags.items() if not key.startswith(_RESERVED_TAGS)}
         # All instances of a failed member are critical, which says nothing new.
         health = worst.get(member_name(member), "") if member["Status"] == "alive" else ""
         found.append({**member, "Tags": shown, "WorstInstance": health})
@@ -75,16 +75,16 @@ def members_screen(
         _HEADINGS[: 6 if detailed else 4],
         *member_rows(members if detailed else listed, detailed=detailed),
     ]
-    offering = {each["Node"] for each in instances}
+    offering = {instance["Node"] for instance in instances}
 
     def shown_health(member: Mapping[str, Any]) -> str:
         if member["Status"] != "alive":  # its tags tell how it was, not how it is
             return ""
         return health_of(member) or ("passing" if member_name(member) in offering else "")
 
-    healths = [escape_line(shown_health(each)) for each in listed]
+    healths = [escape_line(shown_health(member)) for member in listed]
     if any(healths):
-        column = ["HEALTH", *(each or "-" for each in healths)]
+        column = ["HEALTH", *(health or "-" for health in healths)]
         rows = [(*row[:3], cell, *row[3:]) for row, cell in zip(rows, column, strict=True)]
     return table(rows, coloured=coloured)
 

@@ -23,7 +23,9 @@ def wrapped(text: str, width: int) -> str:
 
     A command that is too long for a line is left to the terminal, which adds no newline to it.
     """
-    return "".join(f"{it if len(it) <= width else _row(it, width)}\n" for it in text.splitlines())
+    return "".join(
+        f"{line if len(line) <= width else _row(line, width)}\n" for line in text.splitlines()
+    )
 
 
 def _row(row: str, width: int) -> str:

@@ -33,21 +33,21 @@ class RefusedDropIns:
 
     def loaded(self, plugins: Sequence[LoadedPlugin], refusals: Sequence[Refusal]) -> None:
         """Take the outcome of the start or of a reload in place of the previous one."""
-        instances = {id(each.plugin) for each in plugins}
-        self._of_tags = [each for each in self._of_tags if id(each[0].plugin) in instances]
+        instances = {id(plugin.plugin) for plugin in plugins}
+        self._of_tags = [pair for pair in self._of_tags if id(pair[0].plugin) in instances]
         self._of_loading = refusals
-        names = {each.name for each in refusals if PLUGIN_NAME.fullmatch(each.name)}
+        names = {refused.name for refused in refusals if PLUGIN_NAME.fullmatch(refused.name)}
         if FOLDER in names:  # it may still have the files that it had
             names |= self._dropped | self.unloaded
-        self._dropped = {each.name for each in plugins if each.found.is_drop_in}
-        self.unloaded = names - {each.name for each in plugins}
+        self._dropped = {plugin.name for plugin in plugins if plugin.found.is_drop_in}
+        self.unloaded = names - {plugin.name for plugin in plugins}
         for refusal in refusals:
             _log.error("%s", _cause(refusal))
         self._problems.replace(map(_problem, self.current))
 
     def first_tags_answered(self, plugin: LoadedPlugin, why: str) -> None:
         """List a plugin whose hook `first_tags` has failed; an empty `why` ends that problem."""
-        self._of_tags = [each for each in self._of_tags if each[0].name != plugin.name]
+        self._of_tags = [pair for pair in self._of_tags if pair[0].name != plugin.name]
         if why:
             refusal = Refusal(plugin.name, f"{why}; it runs without these tags", is_running=True)
             self._of_tags.append((plugin, refusal))

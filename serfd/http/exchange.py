@@ -67,7 +67,7 @@ class Url(NamedTuple):
 
 def merged(*headers: Mapping[str, str]) -> dict[str, str]:
     """Return all headers; a later one replaces an earlier one of the same name in any case."""
-    pairs = (pair for each in headers for pair in each.items())
+    pairs = (pair for mapping in headers for pair in mapping.items())
     return dict({name.lower(): (name, value) for name, value in pairs}.values())
 
 
@@ -86,7 +86,7 @@ def _encoded(method: str, target: str, headers: Mapping[str, str], body: bytes) 
         ]
         head = h11.Request(method=method, target=target, headers=lines)
         events = (head, h11.Data(body), h11.EndOfMessage())
-        return b"".join(connection.send(each) or b"" for each in events)
+        return b"".join(connection.send(event) or b"" for event in events)
     except (h11.LocalProtocolError, UnicodeError):  # their messages would show the header
         raise ValueError("the method or a header is not valid in HTTP") from None
 

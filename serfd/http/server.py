@@ -124,14 +124,14 @@ class HttpServer(Factory):
         Return None, which closes the new connection, if all others are being answered.
         """
         source = getattr(addr, "host", "")
-        of_one = [each for each in self.connections if each.source == source]
+        of_one = [connection for connection in self.connections if connection.source == source]
         crowd = None
         if len(of_one) >= self.limits.connections_of_one:
             crowd = of_one
         elif len(self.connections) >= self.limits.connections:
             crowd = list(self.connections)
         if crowd is not None:
-            silent = next((each for each in crowd if each.is_silent), None)
+            silent = next((connection for connection in crowd if connection.is_silent), None)
             self._log_limit(len(crowd), source if crowd is of_one else "all addresses")
             if silent is None:
                 return None
@@ -142,13 +142,18 @@ class HttpServer(Factory):
     def limit_unsent(self) -> None:
         """If too much data waits for all clients together, disconnect those with the most."""
         while True:
-            written = sum(each.unsent for each in self.connections)
+            written = sum(connection.unsent for connection in self.connections)
             held = self.bodies.size
             if len(self.bodies) == 1 and held > UNSENT_IN_ALL_MAX:
                 held = 0
             if written + held <= UNSENT_IN_ALL_MAX:
                 return
-            self.cut_off(max(self.connections, key=lambda it: it.unsent + self.bodies.share(it)))
+            self.cut_off(
+                max(
+                    self.connections,
+                    key=lambda connection: connection.unsent + self.bodies.share(connection),
+                )
+            )
 
     def cut_off(self, client: "HttpConnection") -> None:
         """Disconnect a client that does not read."""
@@ -512,5 +517,7 @@ def _peer(source: str, transport: Any) -> HttpPeer:
         return HttpPeer("", uid, frozenset((gid, *more)))
     certificate = getattr(transport, "getPeerCertificate", lambda: None)()
     subject = certificate.to_cryptography().subject if certificate is not None else ()
-    names = [each.value for each in subject if each.oid.dotted_string == _COMMON_NAME]
+    names = [
+        attribute.value for attribute in subject if attribute.oid.dotted_string == _COMMON_NAME
+    ]
     return HttpPeer(source, certificate=names[0] if len(names) == 1 else "")

@@ -34,7 +34,7 @@ class UnixHttp:
             raise OSError(error.osError, error.args[0] or str(error)) from None
         response = StreamedResponse(stream, connection)
         try:
-            stream.write(b"".join(connection.send(each) or b"" for each in events))
+            stream.write(b"".join(connection.send(event) or b"" for event in events))
             await response.read_headers()
         except BaseException:
             response.close()

@@ -28,7 +28,7 @@ class SecretHandlers:
         longest_first = sorted(self._programs, key=len, reverse=True)
 
         def hidden(line: str) -> str:
-            command = next((each for each in longest_first if each in line), None)
+            command = next((handler for handler in longest_first if handler in line), None)
             # The rest of the line may be the handler's output, which can repeat an argument.
             return redacted(line.replace(command, self._programs[command])) if command else line
 
@@ -37,5 +37,7 @@ class SecretHandlers:
 
 def public_stats(stats: Mapping[str, dict[str, str]]) -> dict[str, dict[str, str]]:
     """Return the agent's `stats` with only the program of each handler that may hold a secret."""
-    handlers = {event: public_command(it) for event, it in stats["event_handlers"].items()}
+    handlers = {
+        event: public_command(command) for event, command in stats["event_handlers"].items()
+    }
     return {**stats, "event_handlers": handlers}

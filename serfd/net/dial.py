@@ -129,7 +129,7 @@ async def dial(reactor: Any, host: str, port: int) -> PlainStream:
     if isIPAddress(host) or isIPv6Address(host):
         return await _connect(reactor, host, port)
     found = await resolve(reactor, host, default_port=port)
-    untried = sorted(dict.fromkeys(each.host for each in found), key=lambda ip: ":" in ip)
+    untried = sorted(dict.fromkeys(address.host for address in found), key=lambda ip: ":" in ip)
     # A queue cannot hold a `Failure`, so an attempt that fails puts its exception there.
     outcomes: DeferredQueue[PlainStream | Exception | None] = DeferredQueue()
     attempts: list[Deferred[None]] = []

@@ -85,21 +85,24 @@ def candidates() -> list[Candidate]:
         if index in up and not address.is_link_local
     ]
 
-    def rank(each: Candidate) -> tuple[int, ...]:
-        version = each.address.version
-        prefix = each.address.network.prefixlen
-        return not each.is_stable, not each.has_default_route, version, prefix
+    def rank(candidate: Candidate) -> tuple[int, ...]:
+        version = candidate.address.version
+        prefix = candidate.address.network.prefixlen
+        return not candidate.is_stable, not candidate.has_default_route, version, prefix
 
     return sorted(found, key=rank)
 
 
 def address_in(network: IPNetwork, *, key: str, interface: str = "") -> str:
     """Return the best address in a network. Raises UnavailableError, which names the setting."""
-    found = [each for each in candidates() if interface in ("", each.interface)]
-    for ip in (each.address.ip for each in found):
+    found = [candidate for candidate in candidates() if interface in ("", candidate.interface)]
+    for ip in (candidate.address.ip for candidate in found):
         if ip in network and ip.is_loopback == network.is_loopback:
             return str(ip)
-    held = ", ".join(f"{each.address.ip} ({each.interface})" for each in found) or "none"
+    held = (
+        ", ".join(f"{candidate.address.ip} ({candidate.interface})" for candidate in found)
+        or "none"
+    )
     raise UnavailableError(f"{key}: no address of this host is in {network}; it has {held}")
 
 
@@ -125,8 +128,11 @@ def addresses_of(interface: str) -> list[IPAddress]:
     An interface that does not exist has none. Raises UnavailableError.
     """
     indexes = [index for index, name in socket.if_nameindex() if name == interface]
-    found = [each for each in _addresses() if each.link in indexes]
-    return [each.address.ip for each in sorted(found, key=lambda each: not each.is_stable)]
+    found = [assigned for assigned in _addresses() if assigned.link in indexes]
+    return [
+        assigned.address.ip
+        for assigned in sorted(found, key=lambda assigned: not assigned.is_stable)
+    ]
 
 
 def check_interface(interface: str) -> None:
@@ -149,9 +155,9 @@ def interface_address(interface: str) -> str:
 
 def private_address() -> str:
     """Return the best private address, to advertise it. Raises UnavailableError."""
-    for each in candidates():
-        if each.is_private:
-            return str(each.address.ip)
+    for candidate in candidates():
+        if candidate.is_private:
+            return str(candidate.address.ip)
     raise UnavailableError(
         "no private IP address found to advertise: set `advertise` (--advertise) or bind to an "
         "address of this host"
@@ -176,7 +182,7 @@ def reachability_warning(address: str) -> str:
     if chosen == default or not ways:
         return ""
     choices = ", ".join(f"{ip} ({names.get(index, index)})" for index, ip in usable)
-    which = "only" if sum(each.is_private for each in candidates()) == 1 else "first"
+    which = "only" if sum(candidate.is_private for candidate in candidates()) == 1 else "first"
     return (
         f"advertising {address} of {names.get(chosen, chosen)}, the {which} private address, but "
         f"the default route uses {names.get(default, default)} ({ways[0]}): other nodes may be "
@@ -198,7 +204,7 @@ def _default_route_index() -> int:
     rows = [line.split() for line in _ROUTE.read_text().splitlines()[1:]]
     defaults = [(int(row[6]), row[0]) for row in rows if row[1] == row[7] == "00000000"]
     _, name = min(defaults, default=(0, ""))
-    return next((index for index, each in socket.if_nameindex() if each == name), 0)
+    return next((index for index, interface in socket.if_nameindex() if interface == name), 0)
 
 
 # Requests to the kernel

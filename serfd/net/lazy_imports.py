@@ -29,11 +29,11 @@ def lean_imports() -> Iterator[None]:
     # Imports leave hardly any garbage, and looking for it would take a tenth of their time.
     gc.disable()
     try:
-        for each in stand_ins:
-            sys.modules.setdefault(each.__name__, each)
+        for stand_in in stand_ins:
+            sys.modules.setdefault(stand_in.__name__, stand_in)
         import_module("twisted.internet.epollreactor")
-        for each in stand_ins:
-            each.withdraw()
+        for stand_in in stand_ins:
+            stand_in.withdraw()
         yield
     finally:
         gc.freeze()  # Nor need later collections look at the modules.
@@ -86,7 +86,7 @@ class _Ssl(_StandIn):
     def _missing_in_asyncio(self, name: str) -> Any:
         if name != "SSLAgainErrors":
             raise AttributeError(f"module 'asyncio.sslproto' has no attribute {name!r}")
-        return tuple(getattr(self.real(), each) for each in _SSL_AGAIN)
+        return tuple(getattr(self.real(), error_name) for error_name in _SSL_AGAIN)
 
     def real(self) -> ModuleType:
         ssl = super().real()

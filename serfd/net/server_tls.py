@@ -79,8 +79,8 @@ def _context(files: TlsFiles) -> SSL.Context:
     try:
         context.use_certificate(certificate)
         context.use_privatekey(key)
-        for each in between:
-            context.add_extra_chain_cert(each)
+        for intermediate in between:
+            context.add_extra_chain_cert(intermediate)
     except (SSL.Error, TypeError) as error:
         raise _invalid("certificate", files.certificate, f"OpenSSL rejects it: {error}") from None
     if files.client_authority:

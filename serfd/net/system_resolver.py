@@ -42,7 +42,7 @@ class _Question(NamedTuple):
         """Block until the system has answered."""
         kind = socket.SOCK_STREAM if self.transport == "TCP" else socket.SOCK_DGRAM
         found = socket.getaddrinfo(self.host, self.port, self.family, kind)
-        types: dict[int, Any] = {family: each for each, family in _FAMILIES.items()}
+        types: dict[int, Any] = {family: address_type for address_type, family in _FAMILIES.items()}
         return [types[family](self.transport, *where) for family, _, _, _, where in found]
 
 
@@ -75,7 +75,11 @@ class SystemResolver:
                 resolutionReceiver.addressResolved(address)
             resolutionReceiver.resolutionComplete()
 
-        wanted = [family for each, family in _FAMILIES.items() if each in (addressTypes or ())]
+        wanted = [
+            family
+            for address_type, family in _FAMILIES.items()
+            if address_type in (addressTypes or ())
+        ]
         family = wanted[0] if len(wanted) == 1 else socket.AF_UNSPEC
         answer = self._answer(_Question(hostName, portNumber, family, transportSemantics))
         resolution = _Resolution(hostName, answer)

@@ -25,9 +25,9 @@ def install(plan: Plan, machine: Machine) -> dict[str, str]:
     changes = {}
     umask = os.umask(0o022)
     try:
-        for each in plan.owned:
-            if _give(each, account, machine):
-                changes[each.path] = f"now belongs to {machine.user}"
+        for owned in plan.owned:
+            if _give(owned, account, machine):
+                changes[owned.path] = f"now belongs to {machine.user}"
         for path, text in files.items():
             if text != present[path]:
                 _write(machine.at(path), text)
@@ -58,13 +58,13 @@ def _checked_account(plan: Plan, machine: Machine, *, needs_polkit: bool) -> pwd
         # systemd would refuse to start serfd.
         if isinstance(permission, Group) and not machine.has_group(permission.name):
             raise ConfigError(f"{reasons[0]}, but there is no group {permission.name}")
-    for each in plan.owned:
-        if (status := machine.status(each.path)) is None:
+    for owned in plan.owned:
+        if (status := machine.status(owned.path)) is None:
             continue
-        if each.is_directory and not stat.S_ISDIR(status.st_mode):
-            raise ConfigError(f"{each.path} is not a directory")
-        if not each.is_directory and not (stat.S_ISREG(status.st_mode) and status.st_nlink == 1):
-            raise ConfigError(f"{each.path} is not a regular file with a single name")
+        if owned.is_directory and not stat.S_ISDIR(status.st_mode):
+            raise ConfigError(f"{owned.path} is not a directory")
+        if not owned.is_directory and not (stat.S_ISREG(status.st_mode) and status.st_nlink == 1):
+            raise ConfigError(f"{owned.path} is not a regular file with a single name")
     return account
 
 

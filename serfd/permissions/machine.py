@@ -112,7 +112,7 @@ class Machine:
         identity = re.compile(rf"^Identity=.*unix-\w+:{re.escape(self.user)}(;|\s*$)", re.MULTILINE)
         with suppress(OSError):
             files = Path(self.at(LOCAL_AUTHORITY)).glob("*/*.pkla")
-            return any(identity.search(each.read_text(errors="replace")) for each in files)
+            return any(identity.search(file.read_text(errors="replace")) for file in files)
         return False
 
     def main_name(self, unit: str) -> str:

@@ -67,7 +67,7 @@ def files(plan: Plan, user: str) -> dict[str, str]:
 
 def report(plan: Plan, user: str) -> str:
     """Return all that an installation would do."""
-    owned = [f"{each.path}{'/' if each.is_directory else ''}" for each in plan.owned]
+    owned = [f"{entry.path}{'/' if entry.is_directory else ''}" for entry in plan.owned]
     parts = [
         _section(path, text.splitlines()[1:]) for path, text in files(plan, user).items() if text
     ]
@@ -77,9 +77,9 @@ def report(plan: Plan, user: str) -> str:
 def warnings(plan: Plan) -> str:
     """Return what amounts to root, and what the operator must see to."""
     left = [
-        f"{', and '.join(reasons)}, but {each.advice}"
-        for each, reasons in plan.granted.items()
-        if isinstance(each, Obstacle)
+        f"{', and '.join(reasons)}, but {permission.advice}"
+        for permission, reasons in plan.granted.items()
+        if isinstance(permission, Obstacle)
     ]
     for path in map(shlex.quote, plan.only_for_root):
         left.append(f"only root can read {path}: run `chgrp {USER} {path} && chmod g+rX {path}`")
@@ -105,7 +105,7 @@ def _section(title: str, lines: Iterable[str]) -> str:
 def _drop_in(plan: Plan) -> str:
     unit = ""
     service = ""
-    if any(isinstance(each, UnitVerb) for each in plan.granted):
+    if any(isinstance(granted, UnitVerb) for granted in plan.granted):
         unit += "# polkit must be running when a shutdown begins: it cannot start then.\n"
         unit += "Wants=polkit.service\n"
     for engine, name in ((DOCKER, "docker.socket"), (PODMAN, "podman.socket")):

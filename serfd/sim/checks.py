@@ -190,9 +190,9 @@ def find_islands(running: Sequence[Process]) -> list[list[Process]]:
             other = at.get(socket_address(member.addr, member.port))
             if other is not None and other.name == member.name and member.status is not Status.LEFT:
                 found.append(other)
-        touched = [island for island in islands if any(one in island for one in found)]
+        touched = [island for island in islands if any(node in island for node in found)]
         islands = [island for island in islands if island not in touched]
-        joined = {one.number: one for island in [*touched, found] for one in island}
+        joined = {node.number: node for island in [*touched, found] for node in island}
         islands.append([joined[number] for number in sorted(joined)])
     return islands
 
@@ -322,7 +322,8 @@ def is_end_known(gone: Process, running: Iterable[Process]) -> bool:
         (time, event.kind)
         for process in running
         for time, event in process.events
-        if isinstance(event, MemberEvent) and any(one.name == gone.name for one in event.members)
+        if isinstance(event, MemberEvent)
+        and any(member.name == gone.name for member in event.members)
     ]
     if gone.end is not End.LEFT:
         return not any(
@@ -346,8 +347,8 @@ def revivals(process: Process, started: Sequence[Process], *, grace: float) -> s
                 reported_at.setdefault(name, time)
             elif event.kind is MemberEventKind.JOIN and name in reported_at:
                 since = reported_at.pop(name)
-                lives = [one for one in started if one.name == name and one.started_at <= time]
-                is_over = all(not one.is_running and one.ended_at <= since for one in lives)
+                lives = [life for life in started if life.name == name and life.started_at <= time]
+                is_over = all(not life.is_running and life.ended_at <= since for life in lives)
                 if lives and is_over and time > since + grace:
                     return (
                         f"{process.key} revived {name} at {time:.3f} s, though it had reported "

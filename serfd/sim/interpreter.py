@@ -77,7 +77,7 @@ class Interpreter:
         process.suspects = ()
         process.backlog = None
         self.streams.reset(process)
-        for issued in [one for one in self.unfinished if one.process is process]:
+        for issued in [pending for pending in self.unfinished if pending.process is process]:
             self._drop(issued)
         self._record.changed()
 

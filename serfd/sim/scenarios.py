@@ -107,7 +107,7 @@ def one_way(
         cluster.pass_time(rng.uniform(0.5, 1.5) * lasts)
     took = _until(cluster, lambda: cluster.disagreement is None, 60.0, every=0.5)
     cluster.pass_time(60.0)
-    wrong = [one for one in cluster.happened("member-failed") if one.about != victim]
+    wrong = [failure for failure in cluster.happened("member-failed") if failure.about != victim]
     return Figures(took, len(wrong), cluster.packets - before)
 
 

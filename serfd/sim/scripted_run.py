@@ -158,7 +158,7 @@ class ScriptedRun:
         updates = cluster.happened(MemberEventKind.UPDATE.value, about=member)
         running = [process.key for process in cluster.running]
         self._expect(
-            sorted(one.who for one in updates) == sorted(running),
+            sorted(update.who for update in updates) == sorted(running),
             f"not all reported the new tag of {member} once",
         )
         incarnation = process.machine.local.incarnation
@@ -173,7 +173,9 @@ class ScriptedRun:
             self._soon(
                 SPREAD,
                 f"{member} refutes",
-                lambda: self._is_back(member) and not any(one.suspects for one in cluster.running),
+                lambda: (
+                    self._is_back(member) and not any(node.suspects for node in cluster.running)
+                ),
             )
             raised = process.machine.local.incarnation
             self._expect(raised == incarnation + 1, f"{member} refuted {incarnation} by {raised}")
@@ -188,12 +190,12 @@ class ScriptedRun:
         with ExitStack() as links:
             links.enter_context(cluster.cut([blocked], everybody, packets_only=True))
             links.enter_context(cluster.cut(everybody, [blocked], packets_only=True))
-            for one, other in pairs:
-                links.enter_context(cluster.cut([one], [other]))
-                links.enter_context(cluster.cut([other], [one]))
+            for first, other in pairs:
+                links.enter_context(cluster.cut([first], [other]))
+                links.enter_context(cluster.cut([other], [first]))
             cluster.pass_time(1.0)
-            one, other = pairs[0]
-            self._ask(one, QueryParams(nodes=[other], relay_factor=4), [other])
+            first, other = pairs[0]
+            self._ask(first, QueryParams(nodes=[other], relay_factor=4), [other])
             cluster.pass_time(1.5 * len(everybody))
         cluster.run(1.0)
         self._expect_accusations(since, of=())
@@ -323,7 +325,9 @@ class ScriptedRun:
             cluster.pass_time(18.0)
             health = process.machine.health_score
             self._expect(health > 2, f"{deaf} was deaf, and its health is {health}")
-            accused = [one for one in self._accusations(since) if one.who == deaf]
+            accused = [
+                accusation for accusation in self._accusations(since) if accusation.who == deaf
+            ]
             self._expect(len(accused) <= 6, f"{deaf} was deaf, and accused {len(accused)} members")
         self._soon(
             30.0,
@@ -460,7 +464,11 @@ class ScriptedRun:
             lambda: self._is_seen(crashed, Status.FAILED),
         )
         accusations = self._accusations(self._cluster.processes[crashed].ended_at)
-        first = {one.what: one.time for one in reversed(accusations) if one.about == crashed}
+        first = {
+            accusation.what: accusation.time
+            for accusation in reversed(accusations)
+            if accusation.about == crashed
+        }
         self._expect(len(first) == 2, f"nobody reported that {crashed} has failed")
         had = first[MemberEventKind.FAILED.value] - first["suspects"]
         due = checks.suspicion_timeout(self._cluster.config.gossip, len(self._keys))
@@ -475,7 +483,11 @@ class ScriptedRun:
 
     def _accusations(self, since: float) -> list[Happening]:
         kinds = ("suspects", MemberEventKind.FAILED.value)
-        return [one for one in self._cluster.history if one.time > since and one.what in kinds]
+        return [
+            happening
+            for happening in self._cluster.history
+            if happening.time > since and happening.what in kinds
+        ]
 
     def _expect_accusations(self, since: float, *, of: Collection[str]) -> None:
         """No other members were suspected or failed since then."""

@@ -191,7 +191,9 @@ def _end(fault: Fault, config: Config) -> float:
 def _end_of_faults(cluster: Cluster) -> float:
     """Return when the last fault really ended; one that is for good, when it began."""
     spells = Truth(cluster.history).spells
-    return max((one.since if one.until == inf else one.until for one in spells), default=0.0)
+    return max(
+        (spell.since if spell.until == inf else spell.until for spell in spells), default=0.0
+    )
 
 
 def _count_judged(cluster: Cluster, traffic: Traffic, shares: Shares) -> None:

@@ -66,20 +66,22 @@ class Truth:
             if what not in _BEGINS and what not in _ENDS:
                 continue
             who = tuple(places.split())
-            current = [one for one in self.spells if one.until == inf and one.who == who]
+            current = [
+                earlier for earlier in self.spells if earlier.until == inf and earlier.who == who
+            ]
             if what in _ENDS:
-                ended = [one for one in current if one.kind in _ENDS[what]]
+                ended = [earlier for earlier in current if earlier.kind in _ENDS[what]]
                 for spell in ended if what == STARTS else ended[:1]:
                     spell.until = time
-            elif _BEGINS[what] not in DOWN or not any(one.kind in DOWN for one in current):
+            elif _BEGINS[what] not in DOWN or not any(earlier.kind in DOWN for earlier in current):
                 self.spells.append(Spell(_BEGINS[what], who, time))
 
     def during(self, since: float, until: float, kinds: Collection[Kind] = ALL) -> list[Spell]:
         """Return the spells of these kinds that touch this time."""
         return [
-            one
-            for one in self.spells
-            if one.since <= until and since <= one.until and one.kind in kinds
+            spell
+            for spell in self.spells
+            if spell.since <= until and since <= spell.until and spell.kind in kinds
         ]
 
     def ailing(self, since: float, until: float, kinds: Collection[Kind] = ALL) -> set[str]:

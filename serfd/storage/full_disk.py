@@ -41,7 +41,7 @@ def unwritten(cause: str, failure: str) -> NodeProblem:
 
 def with_full_disk(problems: Sequence[NodeProblem], node: str) -> list[NodeProblem]:
     """Return a node's problems; if files lack space, with one more that theirs are due to."""
-    files = [each for each in problems if each.due_to == _DISK]
+    files = [problem for problem in problems if problem.due_to == _DISK]
     if not files:
         return list(problems)
     disk = NodeProblem(
@@ -50,7 +50,13 @@ def with_full_disk(problems: Sequence[NodeProblem], node: str) -> list[NodeProbl
         "free some space, or inodes if df -i shows none; serfd then writes its files again",
         nodes=(node,),
         subject=printable(node),
-        may_pass=all(each.may_pass for each in files),
+        may_pass=all(problem.may_pass for problem in files),
     )
     due_to = problem_id(disk.kind, disk.subject)
-    return [disk, *(replace(it, due_to=due_to) if it.due_to == _DISK else it for it in problems)]
+    return [
+        disk,
+        *(
+            replace(problem, due_to=due_to) if problem.due_to == _DISK else problem
+            for problem in problems
+        ),
+    ]

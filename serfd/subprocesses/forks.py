@@ -42,7 +42,9 @@ def _separate(reactor: Any) -> None:
             faulthandler.unregister(number)
             usual = signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL
             signal.signal(number, usual)
-        _drop_files({each.fileno() for each in (*reactor.getReaders(), *reactor.getWriters())})
+        _drop_files(
+            {selectable.fileno() for selectable in (*reactor.getReaders(), *reactor.getWriters())}
+        )
     finally:
         _release_signals()
 

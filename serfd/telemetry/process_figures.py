@@ -39,7 +39,9 @@ def measure_process(metrics: Metrics) -> None:
     metrics.gauge("runtime.alloc_bytes", (resident - shared) * _PAGE_SIZE)
     metrics.gauge("runtime.sys_bytes", resident * _PAGE_SIZE)
     metrics.gauge("runtime.heap_objects", sys.getallocatedblocks())
-    metrics.gauge("runtime.total_gc_runs", sum(each["collections"] for each in gc.get_stats()))
+    metrics.gauge(
+        "runtime.total_gc_runs", sum(generation["collections"] for generation in gc.get_stats())
+    )
 
 
 class GarbagePauses:

@@ -301,7 +301,7 @@ class SerfCluster:
         first = self._nodes.in_cluster()[0]
         self._wait.command(self.simulation.force_leave(first.key, name, prune=True))
         self._wait.until(
-            lambda: all(each.node.member(name) is None for each in self._nodes.in_cluster()),
+            lambda: all(peer.node.member(name) is None for peer in self._nodes.in_cluster()),
             f"every node has forgotten {name}",
         )
         self.settle()
@@ -351,14 +351,14 @@ class SerfCluster:
             self._wait.deferred(registry.deregister(instance))
         else:
             health, stored = HEALTHS[HEALTHS.index(health)], []  # it may be a `Health`
-            if settings or all(each.instance != instance for each in registry.checks()):
+            if settings or all(known.instance != instance for known in registry.checks()):
                 check = {"ttl": _CHECK_TTL, "status": "passing" if health == "maint" else health}
                 stored.append(registry.register(instance, {**_toml(settings), "check": check}))
             if health != "maint":
                 registry.report(instance, health, output)
             stored.append(registry.set_maintenance(instance, enable=health == "maint"))
-            for each in stored:
-                self._wait.deferred(each)
+            for storing in stored:
+                self._wait.deferred(storing)
         self._wait.until(
             lambda: self._nodes.all_see_services(process), f"every node sees the services of {name}"
         )
@@ -456,7 +456,7 @@ class SerfCluster:
         issued = self.simulation.query(sender.key, name, _bytes(payload), params)
         self._wait.command(issued, limit=timeout + GRACE)
         self.settle()
-        return {each.sender: each.payload for each in issued.answers if not each.is_ack}
+        return {answer.sender: answer.payload for answer in issued.answers if not answer.is_ack}
 
     def answer(self, query: str, answers: Mapping[str, bytes | str]) -> None:
         """Let nodes answer each query of this name from now on: `{"n2": "0.5"}`."""

@@ -64,8 +64,8 @@ class Nodes:
         here = [process for process in inside if process.key in island]
         there = [process for process in inside if process.key not in island]
         return all(
-            self.sees(one, other, Status.FAILED) and self.sees(other, one, Status.FAILED)
-            for one in here
+            self.sees(insider, other, Status.FAILED) and self.sees(other, insider, Status.FAILED)
+            for insider in here
             for other in there
         )
 
@@ -77,14 +77,14 @@ class Nodes:
         """Whether all peers of this node see it at its address, and with its tags."""
         own = process.addr, process.node.layer.tags.announced
         seen = (other.node.member(process.name) for other in self.peers(process))
-        return all(it is not None and (it.addr, it.tags) == own for it in seen)
+        return all(member is not None and (member.addr, member.tags) == own for member in seen)
 
     def all_see_services(self, process: Process) -> bool:
         """Whether all peers of this node see its instances as it does."""
         own = process.node.member(process.name)
         seen = (other.node.member(process.name) for other in self.peers(process))
         return own is not None and all(
-            it is not None and it.services == own.services for it in seen
+            member is not None and member.services == own.services for member in seen
         )
 
     @staticmethod

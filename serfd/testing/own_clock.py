@@ -45,9 +45,9 @@ class OwnClock:
 
 def is_in_debugger(frame: FrameType) -> bool:
     """Whether pdb is being imported, or a debugger that builds on `bdb` has stopped the program."""
-    for each in callers(frame):
-        module = module_of(each)
-        function = each.f_code.co_name
+    for caller in callers(frame):
+        module = module_of(caller)
+        function = caller.f_code.co_name
         if (module, function) == ("pdb", "<module>") or (
             module == "bdb" and function.startswith("dispatch_")
         ):

@@ -25,7 +25,7 @@ def pitfalls() -> Iterator[list[str]]:
 
     def as_text(status: Status, form: str = "") -> str:
         stack = list(callers(sys._getframe(1)))
-        own = next((each for each in stack if users_module_of(module_of(each))), None)
+        own = next((frame for frame in stack if users_module_of(module_of(frame))), None)
         is_serfds = module_of(stack[0]).startswith("serfd.")
         if own and not (notes or is_serfds or form.endswith(_NUMBER_FORMATS)):
             notes.append(

@@ -50,7 +50,7 @@ class PluginFiles:
         kind = getattr(definition, "Settings", None)
         if not (isinstance(kind, type) and issubclass(kind, Struct)):
             return None
-        return next((each for each in fields(kind) if each.encode_name == key), None)
+        return next((field for field in fields(kind) if field.encode_name == key), None)
 
     def forget(self) -> None:
         """Drop the references to classes and modules."""

@@ -118,13 +118,15 @@ class PluginNode:
     def plugin(self, name: str) -> Any:
         """Return the current instance of a plugin, or its module if it has no class."""
         name = self._checked(name)
-        plugin = next(as_built(each).plugin for each in self.daemon.plugins if each.name == name)
+        plugin = next(
+            as_built(loaded).plugin for loaded in self.daemon.plugins if loaded.name == name
+        )
         return plugin.plugin_module if isinstance(plugin, ModulePlugin) else plugin
 
     def stats(self, name: str) -> PluginStats:
         """Return a plugin's counters."""
         name = self._checked(name)
-        return next(each for each in self.daemon.host.stats() if each.name == name)
+        return next(stats for stats in self.daemon.host.stats() if stats.name == name)
 
     def file(self, name: str) -> str | None:
         """Return the loader's name for a plugin; None if it does not run here."""
@@ -153,7 +155,7 @@ class PluginNode:
 
     def _checked(self, name: str) -> str:
         """Check the name of a plugin; by default it is that of the only plugin."""
-        names = [each.name for each in self.daemon.plugins]
+        names = [plugin.name for plugin in self.daemon.plugins]
         if not name and len(names) == 1:
             return names[0]
         if name not in names:

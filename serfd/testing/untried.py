@@ -31,7 +31,7 @@ def unused_hooks(cluster: SerfCluster) -> Iterator[list[str]]:
     sentences: list[str] = []
     with patch.object(HookCaller, "begin", autospec=True, side_effect=HookCaller.begin) as begin:
         yield sentences
-    called = {each.args[1].hook for each in begin.call_args_list}
+    called = {call.args[1].hook for call in begin.call_args_list}
     hooks = {hook for plugin in cluster._hosts[HOST].daemon.plugins for hook in plugin.hooks}
     if names := ", ".join(sorted(hooks - called - _WITHOUT_EVENT)):
         sentences.append(f"no step has called {names}; write a test with serf_cluster")
@@ -70,15 +70,15 @@ def unused_timers() -> Iterator[list[str]]:
 def unused_lists(cluster: SerfCluster) -> Iterator[str]:
     """Yield a sentence for each function of `keep_in_step` on n1 that has never got a member."""
     for plugin in cluster._hosts[HOST].daemon.plugins:
-        for each in as_built(plugin).agent._in_step.values():
-            if each._service:
+        for member_list in as_built(plugin).agent._in_step.values():
+            if member_list._service:
                 why = "these members have no services, so write a test with serf_cluster"
-            elif not each._is_caller:
+            elif not member_list._is_caller:
                 why = f"{HOST} does not hold its lease, so write a test with serf_cluster"
             else:
                 why = "give the members the tags that it selects with -tag KEY=VALUE"
-            if not each._has_listed:
-                yield f"{each._label} of keep_in_step got no member; {why}"
+            if not member_list._has_listed:
+                yield f"{member_list._label} of keep_in_step got no member; {why}"
 
 
 def _name_of(step: Step) -> str:

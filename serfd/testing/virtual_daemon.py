@@ -87,7 +87,9 @@ class VirtualDaemon(Daemon):
         return journal
 
     def _spawn(self, name: str, root: object, ended: Ended) -> VirtualChild:
-        local = {each: getattr(self.agent, each) for each in ("threads", "log", "random")}
+        local = {
+            attribute: getattr(self.agent, attribute) for attribute in ("threads", "log", "random")
+        }
         return VirtualChild(self.host.runtime, local, root, ended)
 
     def _read_again(self) -> None:

@@ -109,8 +109,8 @@ def _decoder(
 ) -> Callable[[bytes], MessageT]:
     readers = [(at, field.read, field.key.encode()) for at, field in enumerate(fields)]
     # A ping has ten fields, of which half are usually left out.
-    usual = [each for each in readers if fields[each[0]].if_empty is not IfEmpty.OMITTED]
-    optional = [each for each in readers if each not in usual]
+    usual = [reader for reader in readers if fields[reader[0]].if_empty is not IfEmpty.OMITTED]
+    optional = [reader for reader in readers if reader not in usual]
     empty: list[object] = [None] * len(fields)
     for at, read, key in optional:
         empty[at] = read({}, what, key)

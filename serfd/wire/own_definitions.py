@@ -57,16 +57,17 @@ class OwnDefinitions:
         if len(services) > INSTANCES_MAX:
             raise CommandError(f"a node can have at most {INSTANCES_MAX} instances of services")
         wanted = [
-            it if it.health == "passing" else replace(it, health="passing") for it in services
+            service if service.health == "passing" else replace(service, health="passing")
+            for service in services
         ]
         for known in (self, checked):
             if known is not None and wanted == known._given:
                 return known
         rows = []
-        for position, each in enumerate(wanted):
-            row = self._rows.get(each.id)
-            if row is None or not (row.given is each or row.given == each):
-                row = _row_of(each, position)
+        for position, service in enumerate(wanted):
+            row = self._rows.get(service.id)
+            if row is None or not (row.given is service or row.given == service):
+                row = _row_of(service, position)
             rows.append(row)
         changed = OwnDefinitions(rows)
         changed._check()
@@ -74,7 +75,7 @@ class OwnDefinitions:
 
     def _check(self) -> None:
         if len(self._rows) < len(self.services):
-            [(twice, _)] = Counter(each.id for each in self.services).most_common(1)
+            [(twice, _)] = Counter(service.id for service in self.services).most_common(1)
             raise CommandError(f"two instances have the same id, {twice[:40]!r}")
         if (size := len(self.encoded)) <= DEFINITIONS_MAX:
             return

@@ -31,9 +31,9 @@ def _with_each_string(value: Any, change: Callable[[str], str]) -> Any:
         case str():
             return change(value)
         case list() | tuple():
-            return type(value)(_with_each_string(each, change) for each in value)
+            return type(value)(_with_each_string(child, change) for child in value)
         case Mapping():
-            return {change(key): _with_each_string(each, change) for key, each in value.items()}
+            return {change(key): _with_each_string(child, change) for key, child in value.items()}
         case _:
             return value
 

@@ -80,9 +80,9 @@ def encode_tag(digest: bytes, services: Sequence[Service]) -> str:
     serve a critical one as a last resort. Newer members show it as critical.
     """
     healths = sum(
-        HEALTHS.index("maint" if each.has_ended else each.health) << 2 * n
-        for n, each in enumerate(services)
-        if each.health != "passing"
+        HEALTHS.index("maint" if service.has_ended else service.health) << 2 * n
+        for n, service in enumerate(services)
+        if service.health != "passing"
     )
     data = digest + healths.to_bytes(-(-len(services) // 12) * 3, "little")
     return _VERSION + b2a_base64(data, newline=False).decode()

@@ -59,7 +59,7 @@ def decode_request(data: bytes) -> Request:
     middle = len(digests) // 2
     if len(digests) % 2 == 0 or digests[middle] != _SEPARATOR:
         return Request(dict.fromkeys(digests, NO_BASE), is_plain=True)
-    bases = (each[::-1] for each in digests[middle + 1 :])
+    bases = (digest[::-1] for digest in digests[middle + 1 :])
     return Request(dict(zip(digests[:middle], bases, strict=True)))
 
 
@@ -106,7 +106,9 @@ def _difference(definitions: bytes, base: bytes | None) -> bytes:
     if base is None:
         return zlib.compress(msgpack.encode([definitions]))
     positions = {piece: position for position, piece in enumerate(pieces_of(base))}
-    return zlib.compress(msgpack.encode([positions.get(it, it) for it in pieces_of(definitions)]))
+    return zlib.compress(
+        msgpack.encode([positions.get(piece, piece) for piece in pieces_of(definitions)])
+    )
 
 
 def _applied(difference: bytes, base: bytes | None) -> list[bytes]:
@@ -120,6 +122,6 @@ def _applied(difference: bytes, base: bytes | None) -> list[bytes]:
     pieces = decode_checked(_DIFFERENCE, unpacked, "difference of definitions")
     known = [] if base is None else pieces_of(base)
     try:
-        return [known[each] if isinstance(each, int) else each for each in pieces]
+        return [known[piece] if isinstance(piece, int) else piece for piece in pieces]
     except IndexError:
         raise WireError("a difference of definitions names a piece that its base lacks") from None

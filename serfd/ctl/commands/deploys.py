@@ -40,7 +40,9 @@ def deploys(given: Parsed) -> str:
     def write(body: Mapping[str, Any]) -> str:
         found = dict(body["Deploys"])
         for name in given.arguments:
-            found["services"] = [it for it in found["services"] if it["service"] == name.lower()]
+            found["services"] = [
+                service for service in found["services"] if service["service"] == name.lower()
+            ]
         return json_text(found) if as_json else deploys_text(found)
 
     return render(write, reply)
@@ -48,7 +50,7 @@ def deploys(given: Parsed) -> str:
 
 def deploys_text(found: Mapping[str, Any]) -> str:
     """Format each service's versions and deploys, and name the members that have not answered."""
-    blocks = [_service_text(each) for each in found["services"]]
+    blocks = [_service_text(service) for service in found["services"]]
     blocks = blocks or ["No member that has answered has a job with drain for such a service.\n"]
     if names := sorted({*found["unknown"], *found["silent"]}):
         why = "they are down or silent, lack the job, or run an older serfd"
@@ -58,19 +60,24 @@ def deploys_text(found: Mapping[str, Any]) -> str:
 
 def _service_text(service: Mapping[str, Any]) -> str:
     versions = [
-        (name, it["version"] or "-", it["deploy"] or "-", _STATES.get(it["state"], it["state"]))
-        for name, it in sorted(service["versions"].items())
+        (
+            name,
+            held["version"] or "-",
+            held["deploy"] or "-",
+            _STATES.get(held["state"], held["state"]),
+        )
+        for name, held in sorted(service["versions"].items())
     ]
     rows = [
         (
-            time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(each["time"])),
-            each["id"],
-            each["job"],
-            each["version"] or "-",
-            each["author"] or "-",
-            "; ".join((each["result"], *_remarks(each))),
+            time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(deploy["time"])),
+            deploy["id"],
+            deploy["job"],
+            deploy["version"] or "-",
+            deploy["author"] or "-",
+            "; ".join((deploy["result"], *_remarks(deploy))),
         )
-        for each in service["deploys"]
+        for deploy in service["deploys"]
     ]
     name = escape_line(service["service"])
     return f"Versions of {name}:\n{_table(versions)}Deploys of {name}:\n{_table(rows)}"
@@ -79,16 +86,16 @@ def _service_text(service: Mapping[str, Any]) -> str:
 def _remarks(deploy: Mapping[str, Any]) -> Iterator[str]:
     """Yield what the members that are not simply done are doing, or what has become of them."""
     groups: dict[str, list[str]] = {}
-    for name, each in deploy["members"].items():
-        if each["step"] != "done":
-            has_reason = each["step"] in ("failed", "skipped") and each.get("text")
-            why = f" ({each['text']})" if has_reason else ""
-            groups.setdefault(f"{each['step']}{why}", []).append(name)
+    for name, progress in deploy["members"].items():
+        if progress["step"] != "done":
+            has_reason = progress["step"] in ("failed", "skipped") and progress.get("text")
+            why = f" ({progress['text']})" if has_reason else ""
+            groups.setdefault(f"{progress['step']}{why}", []).append(name)
     for name in deploy["left_out"]:
         if name not in deploy["catch_ups"] and name not in deploy["members"]:
             groups.setdefault("left out", []).append(name)
-    for name, each in deploy["catch_ups"].items():
-        what = "caught up" if each["step"] == "done" else f"catching up: {each['step']}"
+    for name, progress in deploy["catch_ups"].items():
+        what = "caught up" if progress["step"] == "done" else f"catching up: {progress['step']}"
         groups.setdefault(what, []).append(name)
     return (f"{some_names(names)} {what}" for what, names in groups.items())
 

@@ -86,7 +86,7 @@ def _show_progress(text: str) -> None:
 
 
 def _errors(diagnosis: Mapping[str, Any]) -> int:
-    return sum(each["severity"] == "error" for each in diagnosis["findings"])
+    return sum(finding["severity"] == "error" for finding in diagnosis["findings"])
 
 
 def _diagnosis_text(diagnosis: Mapping[str, Any]) -> str:
@@ -97,7 +97,7 @@ def _diagnosis_text(diagnosis: Mapping[str, Any]) -> str:
     return columns(
         [
             *problem_rows(found),
-            *[("Not tested:", escape_line(each)) for each in diagnosis["untested"]],
+            *[("Not tested:", escape_line(text)) for text in diagnosis["untested"]],
             ("Summary:", f"{counts}; tested with {tested}"),
         ]
     )
@@ -106,11 +106,11 @@ def _diagnosis_text(diagnosis: Mapping[str, Any]) -> str:
 def _history_text(entries: Sequence[Mapping[str, Any]]) -> str:
     rows = [
         (
-            strftime("%Y-%m-%d %H:%M:%S %Z", localtime(each["time"])),
-            escape_line(each["member"]),
-            escape_line(each["text"]),
+            strftime("%Y-%m-%d %H:%M:%S %Z", localtime(entry["time"])),
+            escape_line(entry["member"]),
+            escape_line(entry["text"]),
         )
-        for each in entries
+        for entry in entries
     ]
     return columns(rows) if rows else "No entries.\n"
 
@@ -119,4 +119,4 @@ def _history_json(entries: Sequence[Mapping[str, Any]]) -> str:
     def dated(time: float) -> str:
         return strftime("%Y-%m-%dT%H:%M:%S", gmtime(time)) + f".{int(time % 1 * 1000):03}Z"
 
-    return json_text({"entries": [{**each, "time": dated(each["time"])} for each in entries]})
+    return json_text({"entries": [{**entry, "time": dated(entry["time"])} for entry in entries]})

@@ -120,7 +120,9 @@ def _settings(given: Parsed, folder: str, existing: Mapping[str, Any]) -> dict[s
         defaults["drop_in_dir"] = drop_in_dir
     if not _has_chosen_rpc_clients(existing) and reports_tcp_users():
         defaults["rpc_anonymous"] = "none"
-    return settings | {key: each for key, each in defaults.items() if existing.get(key, "") == ""}
+    return settings | {
+        key: default for key, default in defaults.items() if existing.get(key, "") == ""
+    }
 
 
 def _has_chosen_rpc_clients(existing: Mapping[str, Any]) -> bool:
@@ -170,21 +172,21 @@ def _why_no_drop_ins(folder: str) -> str:
 def _own_network(seeds: Sequence[str], interface: str) -> str:
     """Choose `bind`: the network that leads to the seeds, or else that of the default route."""
     usable = [
-        each
-        for each in interfaces.candidates()
-        if not each.address.is_loopback and interface in ("", each.interface)
+        candidate
+        for candidate in interfaces.candidates()
+        if not candidate.address.is_loopback and interface in ("", candidate.interface)
     ]
-    found = [each.address for each in usable]
+    found = [candidate.address for candidate in usable]
     if not found:
         raise ConfigError("This host has no address that others could reach: pass -bind")
     sources = map(_source_towards, seeds)
-    own = next((each for ip in sources for each in found if str(each.ip) == ip), found[0])
+    own = next((address for ip in sources for address in found if str(address.ip) == ip), found[0])
     # The kernel prefers to send from a temporary address, which is gone tomorrow.
-    stable = [each.address for each in usable if each.is_stable]
+    stable = [candidate.address for candidate in usable if candidate.is_stable]
     if own not in stable:
-        own = next((each for each in stable if own.ip in each.network), own)
+        own = next((address for address in stable if own.ip in address.network), own)
     # With a network, the node follows its address when DHCP changes it.
-    is_unambiguous = sum(each.ip in own.network for each in found) == 1
+    is_unambiguous = sum(address.ip in own.network for address in found) == 1
     return str(own.network if is_unambiguous and own.network.num_addresses > 1 else own.ip)
 
 
@@ -225,10 +227,12 @@ def _options_for_port(bind: str) -> list[str]:
     if host not in ("", "0.0.0.0", "::") and "/" not in host:
         # The further machine has another address, probably in the same network.
         networks = (
-            it.address.network for it in interfaces.candidates() if str(it.address.ip) == host
+            candidate.address.network
+            for candidate in interfaces.candidates()
+            if str(candidate.address.ip) == host
         )
         anywhere = "::" if ":" in host else ""
-        host = next((str(each) for each in networks if each.num_addresses > 1), anywhere)
+        host = next((str(network) for network in networks if network.num_addresses > 1), anywhere)
     return ["-bind", _with_port(host, port)]
 
 

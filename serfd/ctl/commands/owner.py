@@ -80,14 +80,20 @@ def _list_text(found: Mapping[str, Any]) -> str:
         return "No resources.\n"
     rows: list[tuple[str, ...]] = [_HEADINGS]
     notes = []
-    for each in found["Resources"]:
-        since = "?" if each["since"] is None else _local_time(each["since"])
-        row = (each["name"], each["plugin"], each["holder"] or "-", each["state"], since)
-        rows.append(tuple(map(escape_line, (*row, _voters(each)))))
-        if each["problem"]:
-            notes.append(f"{each['name']}: {each['problem']}")
-        if each["returns_to"]:
-            notes.append(f"{each['name']} was moved. {_outlook(each)}")
+    for resource in found["Resources"]:
+        since = "?" if resource["since"] is None else _local_time(resource["since"])
+        row = (
+            resource["name"],
+            resource["plugin"],
+            resource["holder"] or "-",
+            resource["state"],
+            since,
+        )
+        rows.append(tuple(map(escape_line, (*row, _voters(resource)))))
+        if resource["problem"]:
+            notes.append(f"{resource['name']}: {resource['problem']}")
+        if resource["returns_to"]:
+            notes.append(f"{resource['name']} was moved. {_outlook(resource)}")
     below = "".join([escape_line(note) + "\n" for note in notes])
     return columns(rows) + (f"\n{below}" if below else "")
 
@@ -126,7 +132,7 @@ def _some(names: Sequence[str]) -> str:
 
 
 def _list_json(found: Mapping[str, Any]) -> str:
-    listed = [_json(each) for each in found["Resources"]]
+    listed = [_json(resource) for resource in found["Resources"]]
     return json_text({"resources": listed, "silent": found["Silent"], "older": found["Older"]})
 
 

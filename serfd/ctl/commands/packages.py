@@ -31,11 +31,12 @@ def change_packages(action: str, packages: Sequence[str]) -> str:
     """Carry out `install`, `remove` or `rebuild`; return what has changed, and the next step."""
     if bool(packages) == (action == "rebuild"):
         raise Misuse("install and remove need a package, and rebuild takes none.")
-    for each in packages if action == "install" else ():
+    for package in packages if action == "install" else ():
         # pip would ignore the file, and fetch the package of that name, as there is one for web.py.
-        if each.endswith(".py") and os.path.isfile(each):
+        if package.endswith(".py") and os.path.isfile(package):
             raise Failure(
-                f"{each} is a file, not a package. Copy it into drop_in_dir, which for the service "
+                f"{package} is a file, not a package. Copy it into drop_in_dir, "
+                "which for the service "
                 f"is {CONFIG_DIR}/{DROP_IN_DIR}, and run serfctl reload."
             )
     if not installation.is_debian_package():
@@ -61,7 +62,7 @@ def change_packages(action: str, packages: Sequence[str]) -> str:
                 return f"{report}The added packages fit this serfd from its next start on.\n"
             fault = _activate_unless_worse(change)
             is_code_replaced = not change.new.has_all_of(change.old)
-            tables = [f"[plugins.{it}]" for it in change.new.plugins() - change.old.plugins()]
+            tables = [f"[plugins.{name}]" for name in change.new.plugins() - change.old.plugins()]
     except Failure as error:
         raise Failure(f"{error}\nNothing was changed") from None
     except OSError as error:

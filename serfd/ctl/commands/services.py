@@ -38,21 +38,37 @@ def services(given: Parsed) -> str:
 
 
 def _sorted(found: Sequence[Mapping[str, Any]]) -> list[Instance]:
-    return sorted(map(Instance, found), key=lambda each: (each.name.lower(), each.node, each.id))
+    return sorted(
+        map(Instance, found),
+        key=lambda instance: (instance.name.lower(), instance.node, instance.id),
+    )
 
 
 def _json(found: Sequence[Mapping[str, Any]]) -> str:
     names = Instance.__slots__
-    shown = [{name: getattr(it, name) for name in names} | it.fields for it in _sorted(found)]
+    shown = [
+        {name: getattr(instance, name) for name in names} | instance.fields
+        for instance in _sorted(found)
+    ]
     return json_text({"instances": shown})
 
 
 def _text(found: Sequence[Mapping[str, Any]]) -> str:
     rows = [
         tuple(
-            map(escape_line, (it.name, it.node, it.health, it.endpoint, it.id, ",".join(it.tags)))
+            map(
+                escape_line,
+                (
+                    instance.name,
+                    instance.node,
+                    instance.health,
+                    instance.endpoint,
+                    instance.id,
+                    ",".join(instance.tags),
+                ),
+            )
         )
-        for it in _sorted(found)
+        for instance in _sorted(found)
     ]
     if sys.stdout.isatty():
         return table([_HEADINGS, *rows], coloured=wants_colour())

@@ -44,14 +44,16 @@ def stop_deploy(given: Parsed) -> str:
             ):
                 if (name := str(record.get("From"))) in members:
                     members.remove(name)
-                    answers[name] = render(lambda it: dict(json.loads(payload_text(it))), record)
+                    answers[name] = render(
+                        lambda reply: dict(json.loads(payload_text(reply))), record
+                    )
                 if not members:
                     break
             answers |= {name: {"error": _SILENT} for name in members}
     answers = dict(sorted(answers.items()))
     as_json = wants_json(given)
     say(json_text(answers) if as_json else "".join(map(_line, answers, answers.values())))
-    if not any(each.get("state") in ("stopped", "finishing") for each in answers.values()):
+    if not any(answer.get("state") in ("stopped", "finishing") for answer in answers.values()):
         hint = secret_hint(answers.values())
         raise Failure(f"No member has stopped the deploy of {escape_line(service)}{hint}")
     return "" if as_json else f"The deploy of {escape_line(service)} is stopped\n"
@@ -62,8 +64,8 @@ def _unfinished(body: Mapping[str, Any], service: str) -> dict[str, set[str]]:
     found = {
         str(deploy["id"]): {
             str(name)
-            for name, each in deploy["members"].items()
-            if each["step"] not in ("done", "failed", "skipped")
+            for name, progress in deploy["members"].items()
+            if progress["step"] not in ("done", "failed", "skipped")
         }
         for known in body["Deploys"]["services"]
         if known["service"] == service

@@ -229,9 +229,11 @@ def _knows_resources(stats: Mapping[str, Mapping[str, str]]) -> bool:
 def _owner_rows(found: Mapping[str, Any]) -> list[tuple[str, str]]:
     """Return one row for all resources; those that are not simply held come first."""
     texts = []
-    for each in sorted(found["Resources"], key=lambda each: each["state"] == "held"):
-        state = "" if each["state"] == "held" else f" {each['state']}"
-        texts.append(each["name"] + state + (f" on {each['holder']}" if each["holder"] else ""))
+    for resource in sorted(found["Resources"], key=lambda listed: listed["state"] == "held"):
+        state = "" if resource["state"] == "held" else f" {resource['state']}"
+        texts.append(
+            resource["name"] + state + (f" on {resource['holder']}" if resource["holder"] else "")
+        )
     return [("Owners:", escape_line(", ".join(texts)))] if texts else []
 
 
@@ -262,8 +264,8 @@ def _state(
     rows = status_rows(status, at_terminal=True)
     serf = stats["serf"]
     problems = [
-        (_PROBLEM_HEADINGS[each["severity"]], escape_line(each["cause"]))
-        for each in status.get("findings", ())
+        (_PROBLEM_HEADINGS[finding["severity"]], escape_line(finding["cause"]))
+        for finding in status.get("findings", ())
     ]
     # A small screen cuts the last rows off, so these come before the figures.
     place = [heading for heading, _ in rows].index("Members:") + 1

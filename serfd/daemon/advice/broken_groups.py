@@ -19,10 +19,10 @@ class _Resource(Struct):
 
 def broken_groups(config: Config, plugins: Sequence[LoadedPlugin]) -> Iterator[str]:
     """Yield a warning for each resource that will not find the resource that it follows."""
-    resources = [each for plugin in plugins for each in _resources_of(plugin, config)]
+    resources = [resource for plugin in plugins for resource in _resources_of(plugin, config)]
     # A user's plugin may create resources that its settings do not show.
-    knows_all = all(each.is_bundled or each.child is not None for each in plugins)
-    for follower in (each for each in resources if each.follows):
+    knows_all = all(plugin.is_bundled or plugin.child is not None for plugin in plugins)
+    for follower in (resource for resource in resources if resource.follows):
         what = f"[plugins.{follower.plugin}] {follower.name} will never run"
         try:
             leader = _followed_by(follower, [r for r in resources if r.process == follower.process])

@@ -64,7 +64,7 @@ def _is_open_for_writing(table: Mapping[str, Any]) -> bool:
 
     listen = typed(table.get("listen"), list[str])
     has_only_sockets = isinstance(listen, list) and all(
-        str(it).startswith("unix:") for it in listen
+        str(address).startswith("unix:") for address in listen
     )
     return not has_only_sockets or _admits_others(str(table.get("socket_mode", "0660")))
 
