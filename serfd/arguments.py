@@ -169,7 +169,8 @@ def _parameters(method: Any) -> tuple[list[_Parameter], dict[str, _Parameter]]:
     named = {}
     for parameter in list(inspect.signature(method).parameters.values())[1:]:
         if parameter.kind in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
-            hint, is_duration = hints.get(parameter.name, Any), parameter.name in _DURATIONS
+            hint = hints.get(parameter.name, Any)
+            is_duration = parameter.name in _DURATIONS
             plain = (option for option in (hint, *get_args(hint)) if option in _NEED_NO_LOOK)
             is_single = get_origin(hint) in (None, Union, UnionType)
             usual = next(plain, None) if is_single and not is_duration else None  # NaN is a float
@@ -227,8 +228,10 @@ def _text(value: object) -> str:
         return os.fsdecode(value)
     if isinstance(value, bytes | bytearray):
         return value.decode("utf-8", "surrogateescape")
-    if isinstance(value, Enum) and isinstance(text := getattr(value, "text", None), str):
-        return text
+    if isinstance(value, Enum):
+        text = getattr(value, "text", None)
+        if isinstance(text, str):
+            return text
     raise _Refused(value, "a string")
 
 

@@ -258,7 +258,8 @@ class LimitedLog:
             self._left_out[kind] = self._left_out.get(kind, 0) + 1
             return
         if kind in self._left_out:
-            text, args = text + " (%d more suppressed)", (*args, self._left_out.pop(kind))
+            text += " (%d more suppressed)"
+            args = (*args, self._left_out.pop(kind))
         log = self._log
         if exc_info:
             log.log(level, text, *args, exc_info=exc_info)

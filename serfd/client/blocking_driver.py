@@ -66,7 +66,8 @@ class BlockingDriver:
         """Connect `link`. The limit for connecting is also that for each later write."""
         assert self.silence_max is not None
         self.socket = dial(link.address, self.silence_max, link.tls)
-        self._link, self._write_time_max = link, self.silence_max
+        self._link = link
+        self._write_time_max = self.silence_max
         self._poll = poll()
         self._poll.register(self.socket, POLLIN)
         link.connected(write=self._write, close=self.disconnect, abort=self.disconnect)

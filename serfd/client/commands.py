@@ -101,7 +101,8 @@ def method(
         return await getattr(self, sender)(request(*args, **kwargs))
 
     made: Any = call_async if send.__code__.co_flags & _CO_COROUTINE else call
-    made.__name__, made.__qualname__ = request.__name__, f"Client.{request.__name__}"
+    made.__name__ = request.__name__
+    made.__qualname__ = f"Client.{request.__name__}"
     made.__doc__ = request.__doc__
     made.request = request
     return made  # type: ignore[no-any-return]

@@ -110,7 +110,8 @@ class TlsLayer:
     """TLS for a connection that an event loop drives; `send` takes the encrypted bytes."""
 
     def __init__(self, context: ssl.SSLContext, host: str, send: Callable[[bytes], object]) -> None:
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
         self._send = send
         self._unsent = b""

@@ -74,11 +74,12 @@ def later_defaults(kind: type[InstanceFields]) -> Mapping[str, Any]:
 
 def later_values(instance: InstanceFields) -> dict[str, Any]:
     """Return those of an instance's `later_fields` that differ from their defaults."""
-    return {
-        name: value
-        for name, default in later_defaults(type(instance)).items()
-        if (value := getattr(instance, name)) != default
-    }
+    values = {}
+    for name, default in later_defaults(type(instance)).items():
+        value = getattr(instance, name)
+        if value != default:
+            values[name] = value
+    return values
 
 
 def texts_in(value: object) -> Iterator[str]:

@@ -105,7 +105,8 @@ def parse(
             found = found[steps[-1]]
         except (LookupError, TypeError):
             break  # a set, or the error is of a conversion that the settings made themselves
-    if what.startswith("Invalid enum value") and (allowed := _allowed(kind, steps)):
+    allowed = _allowed(kind, steps) if what.startswith("Invalid enum value") else ""
+    if allowed:
         what = f"{what.removeprefix('Invalid enum value ')} is unknown, expected one of {allowed}"
     unknown = re.fullmatch(r"Object contains unknown field `(.*)`", what)
     missing = re.fullmatch(r"Object missing required field `(.*)`", what)

@@ -150,7 +150,8 @@ def _integer(digits: str) -> int | float:
 
 
 def _number(digits: str) -> float:
-    if math.isinf(number := float(digits)):
+    number = float(digits)
+    if math.isinf(number):
         raise ValueError(f"not valid JSON: {_cut(digits)} is too large for a number")
     return number
 

@@ -40,7 +40,8 @@ class Generation:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.site, self.wheels = folder / "site", folder / "wheels"
+        self.site = folder / "site"
+        self.wheels = folder / "wheels"
 
     def requested(self) -> Requested:
         """Return the packages that the operator has named. Raises Failure."""
@@ -76,10 +77,11 @@ class Generation:
 
     def has_all_of(self, other: "Generation") -> bool:
         """Whether this generation has each wheel of the other one, with the same content."""
-        return all(
-            (same := self.wheels / wheel.name).exists() and same.read_bytes() == wheel.read_bytes()
-            for wheel in other.wheels.glob("*.whl")
-        )
+        for wheel in other.wheels.glob("*.whl"):
+            same = self.wheels / wheel.name
+            if not same.exists() or same.read_bytes() != wheel.read_bytes():
+                return False
+        return True
 
 
 class Change:
@@ -134,7 +136,8 @@ class Change:
 
     def _fetch(self, source: str, folder: Path) -> tuple[str, dict[str, Any]]:
         """Put the wheel of one package into `folder`; return its name and its entry."""
-        extras = found[0] if (found := _EXTRAS.search(source)) else ""
+        found = _EXTRAS.search(source)
+        extras = found[0] if found else ""
         # As for pip, a bare word is a package's name even if a file has that name too.
         path = source.removesuffix(extras)
         if ("/" in path or "." in path) and os.path.exists(path):
@@ -148,7 +151,8 @@ class Change:
 
     def _build(self, requested: Mapping[str, Any], fetched: Path, *, is_offline: bool) -> None:
         """Fill the new generation. `fetched` has the requested wheels that replace kept ones."""
-        new, kept = self.new, self.old.wheels
+        new = self.new
+        kept = self.old.wheels
 
         def keep_wheel(wheel: str) -> None:
             shutil.copy(fetched / wheel if (fetched / wheel).exists() else kept / wheel, new.wheels)

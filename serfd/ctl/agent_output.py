@@ -77,7 +77,8 @@ def status_of(
     status |= {key: value for key, value in serf.items() if key.startswith("fail_after")}
     if serf.get("holding_back") == "true":
         status["holding_back"] = True
-    if (findings := report.get("Problems")) is None:
+    findings = report.get("Problems")
+    if findings is None:
         status["problems"] = _inferred_problems(status, here, stats)
     else:
         status["problems"] = [

@@ -45,7 +45,8 @@ def with_services(
         for instance in instances
     }
     for outage in _outages(status, "instance"):
-        node, name, id_ = key = outage["member"], outage["service"], outage["instance"]
+        key = outage["member"], outage["service"], outage["instance"]
+        node, name, id_ = key
         by_key[key] = {"Node": node, "Name": name, "ID": id_, "Health": "critical"}
     expected = status.get("expected_instances", {})
     return {**status, "services": services_of(list(by_key.values()), expected)}

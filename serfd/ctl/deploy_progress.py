@@ -96,7 +96,9 @@ class Deploy:
         """Return further lines on withdrawn and unhealthy instances, and on a rollback."""
         lines = []
         if self._unhealthy:
-            names = ", ".join(f"{name} ({why})" for name, why in sorted(self._unhealthy.items()))
+            names = ", ".join(
+                f"{name} ({fault})" for name, fault in sorted(self._unhealthy.items())
+            )
             lines.append(f"No longer healthy after their deploy: instances on {names}")
         if self._drained:
             names = ", ".join(sorted(self._drained))

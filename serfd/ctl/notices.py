@@ -53,7 +53,8 @@ def fruitless_join(client: Connection, addresses: Sequence[str]) -> str:
     if notice := detached_port(addresses):
         return notice
     members = _members(client)
-    own = members.pop(name := _own_name(client))
+    name = _own_name(client)
+    own = members.pop(name)
     ip, port = split_address(address_text(own), default_port=0, key="address")
     targets = {split_address(address, default_port=port, key="address") for address in addresses}
     # For an agent at 127.0.0.2, localhost is another agent on the same machine.

@@ -24,8 +24,10 @@ if TYPE_CHECKING:
 
 def ignore_or_refuse(command: str, given: Parsed) -> None:
     """Say that the arguments are ignored, or raise Failure with what to run instead."""
-    if command == "init" and not given.texts("join") and (why := _init_refusal(given.arguments)):
-        raise Failure(why)
+    if command == "init" and not given.texts("join"):
+        why = _init_refusal(given.arguments)
+        if why:
+            raise Failure(why)
     _ignore(command, given)
     if command in TIPS and wants_notices(given):
         complain(f"Tip: {TIPS[command]}.")

@@ -54,7 +54,11 @@ def confirm_verdict() -> None:
 
 def tell_daemon(why: str) -> None:
     """Make the daemon refuse a reload, if this process is a command of that daemon's unit."""
-    if (pid := daemon_pid()) is not None and (path := runtime_file(_FILE)) is not None:
+    pid = daemon_pid()
+    if pid is None:
+        return
+    path = runtime_file(_FILE)
+    if path is not None:
         # The daemon may have ended meanwhile. The check fails with its own error in any case.
         with suppress(OSError):
             path.write_text(why, encoding="utf-8", errors="backslashreplace")
@@ -63,7 +67,8 @@ def tell_daemon(why: str) -> None:
 
 def raise_if_told() -> None:
     """Raise ConfigError with the reason that `tell_daemon` has left, once."""
-    if (path := runtime_file(_FILE)) is not None:
+    path = runtime_file(_FILE)
+    if path is not None:
         with suppress(OSError):  # usually there is no such file
             why = path.read_text(encoding="utf-8", errors="replace")
             path.unlink()

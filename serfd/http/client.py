@@ -133,7 +133,8 @@ class _Socket:
     """A `Connection` whose addresses share the time, so that a silent one does not use it up."""
 
     def __init__(self, url: Url, tls: "SSLContext | None", timeout: float) -> None:
-        self.host, self.port = url.host, url.port
+        self.host = url.host
+        self.port = url.port
         self.sock: Any = None
         self._tls = tls
         self._timeout = timeout

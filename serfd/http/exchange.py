@@ -36,7 +36,8 @@ class Url(NamedTuple):
             if not re.fullmatch("[!-~]+", text):
                 raise ValueError
             parts = urlsplit(text)
-            host, port = parts.hostname, parts.port
+            host = parts.hostname
+            port = parts.port
             if parts.scheme not in ("http", "https") or not host:
                 raise ValueError
             host.encode("idna")

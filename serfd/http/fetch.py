@@ -117,7 +117,8 @@ async def _send(
         stream.write(exchange.request)
         while (response := exchange.received(await stream.read())) is None:
             pass
-        if exchange.bytes_left and (time_left := discard_until - reactor.seconds()) > 0:
+        time_left = discard_until - reactor.seconds()
+        if exchange.bytes_left and time_left > 0:
             size = min(exchange.bytes_left, DISCARDED_MAX)
             discarding = Deferred.fromCoroutine(_discard(stream, size, closing.pop_all()))
             _ = discarding.addTimeout(time_left, reactor).addErrback(
@@ -129,5 +130,8 @@ async def _send(
 async def _discard(stream: AnyStream, size: float, closing: AsyncExitStack) -> None:
     """Read `size` bytes, or to the end of the connection, and then close it."""
     async with closing:
-        while size > 0 and (data := await stream.read()):
+        while size > 0:
+            data = await stream.read()
+            if not data:
+                break
             size -= len(data)

@@ -78,7 +78,8 @@ def parse_head(data: bytes, *, body_max: int) -> Head:
         if absolute is None:
             raise BadRequest(400, "the target in the request line is neither a path nor a URL")
         # The URL's host replaces the header: RFC 9112, 3.2.2.
-        headers["host"], target = absolute[1].decode("latin-1"), b"/" + absolute[2]
+        headers["host"] = absolute[1].decode("latin-1")
+        target = b"/" + absolute[2]
     if minor == b"0" and "transfer-encoding" in headers:
         raise BadRequest(400, "HTTP/1.0 has no Transfer-Encoding")
     options = headers.get("connection", "").lower()

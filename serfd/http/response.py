@@ -132,9 +132,11 @@ class ResponseReader:
             line = yield from self._line()
             if line is None:
                 raise self._bad_body("truncated")
-            if (found := _CHUNK_SIZE.fullmatch(line)) is None:
+            found = _CHUNK_SIZE.fullmatch(line)
+            if found is None:
                 raise self._bad_body("malformed")
-            if (size := int(found[1], 16)) == 0:
+            size = int(found[1], 16)
+            if size == 0:
                 yield from self._headers()  # the trailers
                 return bytes(body)
             body += yield from self._exactly(min(size, self._body_max - len(body)))

@@ -382,7 +382,8 @@ class HttpConnection(Protocol):
             return bytes(chunks.content) if chunks.is_complete else None
         if len(self._buffer) < length:
             return None
-        body, self._buffer = self._buffer[:length], self._buffer[length:]
+        body = self._buffer[:length]
+        self._buffer = self._buffer[length:]
         return body
 
     def _await(self, answer: Awaitable[HttpAnswer], head: Head) -> None:

@@ -32,7 +32,8 @@ class SharedBodies:
 
     def release(self, client: Hashable) -> None:
         """Undo a client's `hold`, if there was one."""
-        if (copy := self._of_clients.pop(client, None)) is not None:
+        copy = self._of_clients.pop(client, None)
+        if copy is not None:
             if clients := self._copies[copy][1] - 1:
                 self._copies[copy] = copy, clients
             else:

@@ -53,14 +53,16 @@ class StreamedResponse:
 
     async def read_headers(self) -> None:
         """For `UnixHttp`: wait for the status of the final response."""
-        while not isinstance(event := await self._next_event(), h11.Response):
-            pass
+        event = await self._next_event()
+        while not isinstance(event, h11.Response):
+            event = await self._next_event()
         self.status = event.status_code
 
     async def read(self) -> bytes:
         """Return the next bytes of the body; none at its end."""
         while self._connection.their_state is h11.SEND_BODY:
-            if isinstance(event := await self._next_event(), h11.Data) and event.data:
+            event = await self._next_event()
+            if isinstance(event, h11.Data) and event.data:
                 return bytes(event.data)
         return b""
 

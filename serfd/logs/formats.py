@@ -64,7 +64,8 @@ def line_of(record: logging.LogRecord) -> str:
         if len(text) > _SURELY_SHORT or not text.isprintable():
             text = _cut(escape_line(text[:LINE_SIZE_MAX]), text)
         line = f"{_stamp(int(record.created))} [{level_name(record.levelno)}] {text}"
-        if (record.exc_info or "details" in record.__dict__) and (details := details_of(record)):
+        details = details_of(record) if record.exc_info or "details" in record.__dict__ else ""
+        if details:
             indented = f"\n{escape_lines(details)}".replace("\n", "\n    ")
             line += _without_middle(indented)
         record.__dict__["serfd_line"] = line

@@ -20,7 +20,8 @@ class SecretHandlers:
     def remember(self, commands: Iterable[str]) -> None:
         """Note those of the command lines that show a sign of a secret."""
         for command in commands:
-            if (program := public_command(command)) != command:
+            program = public_command(command)
+            if program != command:
                 self._programs.renew(f"'{escape_line(command)}'", f"'{escape_line(program)}'")
 
     def hidden_in(self, lines: Iterable[str]) -> list[str]:

@@ -67,7 +67,8 @@ class TlsStream:
         import ssl  # takes 4 MB
 
         self._stream = stream
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=server_name)
         self._needs_more = ssl.SSLWantReadError
 
@@ -95,7 +96,8 @@ class TlsStream:
                 pass
             finally:
                 self._stream.write(self._outgoing.read())
-            if not (data := await self._stream.read()):
+            data = await self._stream.read()
+            if not data:
                 raise ConnectionResetError("no answer: the connection was closed")
             self._incoming.write(data)
 

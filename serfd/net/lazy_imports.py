@@ -78,7 +78,8 @@ class _TwistedTls(_StandIn):
 class _Ssl(_StandIn):
     def withdraw(self) -> None:
         """Leave asyncio without its incomplete constant, until somebody asks for it."""
-        if self._is_registered() and (user := sys.modules.get("asyncio.sslproto")):
+        user = sys.modules.get("asyncio.sslproto")
+        if self._is_registered() and user:
             vars(user).pop("SSLAgainErrors", None)
             vars(user)["__getattr__"] = self._missing_in_asyncio
         super().withdraw()

@@ -17,7 +17,8 @@ _REQUEST = struct.Struct(f"=BBxxI{_ENDS.size}sIQ")
 """struct inet_diag_req_v2: family, protocol, states, ends, interface and cookie."""
 _ANSWER = struct.Struct("=xB62xII")
 """Of struct inet_diag_msg: state, user and inode."""
-_ALL_STATES, _NO_COOKIE = 2**32 - 1, 2**64 - 1
+_ALL_STATES = 2**32 - 1
+_NO_COOKIE = 2**64 - 1
 _TCP_LISTEN = 10
 _PROBE_TIMEOUT = 2.0
 """Seconds to wait for a connection over loopback, which a firewall may drop."""

@@ -154,7 +154,8 @@ class MonotonicReactor(EPollReactor):
         if self._listener is not None:
             self._listener.iteration_began()
         for fd, event in ready:
-            if (selectable := self._selectables.get(fd)) is not None:
+            selectable = self._selectables.get(fd)
+            if selectable is not None:
                 try:
                     self._doReadOrWrite(selectable, fd, event)
                 except BaseException:  # noqa: BLE001 - as in Twisted: the others are still served

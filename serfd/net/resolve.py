@@ -97,7 +97,8 @@ async def _addresses_of(reactor: IReactorPluggableNameResolver, host: str) -> li
         if isinstance(resolver, SystemResolver):
             found = await resolver.look_up(host)
         else:
-            resolver.resolveHostName(receiver := _Receiver(), host)
+            receiver = _Receiver()
+            resolver.resolveHostName(receiver, host)
             found = await receiver.done
     except socket.gaierror as error:
         if error.errno == socket.EAI_AGAIN:  # no name server answered: the name may exist

@@ -119,7 +119,8 @@ class SocketStream:
         if code in _UNDER_WAY:  # A server on this machine has accepted or refused by now.
             code = self._socket.connect_ex(address)
         if code in _UNDER_WAY:
-            self._connecting_to, self._waiting = address, Deferred()
+            self._connecting_to = address
+            self._waiting = Deferred()
             self._reactor.addWriter(self)
             code = await self._waiting
             self._connecting_to = None

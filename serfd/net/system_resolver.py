@@ -97,7 +97,8 @@ class SystemResolver:
 
         is_new = question not in self._waiting
         waiting = self._waiting.setdefault(question, [])
-        waiting.append(answer := Deferred[_Addresses](forget))
+        answer = Deferred[_Addresses](forget)
+        waiting.append(answer)
         if is_new:
             _ = self._threads.run(self._in_new_thread, question).addBoth(self._ended, question)
         return answer

@@ -71,7 +71,8 @@ class Timer:
 
     def cancel(self) -> None:
         """Cancel the pending call, if there is one."""
-        cancel, self._cancel, self.due = self._cancel, None, inf
+        cancel, self._cancel = self._cancel, None
+        self.due = inf
         if cancel is not None:
             cancel()
 

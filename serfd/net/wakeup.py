@@ -51,5 +51,6 @@ class Wakeup:
         waiting.callback(None)
 
     def _forget(self, waiting: "Deferred[None]") -> None:
-        if (timer := self._waiting.pop(waiting)) is not None:
+        timer = self._waiting.pop(waiting)
+        if timer is not None:
             timer.cancel()

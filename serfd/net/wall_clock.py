@@ -35,7 +35,8 @@ class WallClock:
         # The process may only have been stopped between the two readings, so read both again.
         date = self._date()
         offset = date - self._elapsed()
-        step, self._offset = offset - self._offset, offset
+        step = offset - self._offset
+        self._offset = offset
         if abs(step) >= STEP_MIN:
             _log.warning(
                 "The system clock was set %s by %.0f s, to %s",

@@ -64,13 +64,15 @@ def _of_program(
 ) -> Iterator[UnitVerb | Obstacle | Unknown]:
     name = os.path.basename(program)
     if os.path.dirname(program) == "/etc/init.d":
-        name, words = "service", [name, *words]
+        words = [name, *words]
+        name = "service"
     plain = [word for word in words if not word.startswith("-")]
     match name, plain:
         case "systemctl", _:
             yield from _of_systemctl(words, arguments)
         case "sh" | "bash" | "dash", _:
-            if (line := line_for_shell(words)) is None:
+            line = line_for_shell(words)
+            if line is None:
                 yield Unknown(plain[0] if plain else program)
             else:
                 yield from needs_of(line, arguments)

@@ -50,7 +50,8 @@ def _own_text(path: str, machine: Machine) -> str:
 
 def _checked_account(plan: Plan, machine: Machine, *, needs_polkit: bool) -> pwd.struct_passwd:
     """Return serfd's user. Raises ConfigError if the machine lacks something that is needed."""
-    if (account := machine.account()) is None:
+    account = machine.account()
+    if account is None:
         raise ConfigError(f"There is no user {machine.user}: install serfd as a service first")
     if needs_polkit and not machine.has_unit("polkit.service"):
         raise ConfigError("serfd needs polkit to control units: apt-get install polkitd")
@@ -59,7 +60,8 @@ def _checked_account(plan: Plan, machine: Machine, *, needs_polkit: bool) -> pwd
         if isinstance(permission, Group) and not machine.has_group(permission.name):
             raise ConfigError(f"{reasons[0]}, but there is no group {permission.name}")
     for owned in plan.owned:
-        if (status := machine.status(owned.path)) is None:
+        status = machine.status(owned.path)
+        if status is None:
             continue
         if owned.is_directory and not stat.S_ISDIR(status.st_mode):
             raise ConfigError(f"{owned.path} is not a directory")

@@ -57,10 +57,13 @@ class Machine:
                 continue
             if status.st_uid not in (0, os.geteuid()):
                 raise ConfigError(f"{step} is a link that root does not own; name its target")
-            if (links := links + 1) > LINKS_MAX:
+            links += 1
+            if links > LINKS_MAX:
                 raise ConfigError(f"{path} has a loop of links")
             target = os.readlink(self.at(step))
-            done, rest = "/" if target.startswith("/") else done, target.split("/") + rest
+            if target.startswith("/"):
+                done = "/"
+            rest = target.split("/") + rest
         return done
 
     def account(self) -> pwd.struct_passwd | None:

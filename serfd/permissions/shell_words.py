@@ -52,10 +52,11 @@ def unwrapped(words: Sequence[str]) -> list[str]:
     """Return the program that a command finally runs, with its arguments; empty if it has none."""
     rest = list(words)
     while rest:
+        name = os.path.basename(rest[0])
         if _BEFORE_PROGRAM.fullmatch(rest[0]):
             del rest[0]
-        elif (wrapper := _WRAPPERS.get(name := os.path.basename(rest[0]))) is not None:
-            operands, with_value = wrapper
+        elif name in _WRAPPERS:
+            operands, with_value = _WRAPPERS[name]
             del rest[0]
             while rest and rest[0].startswith("-"):
                 del rest[: 2 if rest[0] in with_value else 1]

@@ -156,7 +156,9 @@ def _play(
     play: Callable[..., Outcome], options: argparse.Namespace, seed: int
 ) -> tuple[Outcome, float]:
     nodes, profile = draw_cluster(seed)
-    nodes, profile, seconds = options.nodes or nodes, options.profile or profile, options.seconds
+    nodes = options.nodes or nodes
+    profile = options.profile or profile
+    seconds = options.seconds
     replay = f"python -m serfd.sim --nodes {nodes} --seed {seed} --seconds {seconds:g}"
     if options.loss:
         replay += f" --loss {options.loss:g}"

@@ -126,11 +126,10 @@ def command_bound(config: Config) -> float:
 def all_list_all(running: Sequence[Process]) -> bool:
     """Whether every running node lists every other as alive."""
     names = [process.name for process in running]
-    return all(process.node.member_count >= len(names) for process in running) and all(
-        (member := process.node.member(name)) is not None and member.status is Status.ALIVE
-        for process in running
-        for name in names
-    )
+    if any(process.node.member_count < len(names) for process in running):
+        return False
+    members = (process.node.member(name) for process in running for name in names)
+    return all(member is not None and member.status is Status.ALIVE for member in members)
 
 
 def accuracy(history: Iterable[Happening]) -> str | None:

@@ -117,7 +117,8 @@ def _replace_key(cluster: Cluster, place: str) -> None:
     """
     if len(cluster.keys) != 1:
         return  # There is no encryption, or another replacement is unfinished.
-    old, new = cluster.keys[0], Random(cluster.now).randbytes(32)
+    old = cluster.keys[0]
+    new = Random(cluster.now).randbytes(32)
     steps = [(INSTALL, new, (old, new)), (USE, new, (new, old)), (REMOVE, old, (new,))]
 
     def step(commands: int) -> None:

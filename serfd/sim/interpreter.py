@@ -227,7 +227,8 @@ class Interpreter:
                 self._answer(command, answer)
             case WriteSnapshot(lines, replace=replace):
                 record.effect(process, b"r", repr(lines).encode())
-                if (snapshot := self.snapshots.get(process.key)) is not None:
+                snapshot = self.snapshots.get(process.key)
+                if snapshot is not None:
                     snapshot[:] = [*([] if replace else snapshot), *lines]
             case SaveKeyring(keys):
                 record.effect(process, b"k", b"%d" % len(keys))

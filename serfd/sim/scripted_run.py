@@ -93,7 +93,8 @@ class ScriptedRun:
 
     def user_events(self) -> None:
         """Every event reaches every node once, those of one sender in order; some are coalesced."""
-        cluster, rng = self._cluster, self._rng
+        cluster = self._cluster
+        rng = self._rng
         cluster.user_event(rng.choice(self._keys), "first")
         self._soon(SPREAD, "the first event reaches all", lambda: self._all_heard({"first"}))
         senders = self._pick(4)
@@ -149,7 +150,8 @@ class ScriptedRun:
 
     def false_rumours(self) -> None:
         """A member refutes at once what is not true; what is outdated has no effect at all."""
-        cluster, since = self._cluster, self._cluster.now
+        cluster = self._cluster
+        since = self._cluster.now
         member, accuser, told = self._pick(3)
         process = cluster.processes[member]
         source = cluster.processes[accuser].address
@@ -278,9 +280,11 @@ class ScriptedRun:
 
     def partition(self) -> None:
         """Two halves meet again and learn what they missed; nobody fails on its own side."""
-        cluster, since = self._cluster, self._cluster.now
+        cluster = self._cluster
+        since = self._cluster.now
         running = [process.key for process in cluster.running]
-        here, there = running[::2], running[1::2]
+        here = running[::2]
+        there = running[1::2]
         with cluster.partition(here):
             cluster.pass_time(1.0)
             names = {f"event in {keys[0]}" for keys in (here, there)}

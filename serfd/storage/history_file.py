@@ -127,6 +127,9 @@ def last_start_before(path: Path, release: tuple[int, int]) -> Start | None:
     ):
         for row, date, text in file.execute(query).fetchall():
             found = re.match(r"serfd (\d+)\.(\d+)", str(text))
-            if found and (started := (int(found[1]), int(found[2]))) < release:
+            if not found:
+                continue
+            started = int(found[1]), int(found[2])
+            if started < release:
                 return Start(started, f"{row} {date}")
     return None

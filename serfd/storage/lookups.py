@@ -34,10 +34,12 @@ class Lookups:
 
         This waits for as long as the disk takes. A caller with a time limit cancels the result.
         """
-        if (held_back := self._held_back.get(path)) is not None:
+        held_back = self._held_back.get(path)
+        if held_back is not None:
             held_back.append(Deferred(held_back.remove))
             return held_back[-1].addCallback(lambda _: self.run(path, look))
-        if (work := self._in_thread(look)).called:
+        work = self._in_thread(look)
+        if work.called:
             return work
         deadline = self._deadlines.get(path) or DiskDeadline(self._clock, partial(self._note, path))
         self._deadlines.renew(path, deadline)

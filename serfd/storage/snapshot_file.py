@@ -153,7 +153,8 @@ class SnapshotFile:
         began = self._reactor.seconds()
         async with self._turn:
             batch, self._unwritten = self._unwritten, bytearray()
-            has_lines, sync = bool(batch), self._is_synced
+            has_lines = bool(batch)
+            sync = self._is_synced
 
             def append() -> bool:
                 is_gone = self._file.is_gone()
@@ -187,7 +188,8 @@ class SnapshotFile:
         try:
             if self._is_lost:
                 await self._rescue_lines()
-            if (replacement := self._replacement) is None:
+            replacement = self._replacement
+            if replacement is None:
                 return ""
             copied = bytes(replacement)
             copy = await self._in_thread(partial(self._file.write_copy, copied))

@@ -122,7 +122,8 @@ class Writer:
         self._is_writing = True
         try:
             while self._is_wanted:
-                waiting, self._waiting, self._is_wanted = self._waiting, [], False
+                waiting, self._waiting = self._waiting, []
+                self._is_wanted = False
                 failure = await self._deadline.watch(Deferred.fromCoroutine(self._write_once()))
                 self.note(failure)
                 for written in waiting:

@@ -11,5 +11,6 @@ Command: TypeAlias = str | tuple[str, ...]
 def argv_of(command: str | Sequence[str], path: str | None = None) -> Sequence[str]:
     """Return the program and its arguments; `path` takes the place of each `{}`."""
     if isinstance(command, str):
-        command, path = ("/bin/sh", "-c", command), path and shlex.quote(path)
+        command = ("/bin/sh", "-c", command)
+        path = path and shlex.quote(path)
     return command if path is None else [part.replace("{}", path) for part in command]

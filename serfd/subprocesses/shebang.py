@@ -46,7 +46,8 @@ def script_of(argv: Sequence[str]) -> str:
 
 def read_interpreter(line: bytes) -> None:
     """Wait for the disk of the interpreter in a `#!` line, so that the script's start need not."""
-    if line.startswith(b"#!") and (words := line[2:].split()):
+    words = line[2:].split()
+    if line.startswith(b"#!") and words:
         first_line(os.fsdecode(words[0]))
 
 

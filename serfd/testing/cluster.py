@@ -76,7 +76,8 @@ class SerfCluster:
             self._log = closing.enter_context(PluginLog().attached())
             self.replay = f"SerfCluster({size}, seed={seed})"
             """The call that repeats this run."""
-            keys = [b64decode(key)] if (key := self._config.encrypt_key) else []
+            key = self._config.encrypt_key
+            keys = [b64decode(key)] if key else []
             self.simulation = Cluster(
                 size, seed, config=self._config, keys=keys, first=1, replay=self.replay
             )
@@ -142,7 +143,8 @@ class SerfCluster:
         """
         file = self._files.find(plugin)
         if self._is_setting(file, on):
-            settings["on"], on = on, HOST
+            settings["on"] = on
+            on = HOST
         return self._hosts.each(on, lambda node: node.load(file, name or file, _toml(settings)))
 
     def reload(self, name: str = "", /, *, on: Any = _ON_HOST, **settings: Any) -> Any:
@@ -151,8 +153,10 @@ class SerfCluster:
         Without settings they stay as they are, and only the plugin's file is read again. Raises
         ConfigError; then nothing has changed.
         """
-        if (file := self._hosts[HOST].file(name)) and self._is_setting(file, on):
-            settings["on"], on = on, HOST
+        file = self._hosts[HOST].file(name)
+        if file and self._is_setting(file, on):
+            settings["on"] = on
+            on = HOST
         return self._hosts.each(on, lambda node: node.reload(name, _toml(settings)))
 
     def unload(self, name: str = "", /, *, on: str | Sequence[str] = HOST) -> None:
@@ -318,14 +322,14 @@ class SerfCluster:
         deleted = [tag for tag, value in tags.items() if value is None]
         command = node.update_tags(self.now, changed, delete=deleted)
         self._wait.command(self.simulation.issue(process, command))
-        self._wait.until(
-            lambda: all(
-                (seen := other.node.member(name)) is not None
-                and seen.tags == node.layer.tags.announced
-                for other in self._nodes.peers(process)
-            ),
-            f"every node sees the tags of {name}",
-        )
+
+        def all_see_tags() -> bool:
+            seen = (other.node.member(name) for other in self._nodes.peers(process))
+            return all(
+                member is not None and member.tags == node.layer.tags.announced for member in seen
+            )
+
+        self._wait.until(all_see_tags, f"every node sees the tags of {name}")
         self.settle()
 
     def set_service(
@@ -350,7 +354,8 @@ class SerfCluster:
         if health is None:
             self._wait.deferred(registry.deregister(instance))
         else:
-            health, stored = HEALTHS[HEALTHS.index(health)], []  # it may be a `Health`
+            health = HEALTHS[HEALTHS.index(health)]  # it may be a `Health`
+            stored = []
             if settings or all(known.instance != instance for known in registry.checks()):
                 check = {"ttl": _CHECK_TTL, "status": "passing" if health == "maint" else health}
                 stored.append(registry.register(instance, {**_toml(settings), "check": check}))
@@ -381,7 +386,8 @@ class SerfCluster:
         LastInstance if fewer than `keep` healthy instances would be left, unless `force` is set.
         `set_service` returns a drained instance to service.
         """
-        process, agent = self._nodes.running(name), FullClusterAgent(self._agent_of(name))
+        process = self._nodes.running(name)
+        agent = FullClusterAgent(self._agent_of(name))
         try:
             drained = agent.drain(instance, keep=keep, force=force, timeout=timeout, delay=0.0)
         except LookupError as error:
@@ -500,7 +506,10 @@ class SerfCluster:
 
     def _is_setting(self, file: str, on: object) -> bool:
         """Whether the argument `on` is meant for a plugin's own setting of that name."""
-        if on is _ON_HOST or (setting := self._files.setting(file, "on")) is None:
+        if on is _ON_HOST:
+            return False
+        setting = self._files.setting(file, "on")
+        if setting is None:
             return False
         names = on if isinstance(on, list | tuple) and on else [on]
         return setting.required or any(name not in self.names for name in names)

@@ -32,7 +32,8 @@ class VirtualLoop(GuestLoop):
 
     def run_in_executor(self, executor: Any, func: Any, *args: Any) -> "asyncio.Future[Any]":  # type: ignore[override]
         if executor is not None:
-            func, args = executor.submit(func, *args).result, ()
+            func = executor.submit(func, *args).result
+            args = ()
         return self._in_thread(func, *args).asFuture(self)
 
     def create_future(self) -> "asyncio.Future[Any]":
@@ -43,7 +44,8 @@ class VirtualLoop(GuestLoop):
         self._from_threads.append(function)
 
     def _watch_sockets(self) -> None:
-        self._patience, self._looked_at = PATIENCE, monotonic()
+        self._patience = PATIENCE
+        self._looked_at = monotonic()
         self._poll.set(0)
 
     def _look(self) -> None:

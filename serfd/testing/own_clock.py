@@ -25,7 +25,8 @@ class OwnClock:
         """Return the time. An interval that begins or ends in a debugger does not count."""
         now = _own_time()
         is_debugging = is_in_debugger(sys._getframe())
-        elapsed, self._last = now - self._last, now
+        elapsed = now - self._last
+        self._last = now
         if not (self._is_stopped or is_debugging or self._was_debugging):
             self._seconds += elapsed
         self._was_debugging = is_debugging

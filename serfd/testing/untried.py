@@ -86,7 +86,8 @@ def _name_of(step: Step) -> str:
     function: object = step.function if isinstance(step, TimedCall) else step
     while isinstance(function, partial):
         function = function.func
-        if isinstance(owner := getattr(function, "__self__", None), Timer):
+        owner = getattr(function, "__self__", None)
+        if isinstance(owner, Timer):
             function = owner._function
     if str(getattr(function, "__module__", "")).startswith("serfd."):
         return ""

@@ -83,7 +83,8 @@ class VirtualDaemon(Daemon):
         self._loop.close()
 
     def _open_journal(self, plugin: LoadedPlugin) -> Journal:
-        self._journals.append(journal := super()._open_journal(plugin))
+        journal = super()._open_journal(plugin)
+        self._journals.append(journal)
         return journal
 
     def _spawn(self, name: str, root: object, ended: Ended) -> VirtualChild:

@@ -214,7 +214,8 @@ class _WireBallot(Struct, array_like=True):
     restart_wait: Annotated[float, Meta(ge=0)] = 0.0
 
 
-_BALLOT, _VOTE = msgpack.Decoder(_WireBallot), msgpack.Decoder(_WireVote)
+_BALLOT = msgpack.Decoder(_WireBallot)
+_VOTE = msgpack.Decoder(_WireVote)
 _LIST = msgpack.Decoder(tuple[bytes, ...])
 
 
@@ -290,7 +291,8 @@ def decode_vote(voter: str, ballot: Ballot, payload: bytes) -> Vote:
     if not payload.startswith(_VERSION[:1]):
         return Vote(voter, ballot, memory=math.inf)  # it has nothing to forget
     wire = _decode(payload, _VOTE)
-    role, memory = None, wire.uptime  # 0.3.0 remembers nothing across a restart
+    role = None
+    memory = wire.uptime  # 0.3.0 remembers nothing across a restart
     if wire.role is not None:
         # A role that a later release adds asks nothing of this node.
         role = Role.CANDIDATE if wire.is_unfit else _ROLES.get(wire.role, Role.CANDIDATE)

@@ -93,7 +93,8 @@ def unpack_head(data: bytes, what: str) -> tuple[Fields, bytes]:
         # Most messages contain no long list, so usually no lookahead is needed.
         fields = unpackb(data, raw=True, max_array_len=SHORT_LIST_MAX)
     except ExtraData as extra:
-        fields, rest = extra.unpacked, extra.extra
+        fields = extra.unpacked
+        rest = extra.extra
     except Exception:  # noqa: BLE001 - msgpack raises many types; the careful way names the fault
         return _unpack_carefully(data, what)
     if type(fields) is not dict:

@@ -131,7 +131,10 @@ class Decompressor:
             block = data[start : start + _BLOCK]
             self._bits |= int.from_bytes(block, "little") << self._count
             self._count += 8 * len(block)
-            while not self.finished and (codes := self._next_codes()):
+            while not self.finished:
+                codes = self._next_codes()
+                if not codes:
+                    break
                 result.append(self._strings(codes))
         return b"".join(result)
 

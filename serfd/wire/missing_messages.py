@@ -68,7 +68,8 @@ class _Lists(Struct, omit_defaults=True):
 
 
 _LISTS = msgpack.Decoder(_Lists)
-_MEMBER, _LEAVE = msgpack.Decoder(MemberRow), msgpack.Decoder(LeaveRow)
+_MEMBER = msgpack.Decoder(MemberRow)
+_LEAVE = msgpack.Decoder(LeaveRow)
 
 
 def encode_missing(missing: Iterable[MemberRow], left: Iterable[LeaveRow]) -> bytes:
@@ -92,7 +93,8 @@ def _first_rows(rows: Iterable[Struct]) -> list[Raw]:
     encoded = []
     room = SIZE_MAX
     for row in map(msgpack.encode, rows):
-        if (room := room - len(row)) < 0:
+        room -= len(row)
+        if room < 0:
             break
         encoded.append(Raw(row))
     return encoded

@@ -54,7 +54,8 @@ def excerpt_of(definitions: bytes) -> bytes:
     if len(definitions) <= DEFINITIONS_MAX:
         return definitions
     rows = rows_of(definitions)
-    if not (count := _count_in_excerpt(rows)):
+    count = _count_in_excerpt(rows)
+    if not count:
         raise WireError(f"an instance has more than {EXCERPT_ROWS_MAX} bytes")
     row = decode_checked(ROW, rows[count - 1], f"instance {count}")
     *fields, meta, weight, checks, _ = astuple(row)

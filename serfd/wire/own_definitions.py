@@ -77,9 +77,11 @@ class OwnDefinitions:
         if len(self._rows) < len(self.services):
             [(twice, _)] = Counter(service.id for service in self.services).most_common(1)
             raise CommandError(f"two instances have the same id, {twice[:40]!r}")
-        if (size := len(self.encoded)) <= DEFINITIONS_MAX:
+        size = len(self.encoded)
+        if size <= DEFINITIONS_MAX:
             return
-        if (largest := max(len(row.encoded) for row in self._rows.values())) > EXCERPT_ROWS_MAX:
+        largest = max(len(row.encoded) for row in self._rows.values())
+        if largest > EXCERPT_ROWS_MAX:
             raise CommandError(
                 f"the services of this node would take {size:,} bytes, and one instance "
                 f"{largest:,}, at most {EXCERPT_ROWS_MAX:,} are possible for one: shorten their "

@@ -47,7 +47,8 @@ def init(given: Parsed) -> str:
         existing = _existing_settings(folder)
         settings = _settings(given, folder, existing)
         effective = existing | settings
-        address, same_port = _reachable_at(effective), _options_for_port(str(effective["bind"]))
+        address = _reachable_at(effective)
+        same_port = _options_for_port(str(effective["bind"]))
         lines = [f"{key} = {value_text(value)}\n" for key, value in settings.items()]
         texts = {config_file: "".join(lines)}
         if not given.text("key-file"):
@@ -78,7 +79,8 @@ def init(given: Parsed) -> str:
 
 def _existing_settings(folder: str) -> dict[str, Any]:
     """Return what the directory's files set. Raises ConfigError if the node is set up already."""
-    if os.path.lexists(own := os.path.join(folder, CONFIG_FILE)):
+    own = os.path.join(folder, CONFIG_FILE)
+    if os.path.lexists(own):
         raise ConfigError(f"{own} already exists")
     tables = files.read([folder] if os.path.isdir(folder) else [])
     for file, table in tables.single:
@@ -204,7 +206,8 @@ def _reachable_at(settings: Mapping[str, Any]) -> str:
     """Return the address that others join. Raises ValueError and ConfigError."""
     key = "advertise" if settings.get("advertise") else "bind"
     host, port = _split(str(settings[key]), key)
-    if (network := chosen_network(host, key=key)) is not None:
+    network = chosen_network(host, key=key)
+    if network is not None:
         host = interfaces.address_in(network, key=key)
     elif host in ("", "0.0.0.0", "::"):
         name = settings.get("interface")
@@ -258,7 +261,8 @@ def _write(texts: Mapping[str, str], *, state_dir: str | None, drop_in_dir: str 
     try:
         with ExitStack() as undo:
             for path, text in texts.items():
-                if not os.path.isdir(folder := os.path.dirname(path)):
+                folder = os.path.dirname(path)
+                if not os.path.isdir(folder):
                     os.makedirs(folder, 0o700)
                     _share_with_service(folder, 0o750)
                 created = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)

@@ -109,7 +109,9 @@ def keys(given: Parsed) -> str:
     messages = render(failures_text, answer.get("Messages") or {})
     if failure is not None:
         text = f"{error_prefix}{explain(failure)}"
-        raise Failure(text if as_json else f"{messages}\n{text}" if messages else text)
+        if messages and not as_json:
+            text = f"{messages}\n{text}"
+        raise Failure(text)
     if messages:
         complain(messages.rstrip().replace("failed:", "warning:"))
     if as_json:

@@ -112,7 +112,8 @@ def _request(given: Parsed) -> Request[Any, Any]:
         user = os.environ.get("SUDO_USER") or os.environ.get("USER", "")
         fields = {"By": user, "Enable": enable, "Node": node, "Wait": given.flag("wait")}
         command = "member-maintenance" + ("-until-gone" if given.flag("until-gone") else "")
-        request.command, request.body = command, {**(request.body or {}), **fields}
+        request.command = command
+        request.body = {**(request.body or {}), **fields}
     return _with_sudo_user(request)
 
 

@@ -159,7 +159,8 @@ def reachability(given: Parsed) -> str:
         started = last = monotonic()
         try:
             for answer in client.query("_serf_ping", want_ack=True):
-                name, last = str(answer["From"]), monotonic()
+                name = str(answer["From"])
+                last = monotonic()
                 (duplicates if name in acks else acks).append(name)
                 if verbose and not as_json:
                     say(f"\tAck from '{escape_line(name)}'\n")

@@ -56,7 +56,8 @@ def _move(given: Parsed) -> str:
     to = given.text("to")
     if not (name and to):
         raise Misuse("A move needs both -move NAME and -to NODE.")
-    if (timeout := given.seconds("timeout", MOVE_TIMEOUT)) < 1e-3:
+    timeout = given.seconds("timeout", MOVE_TIMEOUT)
+    if timeout < 1e-3:
         raise Misuse("-timeout is how long to wait for the move: it must be longer than 0.")
     with connect(given, f"{escape_line(to)} to take it") as client:
         moved = client.ask(move_resource(name, to, timeout=timeout))
@@ -137,7 +138,8 @@ def _list_json(found: Mapping[str, Any]) -> str:
 
 
 def _json(resource: Mapping[str, Any]) -> dict[str, Any]:
-    if (since := resource["since"]) is not None:
+    since = resource["since"]
+    if since is not None:
         since = strftime("%Y-%m-%dT%H:%M:%S", gmtime(since)) + f".{int(since % 1 * 1000):03}Z"
     names = {field: resource[field] or None for field in ("holder", "returns_to")}
     return {**resource, **names, "since": since}

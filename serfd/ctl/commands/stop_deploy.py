@@ -31,7 +31,8 @@ def stop_deploy(given: Parsed) -> str:
     """Stop each deploy of the service that has not ended, and print what its members answer."""
     if given.arguments:
         raise Misuse("With -stop, the service is the value of that option.")
-    service, secret = given.text("stop"), given_secret(given)
+    service = given.text("stop")
+    secret = given_secret(given)
     answers: dict[str, dict[str, Any]] = {}
     with connect(given, "the members to answer") as client:
         running = render(lambda body: _unfinished(body, service.lower()), client.call("deploys"))
@@ -42,7 +43,8 @@ def stop_deploy(given: Parsed) -> str:
             for record in client.answers(
                 query(STOP, sealed(body.encode(errors="replace"), secret))
             ):
-                if (name := str(record.get("From"))) in members:
+                name = str(record.get("From"))
+                if name in members:
                     members.remove(name)
                     answers[name] = render(
                         lambda reply: dict(json.loads(payload_text(reply))), record

@@ -107,7 +107,8 @@ def _show(follower: Follower, keyboard: int) -> None:
     while follower.is_alive():
         # A terminal that does not know its size reports 0.
         width, height = os.get_terminal_size()
-        width, height = width or 80, height or 24
+        width = width or 80
+        height = height or 24
         silence = monotonic() - follower.answered
         write = partial(
             page,
