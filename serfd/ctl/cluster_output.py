@@ -101,14 +101,9 @@ def _with_planned_absences(status: Mapping[str, Any]) -> dict[str, Any]:
     off = set(status.get("switched_off", ()))
     services = {}
     for name, service in status["services"].items():
-        services[name] = {
-            **service,
-            "critical": [
-                instance for instance in service["critical"] if instance["node"] not in off
-            ],
-            "maint": service["maint"]
-            + [instance for instance in service["critical"] if instance["node"] in off],
-        }
+        critical = [instance for instance in service["critical"] if instance["node"] not in off]
+        absent = [instance for instance in service["critical"] if instance["node"] in off]
+        services[name] = {**service, "critical": critical, "maint": service["maint"] + absent}
     failed = [name for name in status["failed"] if name not in off]
     return {**status, "failed": failed, "services": services}
 

@@ -85,10 +85,10 @@ def candidates() -> list[Candidate]:
         if index in up and not address.is_link_local
     ]
 
-    def rank(candidate: Candidate) -> tuple[int, ...]:
-        version = candidate.address.version
-        prefix = candidate.address.network.prefixlen
-        return not candidate.is_stable, not candidate.has_default_route, version, prefix
+    def rank(each: Candidate) -> tuple[int, ...]:
+        version = each.address.version
+        prefix = each.address.network.prefixlen
+        return not each.is_stable, not each.has_default_route, version, prefix
 
     return sorted(found, key=rank)
 

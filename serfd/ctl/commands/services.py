@@ -54,22 +54,11 @@ def _json(found: Sequence[Mapping[str, Any]]) -> str:
 
 
 def _text(found: Sequence[Mapping[str, Any]]) -> str:
-    rows = [
-        tuple(
-            map(
-                escape_line,
-                (
-                    instance.name,
-                    instance.node,
-                    instance.health,
-                    instance.endpoint,
-                    instance.id,
-                    ",".join(instance.tags),
-                ),
-            )
-        )
-        for instance in _sorted(found)
-    ]
+    rows = []
+    for instance in _sorted(found):
+        tags = ",".join(instance.tags)
+        cells = instance.name, instance.node, instance.health, instance.endpoint, instance.id, tags
+        rows.append(tuple(map(escape_line, cells)))
     if sys.stdout.isatty():
         return table([_HEADINGS, *rows], coloured=wants_colour())
     return columns(rows)
