@@ -45,21 +45,21 @@ class Backends:
         With `default_port`, an instance without a port has that of its member's tag `port`, or else
         the default. That is not guessed for a declared instance if another one has a port.
         """
-        hosts = [each.host for each in instances]
+        hosts = [listed.host for listed in instances]
         looked_up = self._names.addresses(host for host in hosts if not is_reachable_ip(host))
-        has_ports = any(each.service.port for each in instances)
+        has_ports = any(listed.service.port for listed in instances)
         found = []
-        for each, host in zip(instances, hosts, strict=True):
+        for instance, host in zip(instances, hosts, strict=True):
             ip = looked_up.get(host, host)
-            port = each.service.port
-            if default_port and not port and not (has_ports and _is_declared(each)):
-                text = each.member.tags.get("port", str(default_port))
+            port = instance.service.port
+            if default_port and not port and not (has_ports and _is_declared(instance)):
+                text = instance.member.tags.get("port", str(default_port))
                 port = int(text) if is_port(text) else 0
             if ip and port:
-                found.append(Backend(each, ip, port, each.weight))
+                found.append(Backend(instance, ip, port, instance.weight))
             else:
                 why = f"{host!r} does not resolve" if port else "it has no port"
-                self.left_out.add(f"{each.service.id!r} on {each.member.name!r}: {why}")
+                self.left_out.add(f"{instance.service.id!r} on {instance.member.name!r}: {why}")
         return _weighted(found)
 
     def refresh(self) -> bool:
@@ -73,11 +73,11 @@ def _is_declared(instance: Instance) -> bool:
 
 def _weighted(backends: list[Backend]) -> list[Backend]:
     """Scale the weights. As in DNS, one with the weight 0 is used only if there is no other."""
-    highest = max((each.weight for each in backends), default=0)
+    highest = max((backend.weight for backend in backends), default=0)
     if not highest:
-        return [each._replace(weight=1) for each in backends]
-    used = [each for each in backends if each.weight]
+        return [backend._replace(weight=1) for backend in backends]
+    used = [backend for backend in backends if backend.weight]
     if highest <= WEIGHT_MAX:
         return used
     scale = WEIGHT_MAX / highest
-    return [each._replace(weight=max(1, round(each.weight * scale))) for each in used]
+    return [backend._replace(weight=max(1, round(backend.weight * scale))) for backend in used]

@@ -21,7 +21,11 @@ def common_settings(settings: S, defaults: S, shared: Container[str]) -> S:
     it declares is its own.
     """
     subclasses = set(type(settings).__mro__) - set(type(defaults).__mro__)
-    own = {name for each in subclasses for name in (*vars(each), *inspect.get_annotations(each))}
+    own = {
+        name
+        for subclass in subclasses
+        for name in (*vars(subclass), *inspect.get_annotations(subclass))
+    }
     common = copy(defaults)
     for name in defaults.__struct_fields__:
         if name in shared or name not in own:

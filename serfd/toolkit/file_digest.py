@@ -12,7 +12,7 @@ _DIGEST = re.compile(rb"serfd-digest-[0-9a-f]{16}")
 
 def digests_in(content: bytes | None) -> list[str]:
     """Return the digests in a file's content, or in a program's answer."""
-    return [each.decode() for each in _DIGEST.findall(content or b"")]
+    return [digest.decode() for digest in _DIGEST.findall(content or b"")]
 
 
 class Digests:
@@ -32,7 +32,10 @@ class Digests:
 
         blank = _DIGEST.sub(BLANK, new)
         key = sha256(blank).digest()
-        if old is not None and _DIGEST.sub(BLANK, old) == blank and (found := _DIGEST.search(old)):
+        found = None
+        if old is not None and _DIGEST.sub(BLANK, old) == blank:
+            found = _DIGEST.search(old)
+        if found:
             self._last = key, found[0]
         elif key != self._last[0]:  # a reload command that edits the file makes no new version
             digits = sha256(key + (old or b"")).hexdigest()[:16]

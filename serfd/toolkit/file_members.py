@@ -124,12 +124,15 @@ class FileMembers:
         if not self._is_outdated:
             return "", None
         kept = self._kept.members
-        return self._objection, None if kept is None else {each.name for each in kept}
+        return self._objection, None if kept is None else {member.name for member in kept}
 
     def settings_changed(self, old: SettingsView) -> None:
         """Begin afresh if the current settings may select other members than the `old` ones."""
         both = old, self._settings()
-        if len({(selection_of(it), it.service, it.allow_empty) for it in both}) > 1:
+        selections = {
+            (selection_of(settings), settings.service, settings.allow_empty) for settings in both
+        }
+        if len(selections) > 1:
             self._close_lists()
             self._open_lists()
 
@@ -168,8 +171,10 @@ class FileMembers:
 
     async def _stand_ins(self, facts: FileFacts) -> Sequence[Member] | None:
         """Return the members to write in place of a refused selection; None to leave the file."""
-        if facts.has_content and (replacement := self._replacement(facts.trust)) is not None:
-            return replacement
+        if facts.has_content:
+            replacement = self._replacement(facts.trust)
+            if replacement is not None:
+                return replacement
         if self._kept.members is not None and await self._disk.is_damaged():
             return self._kept.members
         return None

@@ -212,7 +212,7 @@ def _remove(path: str) -> None:
 
 def _has_only_lines_of(path: str, template: str) -> bool:
     try:
-        lines, fixed = ({*(content_of(each) or b"").splitlines()} for each in (path, template))
+        lines, fixed = ({*(content_of(file) or b"").splitlines()} for file in (path, template))
     except OSError:
         return False
     return lines <= fixed

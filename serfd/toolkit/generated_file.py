@@ -196,7 +196,9 @@ class GeneratedFile:
         self._listed = FileMembers(
             agent, lambda: self._settings, self._runs, self._disk, self.changed
         )
-        self._me = agent.watch(lambda it: it.name == agent.name, self._runs.follow, trusted=False)
+        self._me = agent.watch(
+            lambda member: member.name == agent.name, self._runs.follow, trusted=False
+        )
         self._ends = [
             self._me.close,
             agent.on_trust_change(self._verify),  # which a reload of the daemon calls too
@@ -241,7 +243,9 @@ class GeneratedFile:
     def _configure_runs(self) -> None:
         settings = self._settings
         runs = self._runs
-        runs.subject, runs.wait, runs.wait_max = settings.target, settings.wait, settings.wait_max
+        runs.subject = settings.target
+        runs.wait = settings.wait
+        runs.wait_max = settings.wait_max
         phrases = Phrases(runs.subject, "is about to be written", "is being written and reloaded")
         self._progress.take(phrases, settings.service, settings.tags)
 
@@ -273,7 +277,7 @@ class GeneratedFile:
             await self._programs.verify()
         if not self._has_failed:
             self._problem.set(None)
-        retry = min((each for each in retries if each is not None), default=None)
+        retry = min((delay for delay in retries if delay is not None), default=None)
         if retry is None:
             self._progress.run_succeeded(*self._listed.old_list())
         return retry
@@ -314,7 +318,9 @@ class GeneratedFile:
         """
         if self._is_rendering:
             raise RenderError("the last rendering was given up and is still running")
-        render, me, has_digest = self._render, self._agent.me, bool(self._settings.verify)
+        render = self._render
+        me = self._agent.me
+        has_digest = bool(self._settings.verify)
 
         thread = 0
 
@@ -323,7 +329,8 @@ class GeneratedFile:
             thread = threading.get_ident()
             try:
                 old = content_of(path)
-                is_marked, new = bool(marker) and os.path.exists(marker), render(members, me, old)
+                is_marked = bool(marker) and os.path.exists(marker)
+                new = render(members, me, old)
                 return is_marked, old, self._digests.filled_in(new, old) if has_digest else new
             finally:
                 self._is_rendering = False
@@ -359,7 +366,8 @@ class GeneratedFile:
 
     def _count_failure(self, error: BaseException | None) -> None:
         self._agent.metrics.count("failures")
-        self._agent.failed(cause := f"{self._settings.target}: {redacted(error_message(error))}")
+        cause = f"{self._settings.target}: {redacted(error_message(error))}"
+        self._agent.failed(cause)
         if isinstance(error, ProgramError) and error.output:
             cause += f"; it printed: {without_outside_secrets(error.output)}"
         self._has_failed = True

@@ -49,7 +49,8 @@ class HostNames:
 
     def addresses(self, names: Iterable[str]) -> dict[str, str]:
         """Return an IP address for each name, or an empty string. Blocks if a name is new."""
-        if not (names := sorted(set(names))):
+        names = sorted(set(names))
+        if not names:
             return {}
         with self._lock:
             room = NAMES_MAX - len(self._addresses)
@@ -84,7 +85,10 @@ class HostNames:
     def _look_up(self, name: str) -> None:
         ips: list[str] | None
         try:
-            ips = [each[4][0] for each in self._getaddrinfo(name, None, type=socket.SOCK_STREAM)]
+            ips = [
+                address_info[4][0]
+                for address_info in self._getaddrinfo(name, None, type=socket.SOCK_STREAM)
+            ]
         except (OSError, UnicodeError) as error:
             # An outage of the name servers must not take all instances out of the file.
             is_denied = getattr(error, "errno", None) in (socket.EAI_NONAME, socket.EAI_NODATA)

@@ -45,19 +45,21 @@ class KeptList:
         if self._candidates is None:
             self._candidates = self._agent.watch(self._is_candidate, lambda _: self._changed())
         candidates = self._candidates.members
-        alive = [each for each in candidates if each.status is Status.ALIVE]
+        alive = [member for member in candidates if member.status is Status.ALIVE]
         if not alive:
             return None
         if self.members is None:  # serfd has restarted, so any candidate may be in the file
             staying = []
             has_dead = len(alive) < len(candidates)
         else:
-            staying = [each for each in self.members if self._is_alive(each.name)]
+            staying = [member for member in self.members if self._is_alive(member.name)]
             has_dead = len(staying) < len(self.members)
         if not has_dead:
             return None
         # Never an empty list, for which templates and reload commands are not prepared.
-        return staying or [_as_healthy(each) for each in alive if self._may_serve(each)] or None
+        return (
+            staying or [_as_healthy(member) for member in alive if self._may_serve(member)] or None
+        )
 
     def close(self) -> None:
         """Stop following the members."""
@@ -77,18 +79,20 @@ class KeptList:
     def _may_serve(self, member: Member) -> bool:
         if not self._services:
             return health_in(member.tags) != "maint"
-        return any(each.health != "maint" for each in self._instances(member))
+        return any(service.health != "maint" for service in self._instances(member))
 
     def _instances(self, member: Member) -> list[Instance]:
         """Return the member's instances of the file's services."""
         catalog = self._agent.catalog
-        return [each for name in self._services for each in catalog.instances([member], name)]
+        return [
+            instance for name in self._services for instance in catalog.instances([member], name)
+        ]
 
 
 def _as_healthy(member: Member) -> Member:
     """Return the member with its critical instances as warnings, so that a template lists them."""
     services = tuple(
-        replace(each, health="warning") if each.health == "critical" else each
-        for each in member.services
+        replace(service, health="warning") if service.health == "critical" else service
+        for service in member.services
     )
     return replace(member, services=services)

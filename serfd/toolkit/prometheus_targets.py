@@ -26,7 +26,7 @@ def prometheus_group(
     if len(member.addr) not in (4, 16):
         raise ValueError("it has an invalid address")
     host = f"[{member.ip}]" if ":" in member.ip else member.ip
-    targets = [f"{host}:{each}" for each in _ports(member, port, port_tag)]
+    targets = [f"{host}:{number}" for number in _ports(member, port, port_tag)]
     return {"targets": targets, "labels": _labels(member)}
 
 
@@ -37,7 +37,9 @@ def prometheus_instances(instances: Iterable[Instance]) -> list[dict[str, object
         service = instance.service
         if service.port and service.is_healthy and len(instance.member.addr) in (4, 16):
             own = {"": service.name, "_id": service.id, "_tags": f",{','.join(service.tags)},"}
-            own |= {f"_meta_{_NO_LABEL.sub('_', key)}": it for key, it in service.meta.items()}
+            own |= {
+                f"_meta_{_NO_LABEL.sub('_', key)}": value for key, value in service.meta.items()
+            }
             labels = {f"{_PREFIX}service{key}": readable(value) for key, value in own.items()}
             labels |= _labels(instance.member)
             groups.append({"targets": [readable(instance.address)], "labels": labels})
@@ -50,7 +52,8 @@ def _ports(member: Member, port: int | None, port_tag: str) -> list[int]:
         if port is None:
             raise ValueError(f"it has no tag {port_tag!r}")
         return [port]
-    if not (ports := ports_in(text)):
+    ports = ports_in(text)
+    if not ports:
         raise ValueError(f"its tag {port_tag!r} is {text!r}, expected a port")
     return ports
 

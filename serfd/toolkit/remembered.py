@@ -25,7 +25,9 @@ class Remembered:
     def by_name(self) -> Mapping[str, Member]:
         """The members, all with the status failed. Each change replaces the mapping."""
         if self._by_name is None:
-            self._by_name = {each.name: each for each in self._agent._agent.outages.remembered()}
+            self._by_name = {
+                member.name: member for member in self._agent._agent.outages.remembered()
+            }
         return self._by_name
 
     def added_to(
@@ -33,9 +35,10 @@ class Remembered:
     ) -> Sequence[Member]:
         """Return `listed`, which is sorted by name, with the remembered members of a selection."""
         found = filter(selection, self.by_name.values())
-        if not (more := [each for each in found if self._agent.member(each.name) is None]):
+        more = [member for member in found if self._agent.member(member.name) is None]
+        if not more:
             return listed
-        by_name = {each.name: each for each in (*more, *listed)}
+        by_name = {member.name: member for member in (*more, *listed)}
         return [by_name[name] for name in sorted(by_name)]
 
     def _outdate(self) -> None:

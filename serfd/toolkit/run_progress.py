@@ -75,7 +75,9 @@ class RunProgress:
         If the runs may take place on another member, `wait` does the waiting instead.
         """
         self._phrases = phrases
-        self._tags = {tag: it for tag, it in tags.items() if tag not in (HEALTH_TAG, SERVICES_TAG)}
+        self._tags = {
+            tag: value for tag, value in tags.items() if tag not in (HEALTH_TAG, SERVICES_TAG)
+        }
         before, self._readers = self._readers, {}
         for name in service_names(service) or ("",):
             kept = before.pop(name, None)

@@ -117,7 +117,10 @@ class RunQueues(Generic[R]):
         if self._is_starting:
             return
         self._is_starting = True
-        while len(self._running) < self.limits.running and (found := self._next()) is not None:
+        while len(self._running) < self.limits.running:
+            found = self._next()
+            if found is None:
+                break
             self._start(*found)
         self._is_starting = False
         if self._all_started is not None and not self.waiting:
@@ -127,12 +130,9 @@ class RunQueues(Generic[R]):
     def _next(self) -> tuple[int, R] | None:
         """Return the oldest run that may start now, with its arrival number."""
         most = self.limits.running_per_queue
-        ready = [
-            found
-            for queue in self._queues.values()
-            if queue.running < most and (found := queue.ready(in_order=most == 1)) is not None
-        ]
-        return min(ready, key=lambda found: found[0], default=None)
+        with_room = (queue for queue in self._queues.values() if queue.running < most)
+        ready = (queue.ready(in_order=most == 1) for queue in with_room)
+        return min(filter(None, ready), key=lambda found: found[0], default=None)
 
     def _start(self, arrival: int, run: R) -> None:
         self._queues[run.queue].take(arrival, run)

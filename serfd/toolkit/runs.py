@@ -149,7 +149,9 @@ class Runs:
         """Cancel the run that is under way, and begin none until the next `start`."""
         if self._running is not None:
             self._running.cancel()
-        self._used, self._not_before, self._changed_since = None, -inf, None
+        self._used = None
+        self._not_before = -inf
+        self._changed_since = None
         self._timer.cancel()
         self.progress.changes.wake()
 
@@ -165,7 +167,8 @@ class Runs:
     async def stop(self) -> None:
         """Close, and wait for the run that is under way; cancelling the wait cancels that run."""
         self.close()
-        if (running := self._running) is not None:
+        running = self._running
+        if running is not None:
             self._has_ended = Deferred()
             try:
                 await self._has_ended
@@ -238,7 +241,7 @@ def watch_served(
         catalog = agent.catalog
         return any(
             selection(catalog.as_served(member, name))
-            and any(each.is_healthy for each in catalog.services_of(member, name))
+            and any(instance.is_healthy for instance in catalog.services_of(member, name))
             for name in names
         )
 

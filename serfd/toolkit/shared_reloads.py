@@ -55,7 +55,8 @@ class SharedReloads:
 
     def needs_none(self, file: Sharer) -> None:
         """Note that a file needs no reload, because it is unchanged or could not be written."""
-        if (batch := self._batches.get(tuple(file.command()))) is not None:
+        batch = self._batches.get(tuple(file.command()))
+        if batch is not None:
             batch.done.add(file)
             batch.changes.wake()
 
@@ -70,9 +71,11 @@ class SharedReloads:
         of them raise what that call raises.
         """
         command = tuple(file.command())
-        if (batch := self._batches.get(command)) is not None:
+        batch = self._batches.get(command)
+        if batch is not None:
             batch.timeout = max(batch.timeout, timeout)
-            batch.followers.append(outcome := Deferred[None]())
+            outcome = Deferred[None]()
+            batch.followers.append(outcome)
             self.needs_none(file)
             return await outcome
         batch = self._batches[command] = _Batch(Wakeup(reactor), timeout, {file})
@@ -85,23 +88,25 @@ class SharedReloads:
             await run(batch.timeout)
         except Exception as error:
             is_cancelled = isinstance(error, CancelledError)
-            for each in batch.followers:
-                if not each.called:
-                    each.errback(
+            for follower in batch.followers:
+                if not follower.called:
+                    follower.errback(
                         InterruptedError("its reload was aborted") if is_cancelled else error
                     )
             raise
-        for each in batch.followers:
-            if not each.called:
-                each.callback(None)
+        for follower in batch.followers:
+            if not follower.called:
+                follower.callback(None)
 
     def _hurry_others(self, command: tuple[str, ...], batch: _Batch, now: float) -> float:
         """Have the files that are due written; return the seconds that the batch may still wait."""
         if not batch.done <= self._files.keys():
             return 0.0
         others = [
-            it for it in self._files if it not in batch.done and tuple(it.command()) == command
+            file
+            for file in self._files
+            if file not in batch.done and tuple(file.command()) == command
         ]
-        for each in others:
-            each.hurry()
-        return max((each.written_by() - now for each in others), default=0.0)
+        for other in others:
+            other.hurry()
+        return max((file.written_by() - now for file in others), default=0.0)

@@ -167,7 +167,8 @@ class Verifier:
             shown = await self._ask(question)
         except _NoAnswerError as error:
             # A new duration or time in the program's output is no news for the other members.
-            if _gist(why := str(error)) != _gist(self._why_silent):
+            why = str(error)
+            if _gist(why) != _gist(self._why_silent):
                 self._why_silent = why
             if self._is_silent:
                 self._give_up()
@@ -235,7 +236,8 @@ class Verifier:
             raise _NoAnswerError from None
         except (OSError, ValueError, ConnectError) as error:
             raise _NoAnswerError(_without_secrets(str(error))) from None
-        if not (shown := digests_in(answer)):
+        shown = digests_in(answer)
+        if not shown:
             raise _NoAnswerError("the answer has no digest")
         return shown
 

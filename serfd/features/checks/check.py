@@ -160,9 +160,9 @@ class Check:
 
     def _judge_answer(self, response: Response) -> Finding:
         note = f"{response.status} {response.reason}".strip()
-        if any(response.status in each for each in self._warning):
+        if any(response.status in statuses for statuses in self._warning):
             return Finding(Health.WARNING, note)
-        if not any(response.status in each for each in self._passing):
+        if not any(response.status in statuses for statuses in self._passing):
             return Finding(Health.CRITICAL, note)
         if self._expected and not self._expected(response.body.decode("utf-8", "replace")):
             return Finding(Health.CRITICAL, f"{note}, but the body is not as expected")

@@ -84,7 +84,8 @@ class HealthCall:
             return _critical(f"the answer is longer than {RECEIVED_MAX:,} bytes")
         try:
             for event in self._connection.receive_data(data):
-                if (finding := self._happened(event)) is not None:
+                finding = self._happened(event)
+                if finding is not None:
                     self._connection.close_connection()
                     return finding
         except H2Error as error:
@@ -170,6 +171,7 @@ def _read_varint(byte: int, unread: Iterator[int]) -> int:
 
 
 def _next_byte(unread: Iterator[int]) -> int:
-    if (byte := next(unread, None)) is None:
+    byte = next(unread, None)
+    if byte is None:
         raise ValueError
     return byte

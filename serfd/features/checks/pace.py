@@ -36,7 +36,10 @@ class Pace:
         """Return the last free moment until `wanted`, or the first one after it."""
         del self._taken[: bisect_left(self._taken, now - self._gap)]
         time = wanted
-        while time >= earliest and (near := self._near(time)) is not None:
+        while time >= earliest:
+            near = self._near(time)
+            if near is None:
+                break
             time = near - self._gap
         if time < earliest:
             time = max(earliest, wanted)

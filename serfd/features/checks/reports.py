@@ -53,10 +53,10 @@ class Reports:
         self._planned_save = Timer.in_plugin(agent, self._save)
         stored = self._file.read(dict[str, _StoredReport]) or {}
         self._latest = {
-            name: Report(Finding(each.health, each.note), self._received_at(each))
-            for name, each in stored.items()
+            name: Report(Finding(saved.health, saved.note), self._received_at(saved))
+            for name, saved in stored.items()
         }
-        if any(each.boot != self._boot for each in stored.values()):
+        if any(saved.boot != self._boot for saved in stored.values()):
             self._save()  # so that the next restart need not go by the date
 
     def latest(self, name: str) -> Report | None:

@@ -83,7 +83,8 @@ class Rounds:
 
     def recheck(self, name: str) -> None:
         """Run a check now, in place of a run that has begun. A report that is valid stays so."""
-        if (check := self._checks.get(name)) is None:
+        check = self._checks.get(name)
+        if check is None:
             self.unproven.discard(name)
             return
         self.unproven.add(name)
@@ -175,7 +176,8 @@ class Rounds:
             self._later(name, self._pace.first(now) - now, check)
             return
         left = self._lifetime(name)
-        if (report := self._reports.latest(name)) is not None:
+        report = self._reports.latest(name)
+        if report is not None:
             left -= now - report.received_at
             if left > 0 and self.verdicts[name].health is None:
                 self.verdicts[name].add(report.finding)
@@ -199,7 +201,8 @@ class Rounds:
         if verdict.health is not before:
             logger = self._agent.logger
             log = logger.info if finding.health is Health.PASSING else logger.warning
-            log("%s", text := _described(name, finding))
+            text = _described(name, finding)
+            log("%s", text)
             self._agent.record("check", text)
         if before is not None and verdict.status > before and not self.is_in_maintenance(name):
             if name not in self._flapping:

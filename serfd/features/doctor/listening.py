@@ -21,10 +21,16 @@ def checked_at_loopback(agent: FullAgent) -> list[Instance]:
     member = agent.member(agent.name)
     assert member is not None
     local = {
-        (it, port) for it, host, port in agent.registry.passing_targets() if _is_loopback(host)
+        (instance_id, port)
+        for instance_id, host, port in agent.registry.passing_targets()
+        if _is_loopback(host)
     }
-    found = (Instance(member, each) for each in member.services if (each.id, each.port) in local)
-    return [each for each in found if not _is_loopback(each.host)]
+    found = (
+        Instance(member, service)
+        for service in member.services
+        if (service.id, service.port) in local
+    )
+    return [instance for instance in found if not _is_loopback(instance.host)]
 
 
 async def try_announced_address(reactor: Any, instance: Instance) -> list[NodeProblem]:

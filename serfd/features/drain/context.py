@@ -68,11 +68,13 @@ class DrainContext:
         The instances that the wait with the number `without` is about to withdraw are left out.
         """
         claims = dict(self.claims)
-        ids = {each.service.id for each in self.own(WHOLE_NODE, service) if each.is_healthy}
+        ids = {
+            instance.service.id for instance in self.own(WHOLE_NODE, service) if instance.is_healthy
+        }
         if without is not None:
-            ids -= {each.service.id for each in self.own(claims.pop(without), service)}
-        others = (each for scope in claims.values() for each in self.own(scope, service))
-        claimed = ids & {each.service.id for each in others}
+            ids -= {instance.service.id for instance in self.own(claims.pop(without), service)}
+        others = (instance for scope in claims.values() for instance in self.own(scope, service))
+        claimed = ids & {instance.service.id for instance in others}
         return Counted(len(ids - claimed), len(claimed))
 
     def own(self, scope: Scope, service: str = "") -> list[Instance]:
@@ -86,4 +88,4 @@ class DrainContext:
         if scope == WHOLE_NODE:
             return found
         ids = self.registry.instances_in(scope)
-        return [each for each in found if each.service.id in ids]
+        return [instance for instance in found if instance.service.id in ids]

@@ -111,7 +111,8 @@ class Drains:
             return result
 
         self._waits[wait.number] = wait
-        self._running.add(running := Deferred.fromCoroutine(work))
+        running = Deferred.fromCoroutine(work)
+        self._running.add(running)
         return running.addBoth(ended)
 
 

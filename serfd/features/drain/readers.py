@@ -75,8 +75,10 @@ class _Index:
 
     def __init__(self, services: tuple[Service, ...]) -> None:
         self.services = services
-        self.by_id = {each.id: each for each in services}
-        self.not_withdrawn = {each.name.lower() for each in services if each.health != MAINTENANCE}
+        self.by_id = {service.id: service for service in services}
+        self.not_withdrawn = {
+            service.name.lower() for service in services if service.health != MAINTENANCE
+        }
         """The lower-case names of the member's services that have an instance outside
         maintenance."""
 
@@ -137,26 +139,32 @@ class Readers:
 
     def attach(self, plugin: str, service: str, listener: Listener) -> Callable[[], None]:
         """Pass `listener` the drains of `service` (empty: all), until the result is called."""
-        self._attached[reader := _Reader(plugin, service.lower(), listener)] = None
+        reader = _Reader(plugin, service.lower(), listener)
+        self._attached[reader] = None
         self._declared.setdefault(plugin, set()).add(reader.service)
         self._announce()
         return lambda: self._attached.pop(reader, None)
 
     def retire(self, plugin: str) -> None:
         """Announce only the services that `plugin` still follows after detaching a listener."""
-        self._declared[plugin] = {it.service for it in self._attached if it.plugin == plugin}
+        self._declared[plugin] = {
+            reader.service for reader in self._attached if reader.plugin == plugin
+        }
         self._announce()
 
     def report(self, job: int, outcome: Outcome, why: str) -> None:
         """Record how far a listener has applied the drain or return with the job number `job`."""
-        if (found := self._jobs.get(job)) is not None:
-            found.outcome, found.why = outcome, one_line(why)
+        found = self._jobs.get(job)
+        if found is not None:
+            found.outcome = outcome
+            found.why = one_line(why)
             self._report_timer.set_within(0)
             self._reported[found.request] = None
 
     def share(self, job: int, name: str) -> None:
         """Note that the same plugin's readers on other members wait for the same work as a job."""
-        if (found := self._jobs.get(job)) is not None:
+        found = self._jobs.get(job)
+        if found is not None:
             found.shared_as = name
 
     def read_for_clients(self, service: str) -> None:
@@ -217,7 +225,8 @@ class Readers:
                 self._review(request)
 
     def _review(self, request: _Request) -> None:
-        if (progress := self._progress(request)) != request.told:
+        progress = self._progress(request)
+        if progress != request.told:
             request.told = progress
             request.tell(progress)
 
@@ -253,7 +262,9 @@ class Readers:
         excuses = []  # why a reader that is not waited for cannot confirm
         running = {reader.plugin for reader in self._attached}
         for plugin, reads in self._declared.items():
-            if plugin not in running and (read := services.intersection(map(str.lower, reads))):
+            if plugin in running:
+                continue
+            if read := services.intersection(map(str.lower, reads)):
                 if not (read <= optional and self._cannot_start(plugin)):
                     return progress(Outcome.PENDING, f"plugin {plugin} is not running")
                 excuses.append(f"plugin {plugin} cannot start")
@@ -276,9 +287,9 @@ class Readers:
     def _cannot_start(self, plugin: str) -> bool:
         """Whether a plugin that is not running has failed, and is not merely about to start."""
         return any(
-            it.state == "failing" or (it.state == "starting" and it.last_error)
-            for it in self._plugins()
-            if it.name == plugin
+            status.state == "failing" or (status.state == "starting" and status.last_error)
+            for status in self._plugins()
+            if status.name == plugin
         )
 
     def _has_arrived(self, member: Member, apply: Apply) -> bool:

@@ -39,7 +39,8 @@ def give_order(
     """See `ClusterAgent.change_maintenance`."""
     if member == agent.name:
         return agent.orders.carry_out(member, order, progress)
-    if (size := len(asking.pack(order))) > ORDER_SIZE_MAX:
+    size = len(asking.pack(order))
+    if size > ORDER_SIZE_MAX:
         raise ValueError(
             f"the request has {size} bytes, of at most {ORDER_SIZE_MAX}: shorten the reason"
         )
@@ -59,8 +60,9 @@ async def _give(
 
 
 def _check_alive(agent: _Agent, name: str) -> None:
-    if (member := agent.member(name)) is None:
-        near = nearest(name, [each.name for each in agent.members()])
+    member = agent.member(name)
+    if member is None:
+        near = nearest(name, [known.name for known in agent.members()])
         hint = f"; did you mean {near!r}?" if near else ""
         raise CommandError(f"there is no member {name!r}{hint}")
     if member.status is not Status.ALIVE:
@@ -92,7 +94,8 @@ async def _follow(
         silent_rounds = silent_rounds + 1 if isinstance(reply, NoAnswer) else 0
         if isinstance(reply, Reply):
             _raise_error(member, reply)
-            if (state := reply.state) is not None and state != shown:
+            state = reply.state
+            if state is not None and state != shown:
                 shown = state
                 if progress is not None:
                     progress(state)

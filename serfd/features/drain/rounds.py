@@ -52,7 +52,7 @@ class PeerRound:
     @property
     def staying(self) -> int:
         """The number of instances that their members have confirmed will stay in service."""
-        return sum(it.staying for name, it in self._answers.items() if name in self._listed)
+        return sum(answer.staying for name, answer in self._answers.items() if name in self._listed)
 
     @property
     def is_granted(self) -> bool:
@@ -68,7 +68,7 @@ class PeerRound:
     def waiting(self) -> dict[str, str]:
         """The members whose answers the decision still needs, each with the reason."""
         found = {name: SILENT for name in self._asked_at if name not in self._answers}
-        found |= {name: "it drains too" for name, it in self._answers.items() if it.claimed}
+        found |= {name: "it drains too" for name, answer in self._answers.items() if answer.claimed}
         return {name: why for name, why in found.items() if name in self._listed}
 
     def to_ask(self, now: float) -> list[str]:
@@ -93,7 +93,8 @@ class PeerRound:
         return chosen
 
     def _hoped_for(self, name: str) -> int:
-        if (answer := self._answers.get(name)) is None:
+        answer = self._answers.get(name)
+        if answer is None:
             return self._listed[name]
         # n1 and n2 drain the last two instances, and each finds the other's claim. n2 gives up,
         # because n1 comes first by name. n1 asks again, and finds that n2's instance stays.
@@ -191,6 +192,7 @@ class ReaderRound:
     def _excuse_replaced(self) -> None:
         """Stop waiting for failed readers whose only work was shared, and has been done."""
         for name in self._gone.intersection(self.waiting):
-            if (shared := self._shared.get(name)) and self._shared_done.issuperset(shared):
+            shared = self._shared.get(name)
+            if shared and self._shared_done.issuperset(shared):
                 del self.waiting[name]
                 self.unconfirmed[name] = "it has failed, and another member has done its work"

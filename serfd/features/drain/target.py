@@ -43,7 +43,7 @@ class DrainTarget:
 
         A drain then need not wait for a reader that keeps listing them for lack of better ones.
         """
-        healths = {each.health for each in self.instances()}
+        healths = {instance.health for instance in self.instances()}
         return healths <= {"critical", "maint"} if self.scope.service else healths == {"critical"}
 
     def changed(self, *, is_withdrawn: bool) -> list[str]:
@@ -51,7 +51,7 @@ class DrainTarget:
         if is_withdrawn:
             # Readers may still list an instance that has gone a moment ago.
             return self._ids() or [self.scope.name]
-        return [each for each in self._ids() if not self._is_held_by_others(each)]
+        return [instance for instance in self._ids() if not self._is_held_by_others(instance)]
 
     # Withdrawing.
 
@@ -91,7 +91,7 @@ class DrainTarget:
         awaited = self._registry.awaited_in(self.scope, is_deploy=is_deploy)
         if self.own is None:
             return awaited
-        return [each for each in awaited if "operator" not in self._others(each)]
+        return [instance for instance in awaited if "operator" not in self._others(instance)]
 
     def fault(self) -> str:
         """Return why the target's checks do not pass, or an empty string if they do.
@@ -101,7 +101,7 @@ class DrainTarget:
         if not self._ids():
             if self.scope.service:
                 return f"there is no instance of {self.scope.service}"
-            if all(each.scope != self.scope for each in self._registry.withdrawals()):
+            if all(withdrawal.scope != self.scope for withdrawal in self._registry.withdrawals()):
                 raise CommandError(f"the instance {self.what} was removed meanwhile")
             return "its plugin has not provided it yet"
         return next(filter(None, map(self._registry.check_fault, self.checked())), "")
@@ -124,8 +124,12 @@ class DrainTarget:
         if health_in(self._context.node.tags) == "critical":
             return "the checks of the whole node do not pass"
         is_late = any(
-            not (it.is_healthy or it.service.has_ended or it.service.id in withdrawn)
-            for it in self.instances()
+            not (
+                instance.is_healthy
+                or instance.service.has_ended
+                or instance.service.id in withdrawn
+            )
+            for instance in self.instances()
         )
         if is_late or any(map(registry.is_ending, ids)):
             return "its health is not announced yet"
@@ -142,8 +146,13 @@ class DrainTarget:
             return ""
         if not has_begun:
             return ". Maintenance has not begun"
-        registry, ids = self._registry, self._ids()
-        is_ending = any(it.is_ending for it in registry.withdrawals() if it.scope == self.scope)
+        registry = self._registry
+        ids = self._ids()
+        is_ending = any(
+            withdrawal.is_ending
+            for withdrawal in registry.withdrawals()
+            if withdrawal.scope == self.scope
+        )
         if any(map(registry.is_ending, ids)) if ids else is_ending:
             return ". Maintenance will end when the checks pass"
         is_on = not ids or any(map(registry.authors, ids))

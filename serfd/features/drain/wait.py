@@ -116,7 +116,11 @@ class DrainWait:
         if self._kept and not force:
             raise DrainIncomplete("; ".join(self._kept) + target.consequence())
         if is_node:
-            out = {it.name for it in self._node.members() if health_in(it.tags) == MAINTENANCE}
+            out = {
+                member.name
+                for member in self._node.members()
+                if health_in(member.tags) == MAINTENANCE
+            }
             self._warnings = await self._context.parts.resources.needed_votes(in_maintenance=out)
             for warning in self._warnings:
                 _log.warning("%s", one_line(warning))
@@ -151,7 +155,7 @@ class DrainWait:
 
     def _happened(self, event: Event) -> None:
         if isinstance(event, MemberEvent) and any(
-            it.name == self._node.name for it in event.members
+            member.name == self._node.name for member in event.members
         ):
             self._wakeup.wake()
 
@@ -170,7 +174,8 @@ class DrainWait:
             self._wake_if_done(round_)
 
         asked = self._context.ask(member, message, interval=interval)
-        self._questions.add(question := asked.addCallback(partial(round_.answered, member)))
+        question = asked.addCallback(partial(round_.answered, member))
+        self._questions.add(question)
         _ = question.addErrback(lambda failure: failure.trap(CancelledError)).addCallback(ended)
 
     def _wake_if_done(self, round_: PeerRound | ReaderRound) -> None:
@@ -181,7 +186,7 @@ class DrainWait:
         """
         if isinstance(round_, ReaderRound):
             rounds = reversed(self._readers.values())  # The one that began last usually ends last.
-            is_due = not any(each.waiting for each in rounds)
+            is_due = not any(readers.waiting for readers in rounds)
         elif round_.is_granted:
             self._ungranted.discard(round_)
             is_due = not self._ungranted
@@ -208,9 +213,11 @@ class DrainWait:
             # A drain that has given way claims again only when the way is free. If it claimed at
             # each look, the drain that goes first could see that claim at each of its own looks.
             while obstacles := await resources.drain_obstacles():
-                if not all(each.keeps_claim for each in obstacles):
+                if not all(obstacle.keeps_claim for obstacle in obstacles):
                     resources.deciding.discard(self.number)
-                await self._pause("peers", {each.member: each.why for each in obstacles})
+                await self._pause(
+                    "peers", {obstacle.member: obstacle.why for obstacle in obstacles}
+                )
 
     async def _count_peers(self, keep: int) -> None:
         """Wait until other members confirm that `keep` healthy instances of each service will stay.
@@ -219,7 +226,11 @@ class DrainWait:
         """
         node = self._node
         context = self._context
-        services = {it.service.name.lower() for it in self._target.instances() if it.is_healthy}
+        services = {
+            instance.service.name.lower()
+            for instance in self._target.instances()
+            if instance.is_healthy
+        }
         for service in sorted(services) if keep else ():
             self._peers[service] = peers = PeerRound(node.name, keep)
             peers.answered(node.name, context.count(service, without=self.number))
@@ -227,18 +238,22 @@ class DrainWait:
         while open_rounds := {k: v for k, v in self._peers.items() if not v.is_granted}:
             waiting = {node.name: node.trust.reason}
             if not is_completing(node.trust):
-                if version != (version := node.members_version):
+                if version != node.members_version:
+                    version = node.members_version
                     self._list_instances()
                 waiting = self._ask_peers(open_rounds, keep)
-            self._ungranted = {each for each in open_rounds.values() if not each.is_granted}
+            self._ungranted = {round_ for round_ in open_rounds.values() if not round_.is_granted}
             if self._ungranted:
                 await self._pause("peers", waiting)
 
     def _list_instances(self) -> None:
-        listed: dict[str, dict[str, int]] = {each: {self._node.name: 0} for each in self._peers}
-        for each in self._context.catalog.instances(self._node.members()):
-            if each.is_healthy and (counts := listed.get(each.service.name.lower())) is not None:
-                counts[each.member.name] = counts.get(each.member.name, 0) + 1
+        listed: dict[str, dict[str, int]] = {name: {self._node.name: 0} for name in self._peers}
+        for instance in self._context.catalog.instances(self._node.members()):
+            if not instance.is_healthy:
+                continue
+            counts = listed.get(instance.service.name.lower())
+            if counts is not None:
+                counts[instance.member.name] = counts.get(instance.member.name, 0) + 1
         for service, peers in self._peers.items():
             peers.update(listed[service])
 
@@ -326,15 +341,18 @@ class DrainWait:
             number = node.random.getrandbits(63) if self._readers else self.number
             apply = Apply(number, incarnation, instance, is_withdrawn, service)
             self._readers[apply] = ReaderRound(is_forced=is_forced)
-        names = {each.service.name for each in target.instances()} | {target.scope.service}
+        names = {covered.service.name for covered in target.instances()} | {target.scope.service}
         hashes = wire.hashes_of(names - {""})
         decode = lru_cache(TRAILERS_MAX)(wire.decode_trailer)
         while self._holds(is_withdrawn=is_withdrawn):
-            if version != (version := node.members_version):
+            if version != node.members_version:
+                version = node.members_version
                 for readers in self._readers.values():
                     readers.update(self._members(hashes, decode))
             is_burst = self._ask_readers()
-            waiting = {k: why for it in self._readers.values() for k, why in it.waiting.items()}
+            waiting = {
+                k: why for round_ in self._readers.values() for k, why in round_.waiting.items()
+            }
             if self._kept is None:
                 waiting.setdefault(node.name, self._handover_delay)
             is_hopeless = is_forced and is_on_its_own(node.trust)
@@ -409,7 +427,8 @@ class DrainWait:
         is_over = self._now >= self._deadline and not self._is_handing_over
         is_due = self._now >= self._shown_at + PROGRESS_INTERVAL
         if stage != self._stage:
-            self._stage, self._stage_began = stage, self._now
+            self._stage = stage
+            self._stage_began = self._now
             is_due = True
         if set(waiting.values()) == {SILENT}:  # answers that are on their way are no news
             is_due = is_due and self._now >= self._stage_began + PROGRESS_INTERVAL
@@ -437,8 +456,10 @@ class DrainWait:
 
     def _state(self, stage: Stage, waiting: Mapping[str, str]) -> DrainState:
         rounds = self._readers.values()
-        confirmed = sorted(set.intersection(*(it.confirmed for it in rounds)) if rounds else ())
-        unconfirmed = {name: why for it in rounds for name, why in it.unconfirmed.items()}
+        confirmed = sorted(
+            set.intersection(*(round_.confirmed for round_ in rounds)) if rounds else ()
+        )
+        unconfirmed = {name: why for round_ in rounds for name, why in round_.unconfirmed.items()}
         if waiting:
             text = f"waiting for {_named(waiting)}"
         elif stage == "delay":

@@ -46,42 +46,46 @@ class DeploySurvey:
 
     def _reply(self, member: str, ask: _Ask) -> list[ServiceDeploys]:
         if ask.service:
-            return [each for each in self._reported.values() if each.service == ask.service]
+            return [report for report in self._reported.values() if report.service == ask.service]
         return [
-            replace(each, deploys=list(map(_without_members, each.deploys[:1])))
-            for each in self._reported.values()
+            replace(report, deploys=list(map(_without_members, report.deploys[:1])))
+            for report in self._reported.values()
         ]
 
     async def _survey(self) -> ClusterDeploys:
         agent = self._agent
         present = (Status.ALIVE, Status.LEAVING)
-        members = {it.name: it.status for it in agent.members()}
-        asked = [name for name, it in members.items() if it in present or name == agent.name]
+        members = {peer.name: peer.status for peer in agent.members()}
+        asked = [
+            name for name, status in members.items() if status in present or name == agent.name
+        ]
         answers = await self._topic.survey(asked, _Ask())
         reports: dict[str, dict[str, ServiceDeploys]] = {}
         for member, answer in sorted(answers.items()):
-            for each in () if isinstance(answer, NoAnswer) else answer:
-                reports.setdefault(each.service, {})[member] = each
+            for reported in () if isinstance(answer, NoAnswer) else answer:
+                reports.setdefault(reported.service, {})[member] = reported
         silent = {name for name, answer in answers.items() if answer is NoAnswer.SILENT}
         services = []
         unknown = set[str]()
         for service, by_member in sorted(reports.items()):
-            versions = {k: it.versions[k] for k, it in by_member.items() if k in it.versions}
+            versions = {
+                k: report.versions[k] for k, report in by_member.items() if k in report.versions
+            }
             deploys = await self._records(service, by_member, silent)
             services.append(ServiceDeploys(service, versions, deploys))
-            named = {name for each in deploys for name in (*each.members, *each.left_out)}
-            unknown.update(it for it in named - by_member.keys() if it in members)
+            named = {name for deploy in deploys for name in (*deploy.members, *deploy.left_out)}
+            unknown.update(name for name in named - by_member.keys() if name in members)
         return ClusterDeploys(services, sorted(unknown), sorted(silent))
 
     async def _records(
         self, service: str, reports: dict[str, ServiceDeploys], silent: set[str]
     ) -> list[DeployRecord]:
         """Ask a member that knows the newest deploy, at best this node; add to `silent` ones."""
-        known = {name: it.deploys[0] for name, it in reports.items() if it.deploys}
+        known = {name: report.deploys[0] for name, report in reports.items() if report.deploys}
         if not known:
             return []
-        newest = max(known.values(), key=lambda each: each.time)
-        sources = [name for name, each in known.items() if each.id == newest.id]
+        newest = max(known.values(), key=lambda deploy: deploy.time)
+        sources = [name for name, deploy in known.items() if deploy.id == newest.id]
         source = self._agent.name if self._agent.name in sources else sources[0]
         answer = await self._topic.ask(source, _Ask(service=service))
         if isinstance(answer, NoAnswer) or not answer:

@@ -62,17 +62,25 @@ class Overview:
         agent = self._agent
         present = (Status.ALIVE, Status.LEAVING)
         members = list(agent.members())
-        asked = [it.name for it in members if it.status in present or it.name == agent.name]
+        asked = [
+            member.name
+            for member in members
+            if member.status in present or member.name == agent.name
+        ]
         status = conclude(members, await self._topic.survey(asked, _Ask()), agent.outages.expected)
         # A service that another member expects is down here too, if this node lacks the setting.
-        unmet = [it for it in status.problems if it.kind == UNMET and it.is_outage]
-        if outages := agent.outages.with_reported({it.subject for it in unmet}) or []:
-            status = replace(status, problems=[it for it in status.problems if it not in unmet])
+        unmet = [
+            problem for problem in status.problems if problem.kind == UNMET and problem.is_outage
+        ]
+        if outages := agent.outages.with_reported({problem.subject for problem in unmet}) or []:
+            status = replace(
+                status, problems=[problem for problem in status.problems if problem not in unmet]
+            )
         # A member that has left for a reboot has not failed before it is overdue.
-        excused = {it.name for it in members if it.status is Status.LEFT}
-        down = {it.member for it in outages}
+        excused = {member.name for member in members if member.status is Status.LEFT}
+        down = {outage.member for outage in outages}
         doubt = agent.outages.doubt
-        missing = [it.name for it in agent.outages.missing_members()]
+        missing = [member.name for member in agent.outages.missing_members()]
         status = replace(
             status,
             failed=[name for name in missing if name in down or name not in excused],
@@ -87,8 +95,14 @@ def _with_listed_causes(status: ClusterStatus) -> list[ClusterProblem]:
     """Return the problems, of which only those keep `due_to` that belong beneath their cause."""
     off = set(status.switched_off)
     members = [
-        NodeProblem("member", "", "", subject=it, is_outage=it not in off) for it in status.failed
+        NodeProblem("member", "", "", subject=name, is_outage=name not in off)
+        for name in status.failed
     ]
-    instances = [it.problem for it in status.outages if it.instance and it.since is None]
+    instances = [
+        outage.problem for outage in status.outages if outage.instance and outage.since is None
+    ]
     causes = Causes([*members, *instances, *status.problems])
-    return [it if causes.explain(it) else replace(it, due_to="") for it in status.problems]
+    return [
+        problem if causes.explain(problem) else replace(problem, due_to="")
+        for problem in status.problems
+    ]

@@ -59,16 +59,25 @@ def own_report(
     expected: Mapping[str, int] = {},
 ) -> MemberReport:
     """Return this node's problems, withdrawals and deploys, each cut to `LISTED_MAX` entries."""
-    withdrawals, runs = registry.withdrawals(), {each.run for each in deploys}
+    withdrawals = registry.withdrawals()
+    runs = {deploy.run for deploy in deploys}
     withdrawn = [
-        Withdrawn(each.scope.name, each.author, each.by, each.reason, each.is_ending)
-        for each in withdrawals
-        if each.run not in runs
+        Withdrawn(
+            withdrawal.scope.name,
+            withdrawal.author,
+            withdrawal.by,
+            withdrawal.reason,
+            withdrawal.is_ending,
+        )
+        for withdrawal in withdrawals
+        if withdrawal.run not in runs
     ]
-    if NODE in registry.maintenance() and all(it.scope != WHOLE_NODE for it in withdrawals):
+    if NODE in registry.maintenance() and all(
+        withdrawal.scope != WHOLE_NODE for withdrawal in withdrawals
+    ):
         withdrawn.insert(0, Withdrawn(author="operator"))  # somebody has set the tag by hand
-    omitted = sum(len(each[LISTED_MAX:]) for each in (problems, withdrawn, deploys))
-    short = {each.subject for each in problems[:LISTED_MAX] if each.kind == UNMET}
+    omitted = sum(len(entries[LISTED_MAX:]) for entries in (problems, withdrawn, deploys))
+    short = {problem.subject for problem in problems[:LISTED_MAX] if problem.kind == UNMET}
     unmet = {service: count for service, count in expected.items() if service in short}
     return MemberReport(
         problems[:LISTED_MAX], withdrawn[:LISTED_MAX], deploys[:LISTED_MAX], omitted, unmet
@@ -84,13 +93,18 @@ def conclude(
 
     `expected` has the expectations of this node.
     """
-    reports = {name: it for name, it in sorted(answers.items()) if isinstance(it, MemberReport)}
+    reports = {
+        name: answer for name, answer in sorted(answers.items()) if isinstance(answer, MemberReport)
+    }
     unanswered = sorted(answers.keys() - reports.keys())
     withdrawn = {name: report.withdrawn for name, report in reports.items()}
     withdrawn |= {
-        it.name: list(_gossiped(it)) for it in members if isinstance(answers.get(it.name), NoAnswer)
+        member.name: list(_gossiped(member))
+        for member in members
+        if isinstance(answers.get(member.name), NoAnswer)
     }
-    counts = [*expected.items(), *(it for each in reports.values() for it in each.unmet.items())]
+    counts = list(expected.items())
+    counts += [count for report in reports.values() for count in report.unmet.items()]
     return ClusterStatus(
         _problems(reports),
         _maintenance(withdrawn),
@@ -109,49 +123,52 @@ def _gossiped(member: Member) -> Iterator[Withdrawn]:
     if health_in(member.tags) == "maint":
         yield Withdrawn()
     else:
-        yield from (Withdrawn(each.id) for each in member.services if each.health == "maint")
+        yield from (
+            Withdrawn(service.id) for service in member.services if service.health == "maint"
+        )
 
 
 def _problems(reports: Mapping[str, MemberReport]) -> list[ClusterProblem]:
     members: dict[NodeProblem, dict[str, None]] = defaultdict(dict)
     for name, report in reports.items():
-        for each in report.problems:
-            nodes = () if each.nodes == (printable(name),) else tuple(map(printable, each.nodes))
-            members[with_printable_text(each, nodes)][name] = None
+        for problem in report.problems:
+            is_own = problem.nodes == (printable(name),)
+            nodes = () if is_own else tuple(map(printable, problem.nodes))
+            members[with_printable_text(problem, nodes)][name] = None
     return [
         ClusterProblem(
-            it.kind,
-            it.cause,
-            it.remedy,
-            it.severity,
-            list(members[it]),
-            list(it.nodes),
-            it.subject,
-            it.is_outage,
-            it.may_pass,
-            it.due_to,
+            shared.kind,
+            shared.cause,
+            shared.remedy,
+            shared.severity,
+            list(members[shared]),
+            list(shared.nodes),
+            shared.subject,
+            shared.is_outage,
+            shared.may_pass,
+            shared.due_to,
         )
-        for it in sorted(members, key=lambda each: (urgency(each), -len(members[each])))
+        for shared in sorted(members, key=lambda found: (urgency(found), -len(members[found])))
     ]
 
 
 def _maintenance(withdrawn: Mapping[str, Sequence[Withdrawn]]) -> list[ClusterMaintenance]:
     members: dict[Withdrawn, list[str]] = defaultdict(list)
     for member in sorted(withdrawn):
-        for each in withdrawn[member]:
+        for withdrawal in withdrawn[member]:
             name, author, by, reason = map(
-                printable, (each.name, each.author, each.by, each.reason)
+                printable, (withdrawal.name, withdrawal.author, withdrawal.by, withdrawal.reason)
             )
-            members[Withdrawn(name, author, by, reason, each.is_ending)].append(member)
+            members[Withdrawn(name, author, by, reason, withdrawal.is_ending)].append(member)
     return [
-        ClusterMaintenance(it.name, it.author, it.by, it.reason, it.is_ending, names)
-        for it, names in members.items()
+        ClusterMaintenance(entry.name, entry.author, entry.by, entry.reason, entry.is_ending, names)
+        for entry, names in members.items()
     ]
 
 
 def _deploys(reports: Mapping[str, MemberReport]) -> list[ClusterDeploy]:
     steps: dict[tuple[str, str], dict[str, str]] = defaultdict(dict)
     for member, report in reports.items():
-        for each in report.deploys:
-            steps[printable(each.run), printable(each.job)][member] = printable(each.step)
+        for deploy in report.deploys:
+            steps[printable(deploy.run), printable(deploy.job)][member] = printable(deploy.step)
     return [ClusterDeploy(run, job, found) for (run, job), found in steps.items()]

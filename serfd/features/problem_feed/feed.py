@@ -134,16 +134,18 @@ class ProblemFeed:
     async def _collect(self) -> MemberProblems:
         agent = self._agent
         digests = dict.fromkeys(self._critical.by_name, _CRITICAL) | self._signs.problems
-        heard = self._heard = {name: it for name, it in self._heard.items() if name in digests}
+        heard = self._heard = {name: last for name, last in self._heard.items() if name in digests}
         changed = [
-            name for name, it in digests.items() if name not in heard or heard[name].digest != it
+            name
+            for name, digest in digests.items()
+            if name not in heard or heard[name].digest != digest
         ]
         answers = await self._topic.survey({agent.name: None, **dict.fromkeys(changed)}, _Ask())
         now = agent.reactor.seconds()
         silent = []
         for name, answer in answers.items():
             if isinstance(answer, _Answer):
-                problems = [_checked(each) for each in answer.problems[:ANNOUNCED_MAX]]
+                problems = [_checked(aged) for aged in answer.problems[:ANNOUNCED_MAX]]
                 # Its problems may change and change back before gossip has brought either digest.
                 heard[name] = _Heard(digest_of(answer.problems) or _CRITICAL, problems, now)
             elif answer is not NoAnswer.SILENT:
@@ -154,27 +156,31 @@ class ProblemFeed:
                 silent.append(name)
                 if name not in heard or heard[name].digest:
                     heard[name] = _Heard("", [AgedProblem(_OF_A_SILENT_MEMBER, 0.0)], now)
-        found = [it for name in sorted(heard) for it in _problems_of(name, heard[name], now)]
+        found = [
+            problem for name in sorted(heard) for problem in _problems_of(name, heard[name], now)
+        ]
         return MemberProblems(found, sorted(silent))
 
 
 def _problems_of(member: str, heard: _Heard, now: float) -> Iterator[MemberProblem]:
-    for each in heard.problems:
-        age = each.age + now - heard.time
-        yield MemberProblem(member, each.problem, max(0.0, delay_of(each.problem) - age))
+    for aged in heard.problems:
+        age = aged.age + now - heard.time
+        yield MemberProblem(member, aged.problem, max(0.0, delay_of(aged.problem) - age))
 
 
 def _checked(aged: AgedProblem) -> AgedProblem:
     """Return another member's problem with texts that are short and printable."""
-    it = aged.problem
-    kind, cause, remedy, subject = map(printable, (it.kind, it.cause, it.remedy, it.subject))
+    received = aged.problem
+    kind, cause, remedy, subject = map(
+        printable, (received.kind, received.cause, received.remedy, received.subject)
+    )
     problem = replace(
-        it,
+        received,
         kind=kind,
         cause=cause,
         remedy=remedy,
         subject=subject or kind,
-        due_to=printable(it.due_to),
+        due_to=printable(received.due_to),
     )
     return AgedProblem(problem, max(0.0, aged.age))
 

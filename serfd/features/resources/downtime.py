@@ -57,7 +57,8 @@ class Facts(NamedTuple):
 
 def next_down(down: Down | None, facts: Facts, now: float) -> Down | None:
     """Return what is known of a resource after a look at it; None if it is not down."""
-    if (report := facts.report) is None:
+    report = facts.report
+    if report is None:
         return down if down is not None and now < down.seen_at + RELOAD else None
     if report.state == HELD or report.is_taken_out:
         return None
@@ -124,17 +125,21 @@ class Downtime:
 
     def _look(self) -> None:
         # While a reload replaces a lease, there are two reports, or none for a moment.
-        reports = sorted(self._reports(), key=lambda each: each.state != RELEASED)
-        own, now = {_subject(it): it for it in reports if it.voters}, self._agent.reactor.seconds()
+        reports = sorted(self._reports(), key=lambda lease: lease.state != RELEASED)
+        own = {_subject(report): report for report in reports if report.voters}
+        now = self._agent.reactor.seconds()
         listed = self._problems.current
         reported = {
-            it.subject: it.kind
-            for it in self._agent.problems()
-            if it.is_outage and it.subject in own and not _is_alike(it, listed.get(it.subject))
+            problem.subject: problem.kind
+            for problem in self._agent.problems()
+            if problem.is_outage
+            and problem.subject in own
+            and not _is_alike(problem, listed.get(problem.subject))
         }
         for subject in {**own, **self._down}:
             facts = self._facts(own.get(subject), reported.get(subject, ""))
-            if (down := next_down(self._down.get(subject), facts, now)) is None:
+            down = next_down(self._down.get(subject), facts, now)
+            if down is None:
                 self._down.pop(subject, None)
                 continue
             self._down[subject] = down
@@ -144,7 +149,7 @@ class Downtime:
             facts = self._facts(own.get(subject), reported.get(subject, ""))
             is_needed = needs_problem(self._down.get(subject), facts, now)
             self._problems.set(subject, _problem(subject) if is_needed else None)
-        if self._down or any(it.problem for it in own.values()):
+        if self._down or any(report.problem for report in own.values()):
             self._plan(INTERVAL)
 
     def _facts(self, report: Report | None, reported: str) -> Facts:
@@ -157,7 +162,7 @@ class Downtime:
         if report.holder:
             return report.holder != self._agent.name
         voters = filter(None, map(self._agent.member, report.voters))
-        return sum(it.status is Status.ALIVE for it in voters) >= report.quorum
+        return sum(voter.status is Status.ALIVE for voter in voters) >= report.quorum
 
     async def _ask(self, report: Report, outage_in: float) -> None:
         """Tell the voters that the start fails here, or ask the holder whether it has succeeded."""
@@ -176,7 +181,10 @@ class Downtime:
         finally:
             self._asking.discard(subject)
         states = [
-            it.state for each in found.reports.values() for it in each if it.key == report.key
+            lease.state
+            for leases in found.reports.values()
+            for lease in leases
+            if lease.key == report.key
         ]
         # A holder of a release before 0.4.0 cannot say, so its lease must do as evidence.
         if not is_failing_here and (HELD in states or found.older):

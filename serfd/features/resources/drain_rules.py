@@ -32,15 +32,19 @@ def obstacles(me: str, reports: Reports, answering: Collection[str]) -> list[Obs
     """
     own = reports[me]
     others = {name: report for name, report in reports.items() if name != me}
-    if any(_may_run(it) and not it.drain for it in others.values()):
+    if any(_may_run(report) and not report.drain for report in others.values()):
         return []
     if not _may_run(own):
         if not own.is_last_resort:
             return []
         # No holder lets go for an unfit member, so only one that has done so counts on it.
-        others = {name: it for name, it in others.items() if it.state not in (HELD, TAKING)}
+        others = {
+            name: report for name, report in others.items() if report.state not in (HELD, TAKING)
+        }
     what = f"{own.plugin} {own.name}"
-    deciding = [name for name, it in others.items() if it.drain == DECIDING and _may_run(it)]
+    deciding = [
+        name for name, report in others.items() if report.drain == DECIDING and _may_run(report)
+    ]
     if deciding:  # of two drains at the same moment, the first by name goes first
         why = f"it is being drained too, and is a candidate for {what}"
         return [Obstacle(name, why, keeps_claim=me < name) for name in deciding]
@@ -48,8 +52,8 @@ def obstacles(me: str, reports: Reports, answering: Collection[str]) -> list[Obs
         return []
     return [
         Obstacle(name, f"it is handing {what} over to {me}", keeps_claim=False)
-        for name, it in others.items()
-        if it.drain == HANDING_OVER or (it.state == RELEASING and not it.problem)
+        for name, report in others.items()
+        if report.drain == HANDING_OVER or (report.state == RELEASING and not report.problem)
     ]
 
 
@@ -61,7 +65,7 @@ def needed_vote(
     A witness without the resource's table has no report. It goes by that of another voter, and
     the others take its maintenance for a drain.
     """
-    own = reports.get(me) or max(reports.values(), key=lambda it: me in it.voters)
+    own = reports.get(me) or max(reports.values(), key=lambda report: me in report.voters)
     drained = {name for name, report in reports.items() if report.drain}
     drained.update(name for name in in_maintenance if name not in reports)
     others = [name for name in own.voters if name != me and name in answering]

@@ -78,7 +78,8 @@ class Failures:
     def changed(self, report: Report) -> None:
         """Take a new report of one of this node's leases."""
         key = report.plugin, report.name
-        if (failure := self._open.get(key)) is None:
+        failure = self._open.get(key)
+        if failure is None:
             if report.fault is None:
                 return
             failure = self._open[key] = _Failure(
@@ -93,7 +94,8 @@ class Failures:
 
     def end(self, plugin: str, name: str) -> None:
         """End the warning about a resource, if there is one."""
-        if (failure := self._open.pop((plugin, name), None)) is not None:
+        failure = self._open.pop((plugin, name), None)
+        if failure is not None:
             failure.timer.cancel()
             failure.problem.set(None)
             self._ended(plugin, name)
@@ -115,14 +117,19 @@ class Failures:
         found = await self._survey(others, Ask(*key))
         if self._open.get(key) is not failure:
             return
-        reports = [it for each in found.reports.values() for it in each if it.key == own.key]
+        reports = [
+            report
+            for leases in found.reports.values()
+            for report in leases
+            if report.key == own.key
+        ]
         is_failing_here = failure.report.fault is not None
         # A holder of a release before 0.4.0 cannot say, so its lease must do as evidence.
-        works_elsewhere = any(it.is_working for it in reports) or own.holder in found.older
+        works_elsewhere = any(report.is_working for report in reports) or own.holder in found.older
         if works_elsewhere and not is_failing_here:
             self.end(*key)
             return
-        failure.is_widespread |= any(it.condition == FAILS for it in reports)
+        failure.is_widespread |= any(report.condition == FAILS for report in reports)
         failure.show()
         is_decided = is_failing_here or failure.is_widespread
         self._plan(failure, INTERVAL if is_decided else FAILOVER_INTERVAL)

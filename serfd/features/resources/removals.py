@@ -47,8 +47,8 @@ class Removals:
 
     def _look(self) -> None:
         agent = self._agent
-        present = {(it.plugin, it.name) for it in self._reports()}
-        awaited = {it.name for it in agent.plugins() if it.state != "running"}
+        present = {(report.plugin, report.name) for report in self._reports()}
+        awaited = {status.name for status in agent.plugins() if status.state != "running"}
         missing = self._missing - present
         self._missing = {(plugin, name) for plugin, name in missing if plugin in awaited}
         # The tag does not name the plugin, so resources with the same name share it.

@@ -126,11 +126,11 @@ def by_resource(reports: Mapping[str, Iterable[Report]]) -> list[Reports]:
     found: dict[tuple[str, str, bytes], list[tuple[set[str], Reports]]] = {}
     for member, own in sorted(reports.items()):
         # While a reload replaces a lease there are two; the one that runs the resource counts.
-        for report in sorted(own, key=lambda each: each.state != RELEASED):
+        for report in sorted(own, key=lambda lease: lease.state != RELEASED):
             groups = found.setdefault((report.plugin, report.name, report.key), [])
             voters = set(report.voters).difference(report.witnesses) or {""}
             same = {member: report}
-            for group in [each for each in groups if each[0] & voters]:
+            for group in [earlier for earlier in groups if earlier[0] & voters]:
                 groups.remove(group)
                 voters, same = voters | group[0], group[1] | same
             groups.append((voters, same))
@@ -142,13 +142,15 @@ def conclude(reports: Reports, date: float) -> Resource:
     running = [name for state in _STATES for name in reports if reports[name].state == state]
     # These name a holder that runs an older release or is out of reach. A member that says itself
     # that it has let go knows better than a voter that has not heard of it yet.
-    known = [each for each in reports.values() if each.holder and each.holder not in reports]
+    known = [
+        report for report in reports.values() if report.holder and report.holder not in reports
+    ]
     if running and not (known and reports[running[0]].state == RELEASING):
         holder = running.pop(0)
         best = reports[holder]
         state = reports[holder].state
     else:
-        best = max(known or reports.values(), key=lambda each: len(each.answering))
+        best = max(known or reports.values(), key=lambda report: len(report.answering))
         holder, state = (best.holder, HELD) if known else ("", UNHELD)
     return Resource(
         plugin=best.plugin,

@@ -18,9 +18,9 @@ OUTPUT_MAX = 200
 
 def output_of(registry: "Registry", instance: str, tags: Mapping[str, str]) -> str:
     """Return the output of the worst check of an instance, or of the node; empty if all pass."""
-    checks = [each for each in registry.checks() if each.instance in (instance, NODE)]
-    outputs = [it.output for it in checks if it.status == "critical"]
+    checks = [check for check in registry.checks() if check.instance in (instance, NODE)]
+    outputs = [check.output for check in checks if check.status == "critical"]
     if health_in(tags) == "critical":  # perhaps by a check of a plugin
         outputs.append(registry.check_fault(NODE))
-    outputs += [it.output for it in checks if it.status == "warning"]
+    outputs += [check.output for check in checks if check.status == "warning"]
     return next(iter(outputs), "")[:OUTPUT_MAX]

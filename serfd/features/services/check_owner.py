@@ -32,8 +32,10 @@ class NodeCheckOwner:
         """`metric_name` returns the full name of a metric such as `checks` or `failed`."""
         self._node = node
         self._metric_name = metric_name
-        self.reactor, self.random = node.reactor, node.random
-        self.wall_clock, self.in_thread = node.wall_clock, node.in_thread
+        self.reactor = node.reactor
+        self.random = node.random
+        self.wall_clock = node.wall_clock
+        self.in_thread = node.in_thread
         self.report_problem = node.report_problem
         self.record = record
         self.logger = logger

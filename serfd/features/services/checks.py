@@ -29,7 +29,7 @@ _METRICS = {
     "failed": "services.failed",
     "seconds": "services.duration",
 }
-_STATUSES: Mapping[str, Health] = {each.text: each for each in Health}
+_STATUSES: Mapping[str, Health] = {health.text: health for health in Health}
 
 _log = logging.getLogger("serfd.services")
 
@@ -119,19 +119,24 @@ class Checks:
         defined = self._registrations.defined.checks
         changed = changed_keys(self._defined, defined)
         new = [check for check in changed if check not in self._defined]
-        self._before_result |= {it: self._before_first_result(it, defined[it]) for it in new}
+        self._before_result |= {
+            added: self._before_first_result(added, defined[added]) for added in new
+        }
         for check in changed:
             self._outdated[check] = None
             if check not in defined:
                 self._before_result.pop(check, None)
-        self._defined, self._instances = defined, self._registrations.instances
+        self._defined = defined
+        self._instances = self._registrations.instances
         if self._rounds is None and self._defined:
             file = self._path("service-reports.json")
             self._rounds = self._owner.rounds(self._result_came, rate=RATE_MAX, file=file)
             self._rounds.is_in_maintenance = self._is_withdrawn
             self._rounds.is_outage = self._takes_node_down
         if self._rounds is not None:
-            self._rounds.run({check: each.plan for check, each in self._defined.items()})
+            self._rounds.run(
+                {check: definition.plan for check, definition in self._defined.items()}
+            )
             for check, finding in self._registrations.provisions.findings().items():
                 self._rounds.decide(check, finding)
 
@@ -193,13 +198,14 @@ class Checks:
         """Update the problems of the node's own checks, which are no outages in maintenance."""
         if self._was_in_maintenance != self._health.is_in_maintenance:
             self._was_in_maintenance = self._health.is_in_maintenance
-            for rounds in (self._rounds, *(each.rounds for each in self._of_plugins.values())):
+            for rounds in (self._rounds, *(checks.rounds for checks in self._of_plugins.values())):
                 if rounds is not None:
                     rounds.review_outages()
 
     def update_statuses(self) -> None:
         """Bring `statuses` up to date, and with it the tag `health` and the stored results."""
-        defined, statuses = self._defined, self.statuses
+        defined = self._defined
+        statuses = self.statuses
         outdated, self._outdated = self._outdated, {}
         for check in outdated:
             if check in defined:
@@ -208,7 +214,9 @@ class Checks:
                 statuses.pop(check, None)
         if self._last_health is not None:
             # Those with a `ttl` outlast a restart by their stored reports.
-            run = (check for check, each in defined.items() if each.settings.ttl is None)
+            run = (
+                check for check, definition in defined.items() if definition.settings.ttl is None
+            )
             self._last_health.note_checks({check: statuses[check] for check in run})
         of_node = [statuses[check] for check in self._registrations.instances.checks.get(NODE, ())]
         self._health.set_registered(max(of_node, default=None))
@@ -276,7 +284,9 @@ class Checks:
         if name in self._defined:
             verdicts.append(self._check_passes(name))
         for checks in self._of_plugins.values():
-            if checks.rounds is not None and (verdict := checks.rounds.verdicts.get(name)):
+            if checks.rounds is None:
+                continue
+            if verdict := checks.rounds.verdicts.get(name):
                 if verdict.health is None:
                     return None
                 verdicts.append(verdict.health is not Health.CRITICAL)
@@ -292,18 +302,24 @@ class Checks:
             target_of,  # not at the start: it loads the HTTP client
         )
 
-        return [
-            (instance, *target)
-            for check, (instance, _, plan) in self._defined.items()
-            if self.statuses[check] is Health.PASSING and (target := target_of(plan.check))
-        ]
+        targets: list[tuple[str, str, int]] = []
+        for check, (instance, _, plan) in self._defined.items():
+            if self.statuses[check] is not Health.PASSING:
+                continue
+            if target := target_of(plan.check):
+                targets.append((instance, *target))
+        return targets
 
     def silent_warning(self, name: str, instances: Sequence[Service]) -> str:
         """Answer `Registry.silent_warning`; `instances` are those with that id or name."""
-        all_rounds = self._rounds, *(each.rounds for each in self._of_plugins.values())
-        named = [(it, name) for it in all_rounds if it is not None and name in it.verdicts]
-        if not any(each.health == Health.PASSING for each in instances):
-            named += self._checks_of(each.id for each in instances)
+        all_rounds = self._rounds, *(checks.rounds for checks in self._of_plugins.values())
+        named = [
+            (candidate, name)
+            for candidate in all_rounds
+            if candidate is not None and name in candidate.verdicts
+        ]
+        if not any(instance.health == Health.PASSING for instance in instances):
+            named += self._checks_of(instance.id for instance in instances)
         for rounds, check in named:
             verdict = rounds.verdicts[check]
             if verdict.health is Health.WARNING and isinstance(verdict.confirmed, SilentWarning):
@@ -346,12 +362,14 @@ class Checks:
                 assert self._rounds is not None
                 yield self._rounds, check
             for checks in self._of_plugins.values() if instance == NODE else ():
-                if (rounds := checks.rounds) is not None:
+                rounds = checks.rounds
+                if rounds is not None:
                     yield from ((rounds, check) for check in rounds.verdicts)
 
     def _status(self, check: str) -> Health:
         assert self._rounds is not None
-        if (health := self._rounds.verdicts[check].health) is not None:
+        health = self._rounds.verdicts[check].health
+        if health is not None:
             return health
         settings = self._defined[check].settings
         inherited = self._before_result[check].inherited
@@ -397,9 +415,9 @@ class Checks:
 
     def _plan_removals(self) -> None:
         due: set[tuple[str, float]] = {
-            (check, each.settings.deregister_after)
-            for check, each in self._defined.items()
-            if each.settings.deregister_after and self.statuses[check] is Health.CRITICAL
+            (check, definition.settings.deregister_after)
+            for check, definition in self._defined.items()
+            if definition.settings.deregister_after and self.statuses[check] is Health.CRITICAL
         }
         for key in self._removals.keys() - due:
             self._removals.pop(key)()

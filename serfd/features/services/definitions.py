@@ -101,7 +101,9 @@ class Definitions(NamedTuple):
         installed, so that the rest of the state file still loads.
         """
         taken = {check for check, _, _ in new} if take_ids else set()
-        checks = {check: each for check, each in self.checks.items() if check not in taken}
+        checks = {
+            check: definition for check, definition in self.checks.items() if check not in taken
+        }
         self._add_checks(checks, new, needs_extras=not are_stored)
         return self._replace(checks=checks)
 
@@ -116,9 +118,9 @@ class Definitions(NamedTuple):
         return self._replace(
             instances=instances,
             checks={
-                check: each
-                for check, each in self.checks.items()
-                if each.instance in checked and check not in configured.checks
+                check: definition
+                for check, definition in self.checks.items()
+                if definition.instance in checked and check not in configured.checks
             },
         )
 
@@ -133,7 +135,7 @@ class Definitions(NamedTuple):
             instances |= other.instances
             checks |= other.checks
         _limit_checks(len(checks))
-        if plans := [each.plan for each in checks.values()]:
+        if plans := [definition.plan for definition in checks.values()]:
             try:
                 plans[0].limit_rate(plans, RATE_MAX)
             except ValueError as error:
@@ -147,9 +149,11 @@ class Definitions(NamedTuple):
         """
         changed = {}
         for check, (instance, settings, plan) in self.checks.items():
-            if has_only_path(settings) and (owner := self.instances.get(instance)) and owner.port:
+            owner = self.instances.get(instance)
+            if has_only_path(settings) and owner and owner.port:
                 host = owner.address or member_ip
-                url = f"http://{f'[{host}]' if ':' in host else host}:{owner.port}{settings.http}"
+                url_host = f"[{host}]" if ":" in host else host
+                url = f"http://{url_host}:{owner.port}{settings.http}"
                 if url != plan.check.http:
                     with_url = plan._replace(check=replace(settings, http=url))
                     changed[check] = DefinedCheck(instance, settings, with_url)
@@ -163,7 +167,8 @@ class Definitions(NamedTuple):
             _check_name("the id of a check", check)
             if check not in checks:
                 _limit_checks(len(checks) + 1)
-            elif (owner := checks[check].instance) != instance:
+            elif checks[check].instance != instance:
+                owner = checks[check].instance
                 raise CommandError(f"the check {check!r} belongs to {owner or 'the node'}")
             try:
                 plan = self._plan(instance, settings, needs_extras=needs_extras)
@@ -232,9 +237,9 @@ def _checks_of(instance: str, settings: ServiceSettings) -> list[NewCheck]:
     checks = settings.checks_with_ids(instance)
     if len(dict(checks)) < len(checks):
         raise ValueError("two checks have the same id")
-    for check, each in checks:
-        validate_path(check, each, settings)
-    return [(check, instance, each) for check, each in checks]
+    for check, check_settings in checks:
+        validate_path(check, check_settings, settings)
+    return [(check, instance, check_settings) for check, check_settings in checks]
 
 
 def _check_name(key: str, name: str) -> None:

@@ -56,18 +56,20 @@ class Maintenance:
     def current(self) -> Mapping[str, str]:
         """Return the reason, maybe empty, for each instance in maintenance, by id or `NODE`."""
         by_hand = {NODE: ""} if self._health.is_in_maintenance else {}
-        return by_hand | {k: it.reason for k, it in self.withdrawals.by_instance().items()}
+        return by_hand | {
+            k: withdrawal.reason for k, withdrawal in self.withdrawals.by_instance().items()
+        }
 
     def authors(self, instance: str) -> set[str]:
         """Return who has withdrawn an instance or `NODE`, ignoring withdrawals that are ending."""
         covering = self.withdrawals.covering(instance)
         if not covering and instance == NODE and self._health.is_in_maintenance:
             return {"operator"}
-        return {each.author for each in covering if not each.is_ending}
+        return {withdrawal.author for withdrawal in covering if not withdrawal.is_ending}
 
     def ending(self) -> list[Withdrawal]:
         """Return the withdrawals that end as soon as the checks pass; the node's come last."""
-        return [each for each in self.withdrawals if each.is_ending][::-1]
+        return [withdrawal for withdrawal in self.withdrawals if withdrawal.is_ending][::-1]
 
     def stored(self) -> StoredMaintenance:
         """Return the part of the maintenance state that is stored to outlast a restart of serfd."""
@@ -80,7 +82,7 @@ class Maintenance:
 
         Those that a shutdown has made are marked to end as soon as the checks pass.
         """
-        resumed = [replace(each, is_ending=not each.is_lasting) for each in stored.withdrawals]
+        resumed = [replace(saved, is_ending=not saved.is_lasting) for saved in stored.withdrawals]
         self.withdrawals = WithdrawalSet(resumed, stored.services)
         if self.withdrawals.of(WHOLE_NODE):
             self._write_tag()
@@ -97,7 +99,11 @@ class Maintenance:
         withdrawal = replace(
             withdrawal, reason=one_line(withdrawal.reason), by=readable(withdrawal.by)
         )
-        before = [it.reason for it in self.withdrawals.of(scope) if it.author == withdrawal.author]
+        before = [
+            earlier.reason
+            for earlier in self.withdrawals.of(scope)
+            if earlier.author == withdrawal.author
+        ]
         self.withdrawals.add(withdrawal)
         if withdrawal.author != "deploy" or before != [withdrawal.reason]:
             begins = "begins, until the restart" if withdrawal.author == "shutdown" else "begins"
@@ -119,8 +125,8 @@ class Maintenance:
     def end_all(self, scope: Scope) -> None:
         """End the withdrawals of all authors within a scope, whatever the checks say."""
         self.withdrawals.exempt(scope.instance)
-        for each in self.withdrawals.within(scope):
-            self.withdrawals.remove(each)
+        for withdrawal in self.withdrawals.within(scope):
+            self.withdrawals.remove(withdrawal)
         self._ended(scope)
 
     def end_all_when_passing(self, scope: Scope) -> None:
@@ -128,10 +134,10 @@ class Maintenance:
         ending = self.withdrawals.within(scope)
         if scope == WHOLE_NODE and self._is_only_a_tag:
             ending.append(Withdrawal(author="operator"))
-        for each in self.withdrawals.exempt(scope.instance):
-            ending.append(replace(each, instance=scope.instance, service="", returned=()))
-        for each in ending:
-            self.withdrawals.add(replace(each, is_ending=True))
+        for withdrawal in self.withdrawals.exempt(scope.instance):
+            ending.append(replace(withdrawal, instance=scope.instance, service="", returned=()))
+        for withdrawal in ending:
+            self.withdrawals.add(replace(withdrawal, is_ending=True))
         if scope == WHOLE_NODE and self.withdrawals.of(scope):
             self._write_tag()
 
@@ -151,14 +157,14 @@ class Maintenance:
     def follow_instances(self, defined: Definitions, provisions: Provisions) -> None:
         """Record which instances exist now, and end the withdrawals of instances that are gone."""
         ended = self.withdrawals.follow(
-            {instance: each.name for instance, each in defined.instances.items()},
+            {instance: settings.name for instance, settings in defined.instances.items()},
             awaited=provisions.awaited,
             returning=provisions.returning(),
             identities=provisions.identities(),
         )
-        for each in ended:
-            if each.until_gone:
-                self._log(each.scope, "ends with the instance")
+        for withdrawal in ended:
+            if withdrawal.until_gone:
+                self._log(withdrawal.scope, "ends with the instance")
 
     def follow_tag(self, *, remember: bool) -> None:
         """End the node's withdrawals if somebody has deleted the tag health=maint.
@@ -186,9 +192,9 @@ class Maintenance:
     def _write_tag(self) -> None:
         withdrawals = self.withdrawals.covering(NODE)
         unattended: Unattended = ""
-        if all(each.is_unattended for each in withdrawals):
+        if all(withdrawal.is_unattended for withdrawal in withdrawals):
             unattended = "overdue" if self._is_overdue else "expected"
-        is_lasting = any(each.is_lasting for each in withdrawals)
+        is_lasting = any(withdrawal.is_lasting for withdrawal in withdrawals)
         self._health.begin_maintenance(is_lasting=is_lasting, unattended=unattended)
 
     def _ended(self, scope: Scope) -> None:

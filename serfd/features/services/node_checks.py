@@ -98,7 +98,8 @@ class NodeChecks:
         self._rounds.is_in_maintenance = lambda _: self._health.is_in_maintenance
         self._rounds.is_outage = lambda _: not self._health.is_in_maintenance
         self._maintenance.follow_tag(remember=True)
-        if (old_file := self._old_maintenance_file()) is not None:
+        old_file = self._old_maintenance_file()
+        if old_file is not None:
             self._maintenance.take_over(old_file)
         return self.stop
 
@@ -142,7 +143,7 @@ class NodeChecks:
     def summary(self) -> str:
         """Return the checks that are not passing as JSON that fits into the answer to a query."""
         rounds = self._running
-        return rounds.summary({name: each.status for name, each in rounds.verdicts.items()})
+        return rounds.summary({name: verdict.status for name, verdict in rounds.verdicts.items()})
 
     def report(self, name: str, status: Health, note: str = "") -> CheckResult:
         """Report for a check, and return its state. Raises LookupError unless it has a `ttl`."""
@@ -197,13 +198,16 @@ class NodeChecks:
 
     def _old_maintenance_file(self) -> Path | None:
         """Return the file by which 0.2.0 and 0.3.0 remembered health=maint, if it exists."""
-        if self._folder is not None and os.path.exists(file := self._folder / MAINTENANCE):
-            return file
-        return None
+        if self._folder is None:
+            return None
+        file = self._folder / MAINTENANCE
+        return file if os.path.exists(file) else None
 
     def _announce(self) -> None:
         verdicts = self._running.verdicts
-        known = {name: each.health for name, each in verdicts.items() if each.health is not None}
+        known = {
+            name: verdict.health for name, verdict in verdicts.items() if verdict.health is not None
+        }
         self._is_complete |= len(known) == len(verdicts)
         unwell = {name: health for name, health in known.items() if health is not Health.PASSING}
         results = PluginResults(

@@ -71,7 +71,7 @@ class NodeHealth:
     @property
     def status(self) -> Health | None:
         """The worst status of the node's checks, or None; critical while a result is missing."""
-        if all(each.is_complete for each in self._plugins.values()):
+        if all(results.is_complete for results in self._plugins.values()):
             return self._worst_known()
         return Health.CRITICAL
 
@@ -142,15 +142,16 @@ class NodeHealth:
         return "" if self._registered is None else self._registered.text
 
     def _worst_known(self) -> Health | None:
-        statuses = [each.worst for each in self._plugins.values()]
+        statuses = [results.worst for results in self._plugins.values()]
         if self._registered is not None:
             statuses.append(self._registered)
         return max(statuses, default=None)
 
     def _review(self) -> None:
-        if (status := self.status) is not None:
-            for each in self._plugins.values():
-                each.owner.gauge("status", status)
+        status = self.status
+        if status is not None:
+            for results in self._plugins.values():
+                results.owner.gauge("status", status)
         if not self.is_in_maintenance:
             self._announce()
 
@@ -173,15 +174,16 @@ class NodeHealth:
             value == Health.CRITICAL.text != before.get(tag) for tag, value in tags.items()
         )
         if not is_urgent and self._announced_at is not None:
-            hold = max((each.hold for each in self._plugins.values()), default=0.0)
-            if (wait := self._announced_at + hold - now) > 0:
+            hold = max((results.hold for results in self._plugins.values()), default=0.0)
+            wait = self._announced_at + hold - now
+            if wait > 0:
                 self._held.set(wait)
                 return
         self._announced = tags
         self._announced_at = now
-        for each in self._plugins.values():
-            each.owner.logger.info("this node is %s", tags[HEALTH_TAG])
-            each.owner.count("announced")
+        for results in self._plugins.values():
+            results.owner.logger.info("this node is %s", tags[HEALTH_TAG])
+            results.owner.count("announced")
         self._write(tags, before)
 
     def _is_own(self, tag: str, value: str) -> bool:
@@ -193,9 +195,10 @@ class NodeHealth:
         if self._listeners and not self._plugins:
             # After maintenance the listener sets the tag; without one the node would seem healthy.
             return {HEALTH_TAG: Health.CRITICAL.text} if self.is_in_maintenance else before
-        if (status := self.status) is None:
+        status = self.status
+        if status is None:
             return {}
-        if all(each.is_complete for each in self._plugins.values()):
+        if all(results.is_complete for results in self._plugins.values()):
             return self._with_tags_of_checks(status, before)
         # A reload has replaced the plugin, and its checks have not all run yet: the node keeps its
         # status until they have, unless one of them fails. After a start the tag is critical.
@@ -210,7 +213,9 @@ class NodeHealth:
         The checks with the worst status come first.
         """
         unwell = {
-            name: health for each in self._plugins.values() for name, health in each.tagged.items()
+            name: health
+            for results in self._plugins.values()
+            for name, health in results.tagged.items()
         }
         tags: dict[str, str] = {HEALTH_TAG: status.text}
         for name in sorted(unwell, key=lambda name: (-unwell[name], name)):
@@ -248,5 +253,5 @@ class NodeHealth:
             return  # the stop has cut the gossip short
         why = failure.getErrorMessage()
         _log.error("cannot set the tag health: %s", why)
-        for each in self._plugins.values():
-            each.failed(why)
+        for results in self._plugins.values():
+            results.failed(why)

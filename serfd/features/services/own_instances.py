@@ -24,13 +24,15 @@ class OwnInstances:
     def changed_to(self, defined: Definitions) -> "OwnInstances":
         """Return those of `defined`, building only the instances that differ."""
         after = OwnInstances()
-        after.defined, after.checks, passing = defined, self.checks.copy(), self.passing.copy()
+        after.defined = defined
+        after.checks = self.checks.copy()
+        passing = self.passing.copy()
         changed = changed_keys(self.defined.checks, defined.checks)
         owners = {
-            each.checks[check].instance
-            for each in (self.defined, defined)
+            version.checks[check].instance
+            for version in (self.defined, defined)
             for check in changed
-            if check in each.checks
+            if check in version.checks
         }
         for instance in owners:
             after.checks.pop(instance, None)
@@ -56,7 +58,9 @@ class OwnInstances:
         Those with an id in `ended` are critical and marked as ended, except in maintenance.
         """
         unwell = [(status, check) for check, status in statuses.items() if status]
-        healths = {self.defined.checks[check].instance: it.text for it, check in sorted(unwell)}
+        healths = {
+            self.defined.checks[check].instance: status.text for status, check in sorted(unwell)
+        }
         services = self.passing.copy()
         for instance, health in (healths | dict.fromkeys(in_maintenance, MAINTENANCE)).items():
             if instance in services:
@@ -67,6 +71,6 @@ class OwnInstances:
         return list(services.values())
 
     def _service(self, instance: str) -> Service:
-        it = self.defined.instances[instance]
+        settings = self.defined.instances[instance]
         checks = tuple(sorted(self.checks.get(instance, ())))
-        return Service(id=instance, name=it.name, checks=checks, **declared_fields(it))
+        return Service(id=instance, name=settings.name, checks=checks, **declared_fields(settings))

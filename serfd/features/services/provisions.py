@@ -70,7 +70,7 @@ class Provisions:
 
     def replace(self, plugin: str, instances: Mapping[str, ProvidedInstance]) -> bool:
         """Take all instances of a plugin; if the result is true, call `admit` next."""
-        entries = {key: each for key, each in self._entries.items() if key[0] != plugin}
+        entries = {key: existing for key, existing in self._entries.items() if key[0] != plugin}
         for instance, provided in instances.items():
             entry = self._entries.get((plugin, instance))
             if entry is None or entry.provided != provided:
@@ -96,8 +96,8 @@ class Provisions:
         """
         if not (self._entries or self._admitted or self._refused):
             return others
-        self._refused = {key: each.fault for key, each in self._entries.items() if each.fault}
-        valid = {key: each.definitions for key, each in self._entries.items() if not each.fault}
+        self._refused = {key: entry.fault for key, entry in self._entries.items() if entry.fault}
+        valid = {key: entry.definitions for key, entry in self._entries.items() if not entry.fault}
         keys = sorted(valid, key=lambda key: self._priority(key, valid[key]))
         keys = self._without_taken_ids(keys, others)
 
@@ -129,7 +129,7 @@ class Provisions:
         for key in self._admitted:
             provided = self._entries[key].provided
             if provided.status is not None:
-                health = next(each for each in Health if each == provided.status)
+                health = next(level for level in Health if level == provided.status)
                 found[_verdict_id(*key)] = Finding(health, one_line(provided.note))
         return found
 
@@ -153,7 +153,8 @@ class Provisions:
         """
         found: dict[str, dict[str, ProvidedInstance]] = {}
         for (plugin, instance), definitions in self._admitted.items():
-            if (provided := self._entries[plugin, instance].provided).outlasts_restart:
+            provided = self._entries[plugin, instance].provided
+            if provided.outlasts_restart:
                 found.setdefault(plugin, {})[instance] = _with_urls(
                     provided, definitions.with_urls(member_ip)
                 )
@@ -180,11 +181,11 @@ class Provisions:
     def _validated(self, plugin: str, instance: str, provided: ProvidedInstance) -> _Entry:
         try:
             found = Definitions().with_instance(instance, convert(provided.table, ServiceSettings))
-            if any(each.settings.deregister_after for each in found.checks.values()):
+            if any(check.settings.deregister_after for check in found.checks.values()):
                 raise ValueError(
                     "deregister_after is only for an instance that a program registers"
                 )
-            if provided.status not in (None, *(each.text for each in Health)):
+            if provided.status not in (None, *(health.text for health in Health)):
                 raise ValueError(f"status is {provided.status!r}, expected that of a check")
             if provided.has_ended and provided.status != "critical":
                 raise ValueError(f"status is {provided.status!r}, but has_ended needs 'critical'")
@@ -226,8 +227,13 @@ def _verdict_id(plugin: str, instance: str) -> str:
 
 def _with_urls(provided: ProvidedInstance, definitions: Definitions) -> ProvidedInstance:
     """Return `provided` with the URLs that its checks request according to `definitions`."""
-    checks = [each for each in definitions.checks.values() if has_only_path(each.settings)]
-    if not (urls := {each.settings.http: each.plan.check.http for each in checks}):
+    checks = [
+        definition
+        for definition in definitions.checks.values()
+        if has_only_path(definition.settings)
+    ]
+    urls = {definition.settings.http: definition.plan.check.http for definition in checks}
+    if not urls:
         return provided
 
     def with_url(check: Any) -> Any:
@@ -237,7 +243,8 @@ def _with_urls(provided: ProvidedInstance, definitions: Definitions) -> Provided
     table = dict(provided.table)
     if "check" in table:
         table["check"] = with_url(table["check"])
-    if isinstance(several := table.get("checks"), Mapping):
+    several = table.get("checks")
+    if isinstance(several, Mapping):
         table["checks"] = {name: with_url(check) for name, check in several.items()}
     elif several:
         table["checks"] = [with_url(check) for check in several]
@@ -247,6 +254,6 @@ def _with_urls(provided: ProvidedInstance, definitions: Definitions) -> Provided
 def _united(parts: Iterable[Definitions]) -> Definitions:
     parts = list(parts)
     return Definitions(
-        {instance: each for part in parts for instance, each in part.instances.items()},
-        {check: each for part in parts for check, each in part.checks.items()},
+        {instance: settings for part in parts for instance, settings in part.instances.items()},
+        {check: definition for part in parts for check, definition in part.checks.items()},
     )

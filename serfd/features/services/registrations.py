@@ -156,7 +156,8 @@ class Registrations:
         for instance in sorted(registered.instances.keys() ^ self.registered.instances.keys()):
             what = "registered" if instance in registered.instances else "deregistered"
             _log.info("instance %r is %s", instance, what)
-        self._configured, self._ip = configured, self._member_ip()
+        self._configured = configured
+        self._ip = self._member_ip()
         self.defined = self.provisions.admit(registered.together_with(configured)).with_urls(
             self._ip
         )

@@ -259,8 +259,8 @@ class Registry:
     def end_maintenance_when_passing(self, instance: str) -> Deferred[None]:
         """Rerun the checks of an instance, service or node; end maintenance when they pass."""
         scope = self.scope_of(instance)
-        for each in self.instances_in(scope):
-            self.recheck(each)
+        for instance_id in self.instances_in(scope):
+            self.recheck(instance_id)
         self._maintenance.end_all_when_passing(scope)
         return self._publish_and_store()
 
@@ -305,11 +305,13 @@ class Registry:
 
         None while that depends on a check without a result. Raises LookupError for an unknown name.
         """
-        return self._checks.passes(name, [it for it in self._published if name in (it.id, it.name)])
+        return self._checks.passes(
+            name, [service for service in self._published if name in (service.id, service.name)]
+        )
 
     def silent_warning(self, name: str) -> str:
         """Return the id of a check that lets `name` pass with a `SilentWarning`; else empty."""
-        instances = [it for it in self._published if name in (it.id, it.name)]
+        instances = [service for service in self._published if name in (service.id, service.name)]
         return self._checks.silent_warning(name, instances)
 
     def follow_checks(self, listener: Callable[[], object]) -> Callable[[], None]:
@@ -324,7 +326,8 @@ class Registry:
 
         Call the result when that is no longer so.
         """
-        self._returns.health_tag_users.append(user := object())
+        user = object()
+        self._returns.health_tag_users.append(user)
         self._review_ending()
         return lambda: self._returns.health_tag_users.remove(user)
 
@@ -389,7 +392,8 @@ class Registry:
         self._file = StateFile(path, self._stored, node.in_thread, node.reactor)
         self._file.problem.connect(node.report_problem)
         parse = partial(services_file.from_json, converted=self._converted)
-        if (stored := load_with_unknowns(self._file, parse)) is not None:
+        stored = load_with_unknowns(self._file, parse)
+        if stored is not None:
             registrations.registered, maintenance, registrations.provisions.awaited = stored
             self._limit.resume(maintenance.since)
             self._maintenance.resume(maintenance)
@@ -496,7 +500,8 @@ class Registry:
         if services != self._published:
             self._published = services
             self._node.publish_services(services)
-        if (withdrawals := self.withdrawals()) != self._published_withdrawals:
+        withdrawals = self.withdrawals()
+        if withdrawals != self._published_withdrawals:
             self._published_withdrawals = withdrawals
             self._listeners.call()
         self._tell_of_checks()

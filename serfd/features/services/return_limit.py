@@ -57,22 +57,30 @@ class ReturnLimit:
         """Continue with what `dates` returned before a restart. A future date counts as now."""
         date = self._node.wall_clock()
         now = self._node.reactor.seconds()
-        self._beginnings = {k: _Beginning(it, now - max(0, date - it)) for k, it in dates.items()}
+        self._beginnings = {
+            k: _Beginning(began, now - max(0, date - began)) for k, began in dates.items()
+        }
 
     def dates(self) -> dict[str, float]:
         """Return when each unattended withdrawal began, in seconds since 1970, for storing."""
         self._note_beginnings()
-        return {key: each.date for key, each in self._beginnings.items()}
+        return {key: beginning.date for key, beginning in self._beginnings.items()}
 
     def review(self) -> None:
         """Find the withdrawals that are overdue now, and set the timer for the next one."""
         self._note_beginnings()
         now = self._node.reactor.seconds()
-        deadlines = {key: each.at + self.timeout for key, each in self._beginnings.items()}
+        deadlines = {
+            key: beginning.at + self.timeout for key, beginning in self._beginnings.items()
+        }
         self._overdue = {key for key, deadline in deadlines.items() if deadline <= now}
-        self._timer.set_at(min((each for each in deadlines.values() if each > now), default=inf))
+        self._timer.set_at(
+            min((deadline for deadline in deadlines.values() if deadline > now), default=inf)
+        )
         of_node = self._maintenance.withdrawals.of(WHOLE_NODE)
-        self._maintenance.set_overdue(is_overdue=any(_key(it) in self._overdue for it in of_node))
+        self._maintenance.set_overdue(
+            is_overdue=any(_key(withdrawal) in self._overdue for withdrawal in of_node)
+        )
 
     def is_given_up(self, instance: str) -> bool:
         """Whether an instance is withdrawn only until its checks pass, and that is overdue.
@@ -80,7 +88,9 @@ class ReturnLimit:
         While such an instance fails a check, it is announced as critical like any other.
         """
         covering = self._maintenance.withdrawals.covering(instance) if self._overdue else ()
-        return bool(covering) and all(it.is_ending and _key(it) in self._overdue for it in covering)
+        return bool(covering) and all(
+            withdrawal.is_ending and _key(withdrawal) in self._overdue for withdrawal in covering
+        )
 
     def report(self, announced: Iterable[Service]) -> None:
         """List a problem for each overdue withdrawal, given this node's announced instances.
@@ -107,39 +117,44 @@ class ReturnLimit:
         now = _Beginning(self._node.wall_clock(), self._node.reactor.seconds())
         of_reboot = before.get(_key(Withdrawal(author="shutdown")), now)
         self._beginnings = {
-            _key(each): before.get(_key(each), of_reboot if each.is_from_node else now)
-            for each in self._maintenance.withdrawals
-            if each.is_unattended
+            _key(withdrawal): before.get(
+                _key(withdrawal), of_reboot if withdrawal.is_from_node else now
+            )
+            for withdrawal in self._maintenance.withdrawals
+            if withdrawal.is_unattended
         }
 
     def _overdue_problems(self, announced: Iterable[Service]) -> Iterator[NodeProblem]:
-        critical = {each.id for each in announced if each.health == "critical"}
+        critical = {service.id for service in announced if service.health == "critical"}
         withdrawals = self._maintenance.withdrawals
         if self._is_held_by_person(NODE):
             return
-        for each in withdrawals:
-            if _key(each) not in self._overdue or self._has_attended_withdrawal(each.scope):
+        for withdrawal in withdrawals:
+            is_overdue = _key(withdrawal) in self._overdue
+            if not is_overdue or self._has_attended_withdrawal(withdrawal.scope):
                 continue
-            if self._returns.may_wait_as_standby(each):
+            if self._returns.may_wait_as_standby(withdrawal):
                 continue
-            instances = withdrawals.instances_in(each.scope)
+            instances = withdrawals.instances_in(withdrawal.scope)
             away = [
                 instance
                 for instance in instances
                 if instance not in critical
-                and instance not in each.returned
+                and instance not in withdrawal.returned
                 and not self._is_held_by_person(instance)
             ]
             # A deploy may have lost all instances of its service. A single instance that is gone
             # has been stopped or deregistered on purpose.
-            if away or (each.service and not instances):
-                yield self._problem(each, away)
+            if away or (withdrawal.service and not instances):
+                yield self._problem(withdrawal, away)
 
     def _is_held_by_person(self, instance: str) -> bool:
         return "operator" in self._maintenance.authors(instance)
 
     def _has_attended_withdrawal(self, scope: Scope) -> bool:
-        return not all(each.is_unattended for each in self._maintenance.withdrawals.of(scope))
+        return not all(
+            withdrawal.is_unattended for withdrawal in self._maintenance.withdrawals.of(scope)
+        )
 
     def _problem(self, withdrawal: Withdrawal, away: list[str]) -> NodeProblem:
         name = withdrawal.scope.name

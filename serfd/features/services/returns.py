@@ -68,7 +68,7 @@ class Returns:
         excused = self._exited()
         if is_deploy:
             excused &= self._deploys[scope].exited_before if scope in self._deploys else set()
-        return [each for each in instances if each not in excused] or instances
+        return [instance for instance in instances if instance not in excused] or instances
 
     def deciding(self, instance: str) -> list[str]:
         """Return the ids whose checks must pass for an instance, or `NODE`, to come back.
@@ -79,7 +79,7 @@ class Returns:
         if instance != NODE:
             return [instance]
         exited = self._exited()
-        return [NODE, *(each for each in self._instances_in_service() if each not in exited)]
+        return [NODE, *(other for other in self._instances_in_service() if other not in exited)]
 
     def fault(self, instance: str) -> str:
         """Return why an instance, or `NODE`, cannot come back yet; empty if it can."""
@@ -113,12 +113,15 @@ class Returns:
     def _only_awaits_version(self, instance: str) -> bool:
         """Whether an instance stays withdrawn only until the node knows the wanted version."""
         covering = self._maintenance.withdrawals.covering(instance)
-        return {each.step for each in covering if not each.is_ending} == {VERSION_UNKNOWN}
+        steps = {withdrawal.step for withdrawal in covering if not withdrawal.is_ending}
+        return steps == {VERSION_UNKNOWN}
 
     def _instances_in_service(self) -> list[str]:
         """Return the ids of all instances but those that stay in maintenance."""
         authors = self._maintenance.authors
-        return [each for each in self._registrations.defined.instances if not authors(each)]
+        return [
+            instance for instance in self._registrations.defined.instances if not authors(instance)
+        ]
 
     def _review_shutdown(self, shutdown: Withdrawal) -> None:
         """After a reboot, end the whole node's maintenance once the node's own checks pass.
@@ -135,7 +138,7 @@ class Returns:
             return
         unversioned = filter(self._only_awaits_version, self._registrations.defined.instances)
         instances = [*self._instances_in_service(), *unversioned]
-        failing = [each for each in instances if self._checks.fault(each)]
+        failing = [instance for instance in instances if self._checks.fault(instance)]
         passing = set(instances).difference(failing)
         # An instance that has exited does not delay those that pass. It may yet be started, so it
         # gets a withdrawal of its own too.

@@ -99,7 +99,9 @@ class _Table(Generic[T]):
 
         Such an entry is written back unchanged until its value changes.
         """
-        self._values = {k: it for k, it in values.items() if unknown.has(self._name, escaped(k))}
+        self._values = {
+            k: value for k, value in values.items() if unknown.has(self._name, escaped(k))
+        }
         self._encoded = {
             key: msgspec.Raw(msgspec.json.encode(state[self._name][key]))
             for key in map(escaped, self._values)
@@ -113,7 +115,8 @@ class _Table(Generic[T]):
         encoded = self._encoded.copy()
         for key in changed_keys(self._values, values):
             unknown.forget(self._name, escaped(key))
-            if key in values and (stored := self._stored_form(values[key])) is not None:
+            stored = self._stored_form(values[key]) if key in values else None
+            if stored is not None:
                 plain = msgspec.to_builtins(stored, enc_hook=duration_text)
                 encoded[escaped(key)] = msgspec.Raw(msgspec.json.encode(plain))
             else:
@@ -129,7 +132,9 @@ class Converted:
     def __init__(self) -> None:
         self.unknown = Unknowns()
         self.instances = _Table("instances", _stored_instance)
-        self.fields: _Table[ServiceSettings] = _Table("fields", lambda it: later_values(it) or None)
+        self.fields: _Table[ServiceSettings] = _Table(
+            "fields", lambda settings: later_values(settings) or None
+        )
         self.checks = _Table("checks", stored_check)
         self.checks_left_out: dict[str, str] = {}
         """For each stored check that was skipped because its instance is unreadable, the id of that
@@ -165,9 +170,17 @@ def as_json(
     stored = _Stored(
         instances={},
         checks={},
-        maintenance={escaped(k): it.reason for k, it in covered.items() if it.is_lasting},
+        maintenance={
+            escaped(k): withdrawal.reason
+            for k, withdrawal in covered.items()
+            if withdrawal.is_lasting
+        },
         plugins={escaped(instance): plugin for instance, plugin in plugins.items()},
-        until_restart={escaped(k): it.reason for k, it in covered.items() if not it.is_lasting},
+        until_restart={
+            escaped(k): withdrawal.reason
+            for k, withdrawal in covered.items()
+            if not withdrawal.is_lasting
+        },
         is_drained=is_drained,
         withdrawals=escaped(msgspec.to_builtins(whole)) if has_whole else None,
         since=since,
@@ -202,8 +215,8 @@ def from_json(
     converted.instances.resume(instances, state, unknown)
     converted.fields.resume(instances, state, unknown)
     converted.checks.resume(checks, state, unknown)
-    owners = {key: unescaped(each.instance) for key, each in stored.checks.items()}
-    converted.checks_left_out = {key: it for key, it in owners.items() if it in left_out}
+    owners = {key: unescaped(check.instance) for key, check in stored.checks.items()}
+    converted.checks_left_out = {key: owner for key, owner in owners.items() if owner in left_out}
     plugins = {unescaped(k): name for k, name in stored.plugins.items()}
     return Definitions(instances, checks), maintenance, plugins
 
@@ -234,13 +247,13 @@ def _checks_of(
 ) -> dict[str, DefinedCheck]:
     """Return the readable stored checks by id, except those of the instances in `left_out`."""
     checks: dict[str, DefinedCheck] = {}
-    for key, each in stored.checks.items():
+    for key, check in stored.checks.items():
         try:
-            if unescaped(each.instance) in left_out:
+            if unescaped(check.instance) in left_out:
                 raise ValueError("so is its instance")
             if len(checks) >= CHECKS_MAX:
                 raise ValueError(f"this release runs at most {CHECKS_MAX:,} checks")
-            checks[unescaped(key)] = read_check(key, each, instances, unknown)
+            checks[unescaped(key)] = read_check(key, check, instances, unknown)
         except ValueError as error:
             unknown.leave_out(("checks", key), state["checks"][key], str(error))
     return checks
@@ -254,7 +267,8 @@ def _maintenance_of(
     The withdrawals of the unreadable instances in `left_out` are marked to outlast their instance.
     """
     whole = _whole_withdrawals(stored.withdrawals, unknown)
-    withdrawals, services = list(whole.entries), whole.services
+    withdrawals = list(whole.entries)
+    services = whole.services
     # The reasons stand in for each withdrawal that is missing or cannot be read.
     covered = WithdrawalSet(withdrawals, services).by_instance()
     withdrawals += [
@@ -264,8 +278,8 @@ def _maintenance_of(
         if unescaped(key) not in covered
     ]
     waiting = (
-        replace(each, outlasts_instance=True) if each.instance in left_out else each
-        for each in withdrawals
+        replace(entry, outlasts_instance=True) if entry.instance in left_out else entry
+        for entry in withdrawals
     )
     return StoredMaintenance(tuple(waiting), services, stored.is_drained, stored.since)
 
@@ -286,7 +300,8 @@ def _whole_withdrawals(value: Any, unknown: Unknowns) -> _StoredWithdrawals:
 
 
 def _lasting(reason: str) -> Withdrawal:
-    if (parts := _DEPLOY_REASON.fullmatch(reason)) is None:
+    parts = _DEPLOY_REASON.fullmatch(reason)
+    if parts is None:
         return Withdrawal(author="operator", reason=reason)
     step = _DEPLOY_STEPS.get(parts[2], "failed")
     return Withdrawal(author="deploy", reason=reason, run=parts[1], job=parts[3] or "", step=step)

@@ -50,7 +50,9 @@ def stored_check(defined: DefinedCheck) -> StoredCheck:
     instance, whole, plan = defined
     if path := whole.http if has_only_path(whole) else "":
         whole = replace(whole, http=plan.check.http)
-    exact = ServiceCheck(**{key: it for key, it in asdict(whole).items() if key in _FIRST_KEYS})
+    exact = ServiceCheck(
+        **{key: value for key, value in asdict(whole).items() if key in _FIRST_KEYS}
+    )
     if not any(getattr(exact, kind) for kind in _FIRST_KINDS):
         exact = _stand_in(instance)
     oldest = replace(exact, complete_body=True)
@@ -73,7 +75,8 @@ def read_check(
 
     `key` is the check's key in the file. Raises ValueError if that is no valid id of a check.
     """
-    check, instance = unescaped(key), unescaped(stored.instance)
+    check = unescaped(key)
+    instance = unescaped(stored.instance)
 
     def defined(settings: ServiceCheck) -> DefinedCheck:
         found = Definitions(instances).with_checks([(check, instance, settings)], are_stored=True)
