@@ -2,6 +2,10 @@
 
 An instance is in maintenance while at least one withdrawal covers it. Each author has at most one
 withdrawal for a scope, and ends only its own; an operator can also end all that cover a scope.
+
+A deploy withdraws the service `web`, and meanwhile an operator withdraws its instance `web-1` to
+look into a fault. The deploy finishes and ends its own withdrawal, so `web-2` returns and `web-1`
+stays out. With a single flag for each instance, the deploy would send clients to `web-1` again.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -94,6 +98,14 @@ class Withdrawal(Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.author != "operator" or self.is_ending
 
 
+class _Rank(NamedTuple):
+    """A withdrawal's place among those of one instance: the lowest is the foremost."""
+
+    is_ending: bool
+    is_temporary: bool
+    author_precedence: int
+
+
 def requested(
     scope: Scope, reason: str, *, until_restart: bool, until_gone: bool = False, by: str = ""
 ) -> Withdrawal:
@@ -115,26 +127,32 @@ class WithdrawalSet:
         self, withdrawals: Iterable[Withdrawal] = (), services: Mapping[str, str] = {}
     ) -> None:
         """`services` maps instance ids to service names, as `services_of_covered` last returned."""
-        self._all = {(each.scope, each.author): each for each in withdrawals}
+        self._all = {_key(withdrawal): withdrawal for withdrawal in withdrawals}
+        """Every withdrawal, by its scope and author."""
         self._services = dict(services)
         """The service of each instance that exists, is awaited, or is outlasted by a withdrawal."""
         self._present: Collection[str] = ()
+        """The ids of the instances that exist."""
         self._returning: Collection[str] = ()
+        """The ids of the instances that may go and come back."""
         self._identities: Mapping[str, str] = {}
+        """The `identity` of each instance that has one, by its id."""
 
     def __iter__(self) -> Iterator[Withdrawal]:
         """Yield all withdrawals, sorted by scope; within a scope, an operator's comes first."""
-        return iter(sorted(self._all.values(), key=lambda each: (each.scope, _rank(each))))
+        return iter(sorted(self._all.values(), key=_scope_and_rank))
 
     def of(self, scope: Scope) -> list[Withdrawal]:
         """Return the withdrawals that have exactly this scope."""
-        return [self._all[scope, by] for by in _PRECEDENCE if (scope, by) in self._all]
+        return [self._all[scope, author] for author in _PRECEDENCE if (scope, author) in self._all]
 
     def covering(self, instance: str) -> list[Withdrawal]:
         """Return the withdrawals that cover an instance or `NODE`, the lasting ones first."""
         found = self.of(Scope(instance))
         if service := self._services.get(instance):
-            found += [it for it in self.of(Scope(service=service)) if instance not in it.returned]
+            for withdrawal in self.of(Scope(service=service)):
+                if instance not in withdrawal.returned:
+                    found.append(withdrawal)
         return sorted(found, key=_rank)
 
     def by_instance(self) -> dict[str, Withdrawal]:
@@ -142,18 +160,25 @@ class WithdrawalSet:
         if not self._all:
             return {}
         named = {scope.instance for scope, _ in self._all if not scope.service}
-        found = {each: self.covering(each) for each in sorted({*named, *self._services})}
-        return {instance: covering[0] for instance, covering in found.items() if covering}
+        foremost = {}
+        for instance in sorted({*named, *self._services}):
+            if covering := self.covering(instance):
+                foremost[instance] = covering[0]
+        return foremost
 
     def services_of_covered(self) -> dict[str, str]:
         """Return the service name of each withdrawn instance, by id, where the name is known."""
-        return {each: self._services[each] for each in self.by_instance() if each in self._services}
+        return self._known_services(self.by_instance())
 
     def instances_in(self, scope: Scope) -> list[str]:
         """Return the instances that exist in a scope; for the node, `NODE`."""
         if scope == WHOLE_NODE:
             return [NODE]
-        return sorted(each for each in self._present if scope.includes(each, self._services[each]))
+        return sorted(
+            instance
+            for instance in self._present
+            if scope.includes(instance, self._services[instance])
+        )
 
     def scope_named(self, name: str) -> Scope | None:
         """Return the instance or the service that a name stands for; None if it is unknown.
@@ -161,57 +186,55 @@ class WithdrawalSet:
         A scope that has instances wins over one that is only withdrawn, and then an instance's id
         wins over a service's name.
         """
-        instance = Scope(name)
-        service = Scope(service=name.lower())
-        existing = [scope for scope in (instance, service) if self.instances_in(scope)]
-        withdrawn = [scope for scope in (instance, service) if self.of(scope)]
-        return next(iter(existing + withdrawn), None)
+        candidates = [Scope(instance=name), Scope(service=name.lower())]
+        for scope in candidates:
+            if self.instances_in(scope):
+                return scope
+        for scope in candidates:
+            if self.of(scope):
+                return scope
+        return None
 
     def within(self, scope: Scope) -> list[Withdrawal]:
         """Return the withdrawals of a scope, and those of single instances that belong to it."""
-        return [
-            each
-            for each in self
-            if each.scope == scope
-            or (each.is_from_node and scope == WHOLE_NODE)
-            or (each.instance and scope.includes(each.instance, self._service_of(each.instance)))
-        ]
+        return [withdrawal for withdrawal in self if self._is_within(withdrawal, scope)]
 
     def is_booting(self) -> bool:
         """Whether the node has started after a shutdown, and not all its checks have passed yet."""
-        return any(it.author == "shutdown" and it.is_ending for it in self.within(WHOLE_NODE))
+        return any(
+            withdrawal.author == "shutdown" and withdrawal.is_ending
+            for withdrawal in self.within(WHOLE_NODE)
+        )
 
     def add(self, withdrawal: Withdrawal) -> None:
         """Add a withdrawal in place of any with its author and scope. Raises CommandError."""
-        key = withdrawal.scope, withdrawal.author
+        key = _key(withdrawal)
         if key not in self._all and len(self._all) >= WITHDRAWALS_MAX:
             raise CommandError(f"this node has {WITHDRAWALS_MAX} withdrawals already: the limit")
-        outlasts = withdrawal.instance in self._returning and not withdrawal.is_from_node
-        if withdrawal.instance and withdrawal.instance not in self._present:
-            outlasts = any(each.outlasts_instance for each in (withdrawal, *self.of(key[0])))
-        if withdrawal.until_gone:
-            identity = withdrawal.identity or self._identities.get(withdrawal.instance, "")
-            withdrawal, outlasts = replace(withdrawal, identity=identity), False
-        self._all[key] = replace(withdrawal, outlasts_instance=outlasts)
+        if withdrawal.until_gone and not withdrawal.identity:
+            identity = self._identities.get(withdrawal.instance, "")
+            withdrawal = replace(withdrawal, identity=identity)
+        self._all[key] = replace(withdrawal, outlasts_instance=self._outlasts_instance(withdrawal))
 
     def remove(self, withdrawal: Withdrawal) -> bool:
         """Remove the withdrawal with this one's author and scope; return whether there was one."""
-        return self._all.pop((withdrawal.scope, withdrawal.author), None) is not None
+        return self._all.pop(_key(withdrawal), None) is not None
 
     def exempt(self, instance: str) -> list[Withdrawal]:
         """Exempt an instance from the withdrawals of its whole service, and return them.
 
         A withdrawal ends when none of its instances is left.
         """
-        found = [each for each in self.covering(instance) if each.service]
-        for each in found:
-            returned = {*each.returned, instance}
-            instances = self.instances_in(each.scope)
-            if returned.issuperset(instances):
-                self.remove(each)
+        of_service = [withdrawal for withdrawal in self.covering(instance) if withdrawal.service]
+        for withdrawal in of_service:
+            returned = {*withdrawal.returned, instance}
+            existing = self.instances_in(withdrawal.scope)
+            if returned.issuperset(existing):
+                self.remove(withdrawal)
             else:
-                self.add(replace(each, returned=tuple(sorted(returned.intersection(instances)))))
-        return found
+                returned.intersection_update(existing)
+                self.add(replace(withdrawal, returned=tuple(sorted(returned))))
+        return of_service
 
     def follow(
         self,
@@ -233,22 +256,72 @@ class WithdrawalSet:
         self._returning = returning
         self._identities = identities
         ended = []
-        for each in [each for each in self._all.values() if each.instance]:
-            is_replaced = each.identity not in ("", identities.get(each.instance))
-            is_gone = each.instance not in services or is_replaced
-            if is_gone and each.instance not in awaited and not each.outlasts_instance:
-                self.remove(each)
-                ended.append(each)
-            elif each.instance in services:
-                self.add(each)
-        named = (*awaited, *(scope.instance for scope, _ in self._all))
-        kept = {each: self._services[each] for each in named if each in self._services}
-        self._services = kept | {instance: name.lower() for instance, name in services.items()}
+        of_instances = [withdrawal for withdrawal in self._all.values() if withdrawal.instance]
+        for withdrawal in of_instances:
+            if self._has_lost_instance(withdrawal, awaited):
+                self.remove(withdrawal)
+                ended.append(withdrawal)
+            elif withdrawal.instance in self._present:
+                self.add(withdrawal)  # brings `outlasts_instance` and `identity` up to date
+        self._record_services(services, awaited)
         return ended
+
+    def _is_within(self, withdrawal: Withdrawal, scope: Scope) -> bool:
+        if withdrawal.scope == scope:
+            return True
+        if withdrawal.is_from_node and scope == WHOLE_NODE:
+            return True
+        if not withdrawal.instance:
+            return False
+        return scope.includes(withdrawal.instance, self._service_of(withdrawal.instance))
+
+    def _outlasts_instance(self, withdrawal: Withdrawal) -> bool:
+        """Whether a withdrawal that is being added is to stay while its instance is gone."""
+        if withdrawal.until_gone:
+            return False
+        if withdrawal.instance and withdrawal.instance not in self._present:
+            # Only the withdrawals remember whether an instance that is gone may come back.
+            others = self.of(withdrawal.scope)
+            return withdrawal.outlasts_instance or any(other.outlasts_instance for other in others)
+        return withdrawal.instance in self._returning and not withdrawal.is_from_node
+
+    def _has_lost_instance(self, withdrawal: Withdrawal, awaited: Collection[str]) -> bool:
+        """Whether a withdrawal must end because its instance is gone or has been replaced."""
+        if withdrawal.outlasts_instance or withdrawal.instance in awaited:
+            return False
+        if withdrawal.instance not in self._present:
+            return True
+        if not withdrawal.identity:
+            return False
+        return withdrawal.identity != self._identities.get(withdrawal.instance)
+
+    def _record_services(self, services: Mapping[str, str], awaited: Collection[str]) -> None:
+        """Note the existing instances' services, and keep those of awaited and withdrawn ones."""
+        withdrawn = [scope.instance for scope, _ in self._all]
+        kept = self._known_services([*awaited, *withdrawn])
+        existing = {instance: name.lower() for instance, name in services.items()}
+        self._services = kept | existing
+
+    def _known_services(self, instances: Iterable[str]) -> dict[str, str]:
+        """Return the service name of each of `instances`, by id, where the name is known."""
+        services = self._services
+        return {instance: services[instance] for instance in instances if instance in services}
 
     def _service_of(self, instance: str) -> str:
         return self._services.get(instance, "")
 
 
-def _rank(withdrawal: Withdrawal) -> tuple[bool, bool, int]:
-    return withdrawal.is_ending, not withdrawal.is_lasting, _PRECEDENCE.index(withdrawal.author)
+def _key(withdrawal: Withdrawal) -> tuple[Scope, Author]:
+    return withdrawal.scope, withdrawal.author
+
+
+def _rank(withdrawal: Withdrawal) -> _Rank:
+    return _Rank(
+        is_ending=withdrawal.is_ending,
+        is_temporary=not withdrawal.is_lasting,
+        author_precedence=_PRECEDENCE.index(withdrawal.author),
+    )
+
+
+def _scope_and_rank(withdrawal: Withdrawal) -> tuple[Scope, _Rank]:
+    return withdrawal.scope, _rank(withdrawal)
