@@ -221,7 +221,8 @@ def rules(settings: Plugin.Settings) -> Rules:
 def options(settings: Plugin.Settings) -> Options:
     """Return the options for encoding records."""
     domains = [
-        tuple(each.lower().encode().split(b".")) for each in (settings.domain, *settings.aliases)
+        tuple(domain.lower().encode().split(b"."))
+        for domain in (settings.domain, *settings.aliases)
     ]
     return Options(
         domains=domains,

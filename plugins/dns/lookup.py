@@ -36,7 +36,8 @@ class Lookup:
         """Why recursors that were asked have not answered."""
         self._ended = ended
         self._exchanges = {
-            each: Exchange(reactor, each, question, self._exchange_ended) for each in recursors
+            recursor: Exchange(reactor, recursor, question, self._exchange_ended)
+            for recursor in recursors
         }
         """Those that may still answer."""
         self._turns = deque(self._exchanges)

@@ -222,7 +222,7 @@ class Section(NamedTuple):
     def of(cls, records: Iterable[bytes]) -> "Section":
         """Return a section with these records."""
         all_ = tuple(records)
-        sizes = [len(each) for each in all_]
+        sizes = [len(encoded) for encoded in all_]
         return cls(all_, sum(sizes), max(sizes, default=0))
 
     def fitting(self, room: int) -> int:

@@ -100,7 +100,9 @@ class Records:
         return self._addresses(group, aliases, kind)
 
     def _domain_of(self, name: Name) -> Name:
-        return next((each for each in self._options.domains if name[-len(each) :] == each), ())
+        return next(
+            (domain for domain in self._options.domains if name[-len(domain) :] == domain), ()
+        )
 
     def _find(self, labels: Name, domain: Name, kind: int) -> Found:
         """Return the records of a name in a domain; `labels` come before the domain."""
@@ -226,7 +228,7 @@ class Records:
         domain = encode_labels(self._options.domains[0]) + ROOT
         if kind in (Kind.PTR, Kind.ANY):
             names = [self._reverse_name(host, domain) for host in group]
-            answers = [record(SAME, Kind.PTR, self._options.ttl, each) for each in names]
+            answers = [record(SAME, Kind.PTR, self._options.ttl, target) for target in names]
             return Found(Code.NOERROR, Section.of(dict.fromkeys(answers)))
         return Found(
             Code.NOERROR,

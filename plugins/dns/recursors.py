@@ -35,7 +35,7 @@ class Recursors:
         self._agent = agent
         self._reactor = reactor
         self._addresses = addresses
-        self._loop_tests = {each: LoopTest(agent, reactor, each) for each in addresses}
+        self._loop_tests = {address: LoopTest(agent, reactor, address) for address in addresses}
         self._lookups: dict[Question, tuple[Lookup, list[Deferred[Reply | None]]]] = {}
         self._waiting = 0
         self._failed_until: OrderedDict[Question, float] = OrderedDict()
@@ -49,7 +49,9 @@ class Recursors:
         now = self._reactor.seconds()
         while self._failed_until and next(iter(self._failed_until.values())) <= now:
             self._failed_until.popitem(last=False)
-        has_come_back = any(each.recognizes(question.name) for each in self._loop_tests.values())
+        has_come_back = any(
+            loop_test.recognizes(question.name) for loop_test in self._loop_tests.values()
+        )
         if has_come_back or question in self._failed_until:
             return succeed(None)
         is_new = question not in self._lookups

@@ -90,16 +90,16 @@ class Reply(NamedTuple):
     def aliases(self) -> dict[Name, tuple[Name, int]]:
         """Return the target and the TTL of each CNAME record, by its name."""
         return {
-            owner: (_read_name(self.message, each.content_at), _ttl(each))
-            for owner, each in self._searched(Kind.CNAME)
+            owner: (_read_name(self.message, record.content_at), _ttl(record))
+            for owner, record in self._searched(Kind.CNAME)
         }
 
     def addresses(self, name: Name, kind: int) -> dict[bytes, int]:
         """Return the addresses of a name, each with its TTL."""
         return {
-            self.message[each.content_at : each.end]: _ttl(each)
-            for owner, each in self._searched(kind)
-            if owner == name and each.end - each.content_at == _ADDRESS_SIZES[kind]
+            self.message[record.content_at : record.end]: _ttl(record)
+            for owner, record in self._searched(kind)
+            if owner == name and record.end - record.content_at == _ADDRESS_SIZES[kind]
         }
 
     def passed_on(self, id_: bytes, request: Request, size: int) -> bytes:
@@ -109,7 +109,7 @@ class Reply(NamedTuple):
         """
         tail = b"" if request.edns is None else opt(Code(self.code), request.edns)
         sections = [
-            [each for each in section if each.end + len(tail) <= size]
+            [record for record in section if record.end + len(tail) <= size]
             for section in (self.answers, self.authority, self.additional)
         ]
         answers, authority, additional = map(len, sections)
@@ -126,9 +126,9 @@ class Reply(NamedTuple):
         return id_ + header[2:] + request.question + self.message[start:end] + tail
 
     def _searched(self, kind: int) -> Iterator[tuple[Name, Record]]:
-        for each in self.answers[:SEARCHED_MAX]:
-            if (each.kind, each.class_) == (kind, IN):
-                yield _read_name(self.message, each.start), each
+        for record in self.answers[:SEARCHED_MAX]:
+            if (record.kind, record.class_) == (kind, IN):
+                yield _read_name(self.message, record.start), record
 
 
 def read_reply(message: bytes, id_: int, question: Question) -> Reply | None:
@@ -160,9 +160,9 @@ def _read_reply(message: bytes, id_: int, question: Question) -> Reply | None:
         records.append(_read_record(message, at))
         at = records[-1].end
     extra = records[answers + authorities :]
-    for place, each in enumerate(extra):
-        if each.kind == Kind.OPT:
-            if upper_half := each.ttl >> 24:
+    for place, record in enumerate(extra):
+        if record.kind == Kind.OPT:
+            if upper_half := record.ttl >> 24:
                 return reply._replace(code=upper_half << 4 | reply.code)
             del extra[place:]
             break
@@ -172,8 +172,8 @@ def _read_reply(message: bytes, id_: int, question: Question) -> Reply | None:
         additional=tuple(extra),
     )
     # Each name that will be searched is read once here, so that a malformed one is found now.
-    for each in reply.answers[:SEARCHED_MAX]:
-        _read_name(message, each.start)
+    for record in reply.answers[:SEARCHED_MAX]:
+        _read_name(message, record.start)
     reply.aliases()
     return reply
 

@@ -46,4 +46,4 @@ def _own_addresses() -> set[str]:
         return set()
     # On a point-to-point link, IFA_ADDRESS is the address of the other end.
     found = (ip_address(values.get(_IFA_LOCAL) or values[_IFA_ADDRESS]) for _, values in entries)
-    return {str(each) for each in found if not each.is_link_local}
+    return {str(address) for address in found if not address.is_link_local}

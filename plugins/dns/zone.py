@@ -87,10 +87,10 @@ class Zone:
         before, self._catalog = self._catalog, self._agent.catalog
         for keys_of in (_other_names, self._catalog.names_of):
             self._alive.grouped(keys_of)  # so that the usual indexes grow with the cluster
-        changed = [each for both in self._alive.changes().values() for each in both if each]
+        changed = [member for both in self._alive.changes().values() for member in both if member]
         return before is not self._catalog or any(
-            self.used & {None, each.name, *_other_names(each), *before.names_of(each)}
-            for each in (changed if self.used else ())
+            self.used & {None, member.name, *_other_names(member), *before.names_of(member)}
+            for member in (changed if self.used else ())
         )
 
     def find(self, labels: Name) -> Group:
@@ -103,7 +103,9 @@ class Zone:
         """Return the members at an address in hexadecimal digits, or else the instances."""
         self.used.add(None)
         members = self._alive.grouped(_addresses).get(address, {}).values()
-        found = [it for each in members for it in _hosts(each) if it.address.hex() == address]
+        found = [
+            host for member in members for host in _hosts(member) if host.address.hex() == address
+        ]
         return [host for host in found if host.service is None] or found or None
 
     def name_of(self, host: Host, domain: bytes) -> bytes:
@@ -145,9 +147,11 @@ class Zone:
             case ["_serf", "_tcp"]:
                 self.used.add(None)
                 members = self._alive.by_name.values()
-                return [Host(each, Service(id="", name="", port=each.port)) for each in members]
-            case [one, tag] | [one, tag, "service"] if one[0] == tag[0] == "_":
-                return self._service(one[1:], "" if tag in _PROTOCOLS else tag[1:])
+                return [
+                    Host(member, Service(id="", name="", port=member.port)) for member in members
+                ]
+            case [service, tag] | [service, tag, "service"] if service[0] == tag[0] == "_":
+                return self._service(service[1:], "" if tag in _PROTOCOLS else tag[1:])
             case [tag] | [tag, "service"] if tag[0] == "_":
                 return self._service(tag) or ()
             case [*name, "service"]:
@@ -169,7 +173,7 @@ class Zone:
         self.used.add(name)
         members = self._alive.by_name
         others = () if name in members else self._alive.grouped(_other_names).get(name, ())
-        return members.get(min((each for each in others if each.lower() == name), default=name))
+        return members.get(min((other for other in others if other.lower() == name), default=name))
 
     def _service(self, name: str, tag: str = "") -> Group:
         catalog = self._agent.catalog
@@ -184,15 +188,20 @@ class Zone:
         ]
         if not tag:
             return found or (() if name in catalog.named else None)
-        tags = [(it, each.lower()) for it in found if it.service for each in it.service.tags]
-        is_above = any(each.endswith(f".{tag}") for _, each in tags)
-        return [host for host, each in tags if each == tag] or (() if is_above else None)
+        tags = [
+            (host, own_tag.lower())
+            for host in found
+            if host.service
+            for own_tag in host.service.tags
+        ]
+        is_above = any(own_tag.endswith(f".{tag}") for _, own_tag in tags)
+        return [host for host, own_tag in tags if own_tag == tag] or (() if is_above else None)
 
     def _is_above_service(self, name: str) -> bool:
         catalog = self._agent.catalog
         self.used.add(None)
         names = (*catalog.named, *self._alive.grouped(catalog.names_of))
-        return any(each.endswith(f".{name}") for each in names)
+        return any(service.endswith(f".{name}") for service in names)
 
     def _tagged(self, labels: Sequence[str]) -> Group:
         """`web.role` returns the members with the tag role=web; `role` only exists."""
@@ -207,7 +216,7 @@ class Zone:
         return [
             Host(member, service)
             for name, member in min(found, key=len).items()
-            if all(name in each for each in found)
+            if all(name in tagged for tagged in found)
             for service in self._rules.tagged.services("", member.tags)
         ] or None
 
@@ -225,7 +234,10 @@ def _other_names(member: Member) -> Iterator[str]:
 
 
 def _hosts(member: Member) -> list[Host]:
-    return [Host(member), *(Host(member, each) for each in member.services if each.address)]
+    return [
+        Host(member),
+        *(Host(member, service) for service in member.services if service.address),
+    ]
 
 
 def _addresses(member: Member) -> list[str]:

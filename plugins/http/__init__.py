@@ -240,7 +240,7 @@ class Plugin:
     def _services_changed(self, event: ServiceEvent) -> None:
         for start in range(0, len(event.changes), DIFFERENCES_MAX):
             some = event.changes[start : start + DIFFERENCES_MAX]
-            self._log.publish(SERVICE_CHANGED, {"changes": [each.as_json() for each in some]})
+            self._log.publish(SERVICE_CHANGED, {"changes": [change.as_json() for change in some]})
 
     def _changed(self, kind: str, members: Sequence[Member], **more: object) -> None:
         self._log.publish(kind, {"members": [member_json(member) for member in members], **more})
@@ -260,10 +260,13 @@ def rules(settings: Plugin.Settings) -> Rules:
         except KeyError:
             raise ConfigError(f"users: {name!r} does not exist on this machine") from None
     return Rules(
-        {each.sha256: Caller(name, RIGHTS[each.rights]) for name, each in settings.tokens.items()},
+        {
+            token.sha256: Caller(name, RIGHTS[token.rights])
+            for name, token in settings.tokens.items()
+        },
         users,
         groups,
-        {name: Caller(name, RIGHTS[each]) for name, each in settings.certificates.items()},
+        {name: Caller(name, RIGHTS[allowed]) for name, allowed in settings.certificates.items()},
         RIGHTS[settings.anonymous],
         [host.lower() for host in settings.hosts],
         settings.origins,

@@ -45,6 +45,6 @@ def not_modified_or(request: HttpRequest, answer: HttpAnswer) -> HttpAnswer:
     if "if-none-match" not in request.headers:
         return answer
     known = request.headers["if-none-match"].split(",")
-    if answer.headers.get("ETag") not in [each.strip().removeprefix("W/") for each in known]:
+    if answer.headers.get("ETag") not in [etag.strip().removeprefix("W/") for etag in known]:
         return answer
     return HttpAnswer(304, "", b"", answer.headers)

@@ -48,19 +48,23 @@ class CheckOutput:
         now = agent.reactor.seconds()
         if member is None or member.status is not Status.ALIVE:
             raise Refused(404, f"there is no live member {name!r}")
-        services = [it for it in agent.catalog.services_of(member) if instance in ("", it.id)]
+        services = [
+            service for service in agent.catalog.services_of(member) if instance in ("", service.id)
+        ]
         if instance and not services:
             raise Refused(404, f"{name!r} has no instance {instance!r}")
         questions = {"_checks": instance.encode(errors="replace")}
         if member.tags.get("health") in ("warning", "critical"):
             questions["_health"] = b""
-        elif all(each.health == "passing" for each in services):
+        elif all(service.health == "passing" for service in services):
             return answer_json(UnwellChecks({}))
         if now < self._asked_at[0] + PERIOD:
             raise Refused(429, f"limit reached: {REQUESTS_MAX} such requests in {PERIOD:g} s")
         self._asked_at.append(now)
         timeout = answer_time(agent, [name], TIMEOUT)
-        queries = [agent.query(*each, nodes=[name], timeout=timeout) for each in questions.items()]
+        queries = [
+            agent.query(*question, nodes=[name], timeout=timeout) for question in questions.items()
+        ]
         answers = [answer for query in queries async for answer in query]
         if not answers:
             raise Refused(504, f"{name!r} has not answered")

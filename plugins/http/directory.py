@@ -85,7 +85,7 @@ class Directory:
     def snapshot(self, respond: Callable[[bytes], HttpAnswer]) -> Response:
         """Respond with the list of all members."""
         return self.listings.answer(
-            (_ALL, ()), _listing, lambda each: respond(self._encode(each, Page())[1].strip())
+            (_ALL, ()), _listing, lambda listing: respond(self._encode(listing, Page())[1].strip())
         )
 
     def describe(self, member: Member, near: str = "") -> MemberJson:
@@ -107,7 +107,9 @@ class Directory:
 
     def nearest(self, names: Iterable[str], near: str) -> list[str]:
         """Sort members by their round trip from another; unknown ones come last."""
-        return sorted(names, key=lambda it: math.inf if (ms := self.rtt(it, near)) is None else ms)
+        return sorted(
+            names, key=lambda name: math.inf if (ms := self.rtt(name, near)) is None else ms
+        )
 
     def _cut(self, listing: Listing, page: Page) -> tuple[str, bytes, Iterable[str], bytes]:
         """Return a page's version, its field `next`, its names, and its members as JSON."""
@@ -135,7 +137,7 @@ class Directory:
             fields = page.fields or (*STEADY, "rtt_ms")
             names = sorted(names) if page.near is None else self.nearest(sorted(names), near)
             members = filter(None, map(self._agent.member, names))
-            body = json_of([_only(fields, self.describe(each, near)) for each in members])
+            body = json_of([_only(fields, self.describe(member, near)) for member in members])
         head = b'{"index":"%s","total":%d%s' % (version.encode(), len(listing.parts), more)
         return version, b"".join((head, b',"members":', body, b"}\n"))
 

@@ -88,7 +88,7 @@ def _readable(value: Any) -> Any:
     if isinstance(value, str):
         return readable(value)
     if isinstance(value, Mapping):
-        return {readable(name): _readable(each) for name, each in value.items()}
+        return {readable(name): _readable(field) for name, field in value.items()}
     if isinstance(value, Collection) and not isinstance(value, bytes):
-        return [_readable(each) for each in value]
+        return [_readable(element) for element in value]
     return value

@@ -73,11 +73,11 @@ class Types(NamedTuple):
 def types(text: str) -> Types:
     """Parse `member-*,user:deploy,query`; empty: all. Raises Refused."""
     wanted = frozenset(text.split(",")) if text else frozenset("*")
-    for each in wanted:
-        if not _TYPE.fullmatch(each):
+    for name in wanted:
+        if not _TYPE.fullmatch(name):
             known = ", ".join(("member-*", *_NAMED, "user", "user:NAME", "query"))
             raise Refused(
-                400, f"unknown type {each!r}", hint=f"there are {known}, query:NAME and *"
+                400, f"unknown type {name!r}", hint=f"there are {known}, query:NAME and *"
             )
     return Types(wanted)
 
@@ -223,9 +223,9 @@ class EventLog:
         missed = self._missed(since) if since else None
         past = self._records if missed is None else missed
         first = [
-            form.record(each.kind, each.data, f"{self._epoch}-{each.number}")
-            for each in past
-            if wanted.include(each)
+            form.record(record.kind, record.data, f"{self._epoch}-{record.number}")
+            for record in past
+            if wanted.include(record)
         ]
         if missed is None:
             first = first[-history:] if history else []

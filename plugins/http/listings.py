@@ -157,7 +157,11 @@ class ListingCache:
     def make_room(self, wanted: Listing) -> None:
         """Evict other listings until the limits are kept. Raises Refused if that is impossible."""
         while len(self) > KEPT_MAX or self.size > max(KEPT_SIZE_MAX, wanted.size):
-            idle = (key for key, it in self._listings.items() if not it.waits and it is not wanted)
+            idle = (
+                key
+                for key, listing in self._listings.items()
+                if not listing.waits and listing is not wanted
+            )
             if (oldest := next(idle, None)) is None:
                 break
             self.drop(oldest)
@@ -226,7 +230,9 @@ class LongPolls:
     async def until_answered(self, member: str) -> None:
         """Wait until the requests that wait for a change of this member have their answers."""
         await self._turns.until(
-            lambda: all(it.is_assembled and member not in it.outdated for it in self._due)
+            lambda: all(
+                listing.is_assembled and member not in listing.outdated for listing in self._due
+            )
         )
 
     def _take_turn(self) -> None:
@@ -335,7 +341,12 @@ class Listings:
         by_service = {"": list(changes)}
         listed = {listing.service for listing in self._kept.values()}
         for name, both in changes.items():
-            for service in {it for each in both if each for it in catalog.names_of(each) & listed}:
+            for service in {
+                service
+                for member in both
+                if member
+                for service in catalog.names_of(member) & listed
+            }:
                 by_service.setdefault(service, []).append(name)
         for question, listing in self._kept.items():
             if names := list(filter(listing.may_have, by_service.get(listing.service, ()))):
@@ -344,7 +355,9 @@ class Listings:
 
     def _touch(self, catalog: Catalog, changes: Iterable[Sequence[Member | None]]) -> None:
         """Move the index of each listing that has one of these changes among its topics."""
-        untouched = [each for each in self._kept.values() if each.topics and not each.is_touched]
+        untouched = [
+            listing for listing in self._kept.values() if listing.topics and not listing.is_touched
+        ]
         if not untouched:
             return
         topics = {topic for both in changes for topic in self.topics_of(catalog, *both)}

@@ -70,7 +70,9 @@ class Maintenance:
         instance = id_of(call) if call.values else ""
         enable = call.request.method == "PUT"
         reason = call.body(MaintenanceBody).reason
-        asked: dict[str, Any] = {it: _flag(call, it) for it in ("until_restart", "until_gone")}
+        asked: dict[str, Any] = {
+            name: _flag(call, name) for name in ("until_restart", "until_gone")
+        }
         asked["by"] = call.caller.user and f"{call.caller.user} on {self._agent.name}"
         times = {
             name: seconds_of(call.option(name), inf)

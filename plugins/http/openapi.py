@@ -28,7 +28,9 @@ WRITE_ERRORS = (400, 401, 403, 404, 409, 413, 415, 421, 429)
 def describe(routes: Iterable[Route], version: str) -> Mapping[str, Any]:
     """Return the description of these routes, OpenAPI 3.1."""
     routes = list(routes)
-    types = [each for route in routes for each in (route.body, route.returns) if each is not None]
+    types = [
+        type_ for route in routes for type_ in (route.body, route.returns) if type_ is not None
+    ]
     schemas, components = msgspec.json.schema_components(
         [*types, Problem], ref_template="#/components/schemas/{name}", schema_hook=_duration
     )

@@ -41,5 +41,5 @@ def plugin_comes_first(agent: Agent, request: HttpRequest, path: str) -> bool:
     # A bundled plugin under its own name, such as `health`, is a part of serfd.
     bundled = os.path.join(_BUNDLED, name)
     return any(
-        each.name == name and not each.source.startswith(bundled) for each in agent.plugins()
+        plugin.name == name and not plugin.source.startswith(bundled) for plugin in agent.plugins()
     )

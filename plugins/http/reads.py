@@ -64,7 +64,11 @@ class Reads:
         """Return a summary of this node and its cluster."""
         agent = self._agent
         counts = agent.status_counts()
-        gone = [it for it in agent.missing_members() if not _is_failed(agent.member(it.name))]
+        gone = [
+            member
+            for member in agent.missing_members()
+            if not _is_failed(agent.member(member.name))
+        ]
         return answer_json(
             NodeStatus(
                 name=agent.name,
@@ -72,9 +76,9 @@ class Reads:
                 status=agent.me.status.text,
                 isolated=agent.is_isolated,
                 encrypted=agent.stats()["serf"]["encrypted"] == "true",
-                members={each.text: counts[each] for each in Status if each},
+                members={status.text: counts[status] for status in Status if status},
                 last_event=self._log.last_id,
-                plugins=[PluginState(each.name, each.state) for each in agent.plugins()],
+                plugins=[PluginState(plugin.name, plugin.state) for plugin in agent.plugins()],
                 problems=agent.problems(),
                 missing_instances=list(map(instance_json, agent.catalog.instances(gone))) or UNSET,
                 expected_instances=expected_instances(agent) or UNSET,
@@ -98,8 +102,8 @@ class Reads:
         """Return all metrics."""
         metrics = self._agent.metrics.all()
         samples = {
-            name: Sample(sum(each.buckets), each.sum, each.unit)
-            for name, each in metrics.samples.items()
+            name: Sample(sum(sample.buckets), sample.sum, sample.unit)
+            for name, sample in metrics.samples.items()
         }
         return answer_json(MetricsJson(metrics.counters, metrics.gauges, samples))
 
@@ -145,7 +149,9 @@ class Reads:
 
         def encode(member: Member) -> bytes:
             found = self._agent.catalog.instances(filter(Catalog.LISTED, [member]), name)
-            return json_of([instance_json(it) for it in found if wants_all or it.is_healthy])[1:-1]
+            return json_of(
+                [instance_json(instance) for instance in found if wants_all or instance.is_healthy]
+            )[1:-1]
 
         def respond(listing: Listing) -> HttpAnswer:
             body = b'{"index":"%d","instances":%s}\n' % (listing.index, listing.body)
@@ -212,8 +218,10 @@ class Reads:
         except ValueError as error:
             raise Refused(400, str(error)) from None
 
-        def dated(it: HistoryEntry) -> EntryJson:
-            return EntryJson(datetime.fromtimestamp(it.time, UTC), it.kind, it.member, it.text)
+        def dated(entry: HistoryEntry) -> EntryJson:
+            return EntryJson(
+                datetime.fromtimestamp(entry.time, UTC), entry.kind, entry.member, entry.text
+            )
 
         return reading.addCallback(lambda entries: answer_json(History([*map(dated, entries)])))
 
@@ -251,7 +259,7 @@ class Reads:
                 if call.caller.right < Right.ADMIN:
                     lines = public_log(self._agent, lines)
                 stream.write(
-                    b"".join(form.record("log", json_of({"line": each})) for each in lines)
+                    b"".join(form.record("log", json_of({"line": line})) for line in lines)
                 )
 
             return self._agent.follow_log(write, level)

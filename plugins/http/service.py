@@ -85,7 +85,7 @@ class Service:
     def _without_route(self, request: HttpRequest) -> HttpAnswer | Awaitable[HttpAnswer]:
         if not (name := plugin_name(request)):
             return _NOTHING
-        if name in self._of_consul and all(each.name != name for each in self._agent.plugins()):
+        if name in self._of_consul and all(plugin.name != name for plugin in self._agent.plugins()):
             raise Refused(
                 501, "serfd lacks this part of Consul", hint="/openapi.json lists all paths"
             )

@@ -128,7 +128,7 @@ class Writes:
     async def force_leave(self, call: Call) -> HttpAnswer:
         """Remove a member that has failed."""
         (name,) = call.values
-        if all(each.name != name for each in self._agent.missing_members()):
+        if all(member.name != name for member in self._agent.missing_members()):
             name = member_named(self._agent, name).name
         await self._agent.force_leave(name, prune=call.body(ForceLeaveBody).prune)
         return answer_json(Done())

@@ -36,7 +36,7 @@ class MemberOrder:
 
         `named` has each part with the name of its member, and `runs` are all of the event's runs.
         """
-        queues = {each.queue for each in runs}
+        queues = {run.queue for run in runs}
         groups: dict[frozenset[Run], list[T]] = {}
         for name, part in named:
             awaited = (other for run in runs for other in self._awaited(name, run, queues))

@@ -71,7 +71,7 @@ class ScriptQueues(RunQueues[Run]):
         self._problems.replace(map(self._problem, filter(self._holds_up_others, self._overdue)))
 
     def _holds_up_others(self, run: Run) -> bool:
-        in_queue = sum(each.queue == run.queue for each in self._overdue)
+        in_queue = sum(overdue.queue == run.queue for overdue in self._overdue)
         return self._has_postponed_event or any(
             len(self._overdue) >= self.limits.running
             or (other.queue == run.queue and in_queue >= self.limits.running_per_queue)

@@ -142,7 +142,7 @@ def _change_line(change: ServiceChange, event: str) -> str:
 
     No field is empty, because a shell's `read` takes two tabs for one.
     """
-    fields = ["none" if each is None else str(each) for each in change.as_json().values()]
+    fields = ["none" if value is None else str(value) for value in change.as_json().values()]
     if event == SERVICE_UPDATED:
         fields.append(",".join(change.instance.service.tags) or "none")
-    return "\t".join(each.translate(_ESCAPES) for each in fields) + "\n"
+    return "\t".join(text.translate(_ESCAPES) for text in fields) + "\n"

@@ -96,6 +96,6 @@ def _keys(event: int, run: Run, earlier: Sequence[Run]) -> list[str]:
     Parts count singly, because the mailbox adds members to an event that waits for its retry, and
     `once` removes those that another member has handled.
     """
-    occurrence = sum(each.script == run.script for each in earlier)
+    occurrence = sum(earlier_run.script == run.script for earlier_run in earlier)
     common = ascii((event, run.script, occurrence, run.event, run.variables)).encode()
     return [hashlib.sha256(common + part).hexdigest()[:32] for part in run.parts]

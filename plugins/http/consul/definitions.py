@@ -79,7 +79,7 @@ def service_table(fields: Fields) -> tuple[str, dict[str, Any]]:
         "tags": fields.take("Tags", list[str], []),
         "meta": fields.take("Meta", dict[str, str], {}),
         **_weights(Fields(fields.take("Weights", dict, {"Passing": 1, "Warning": 1}))),
-        "checks": [check_table(each) for each in map(Fields, checks) if each],
+        "checks": [check_table(check) for check in map(Fields, checks) if check],
     }
     for place, tagged in fields.take("TaggedAddresses", dict[str, dict[str, Any]], {}).items():
         if Fields(tagged).take("Address") != table["address"]:
@@ -160,7 +160,9 @@ def _refuse_mesh(fields: Fields) -> None:
 
 def _has_value(given: Mapping[str, Any]) -> bool:
     """Whether an object has anything but empty values, and objects of empty values."""
-    return any(any(it.values()) if isinstance(it, dict) else it for it in given.values())
+    return any(
+        any(value.values()) if isinstance(value, dict) else value for value in given.values()
+    )
 
 
 def _url(text: str) -> str:

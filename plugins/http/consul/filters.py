@@ -102,7 +102,7 @@ class Filter:
 
     def _expect(self, *words: str) -> str:
         if not (word := self._take(*words)):
-            raise self._unexpected(" or ".join(f"`{each}`" for each in words))
+            raise self._unexpected(" or ".join(f"`{expected}`" for expected in words))
         return word
 
     def _unexpected(self, wanted: str) -> ValueError:
@@ -115,7 +115,7 @@ def _values(entry: Any, path: Sequence[str]) -> list[Any]:
     if not path:
         return [entry]
     if isinstance(entry, list):
-        return [value for each in entry for value in _values(each, path)]
+        return [value for element in entry for value in _values(element, path)]
     if len(path) == 2 and path[0].endswith(_MAPS):
         return [entry[path[0]].get(path[1])]
     return _values(entry[path[0]], path[1:])

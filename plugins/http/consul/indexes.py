@@ -26,15 +26,17 @@ class Table(Enum):
 
 def topics_of(catalog: Catalog, before: Member | None, after: Member | None) -> set[Table | str]:
     """Return the tables and services that the change of a member touches."""
-    old, new = (each if each and Catalog.LISTED(each) else None for each in (before, after))
-    old_services, new_services = (_by_id(catalog, each) for each in (old, new))
+    old, new = (member if member and Catalog.LISTED(member) else None for member in (before, after))
+    old_services, new_services = (_by_id(catalog, member) for member in (old, new))
     topics: set[Table | str] = set()
     if _node(old) != _node(new):
         topics.add(Table.NODES)
     if _node_health(old) != _node_health(new):
         topics.add(Table.CHECKS)
     if topics:
-        topics.update(it.name.lower() for it in (*old_services.values(), *new_services.values()))
+        topics.update(
+            service.name.lower() for service in (*old_services.values(), *new_services.values())
+        )
     if old and new and "health" in old.tags and "health" not in new.tags:
         topics.add(Table.SERVICES)  # as Consul does when it deletes a check of a node
     for instance in old_services.keys() | new_services.keys():
@@ -43,7 +45,7 @@ def topics_of(catalog: Catalog, before: Member | None, after: Member | None) -> 
 
 
 def _by_id(catalog: Catalog, member: Member | None) -> Mapping[str, Service]:
-    return {each.id: each for each in catalog.services_of(member)} if member else {}
+    return {service.id: service for service in catalog.services_of(member)} if member else {}
 
 
 def _node(member: Member | None) -> Any:
@@ -57,7 +59,7 @@ def _node_health(member: Member | None) -> Any:
 def _of_instance(old: Service | None, new: Service | None) -> Iterator[Table | str]:
     if old == new:
         return
-    yield from (each.name.lower() for each in (old, new) if each)
+    yield from (service.name.lower() for service in (old, new) if service)
     if _definition(old) != _definition(new):
         yield Table.SERVICES
     # Consul deletes an instance's checks with it, even if it has none.

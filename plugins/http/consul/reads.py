@@ -172,17 +172,17 @@ class Consul:
         is_id = "/service/id/" in call.request.path
         found: list[Json] = [
             {
-                "AggregatedStatus": Instance(me, each).health.replace("maint", "maintenance"),
-                "Service": values.instance(me, each),
-                "Checks": values.node_checks(me)[1:] + values.service_checks(me, each),
+                "AggregatedStatus": Instance(me, service).health.replace("maint", "maintenance"),
+                "Service": values.instance(me, service),
+                "Checks": values.node_checks(me)[1:] + values.service_checks(me, service),
             }
-            for each in self._agent.catalog.services_of(me)
-            if call.values[0] == (each.id if is_id else each.name)
+            for service in self._agent.catalog.services_of(me)
+            if call.values[0] == (service.id if is_id else service.name)
         ]
         if not found:
             raise Refused(404, f"this node has no service {call.values[0]!r}")
         codes = {"passing": 200, "warning": 429, "critical": 503, "maintenance": 503}
-        worst = max((each["AggregatedStatus"] for each in found), key=codes.__getitem__)
+        worst = max((entry["AggregatedStatus"] for entry in found), key=codes.__getitem__)
         if call.option("format") == "text":
             return HttpAnswer(codes[worst], "text/plain", worst.encode(), CURRENT)
         return answer_json(found[0] if is_id else found, codes[worst])
@@ -194,7 +194,7 @@ class Consul:
 
     def _nodes(self, call: Call) -> Listing:
         matches = filter_of(call, values.node(self._agent.me, self._dc))
-        encode = _encoder(call, lambda it: filter(matches, [values.node(it, self._dc)]))
+        encode = _encoder(call, lambda member: filter(matches, [values.node(member, self._dc)]))
         return Listing(encode, has_remembered=True, topics=_tables(call, Table.NODES))
 
     def _node(self, call: Call) -> Listing:
@@ -219,7 +219,7 @@ class Consul:
         entries = self._instances(call, partial(values.catalog_entry, datacenter=self._dc))
 
         def tags(member: Member) -> list[tuple[str, Sequence[str]]]:
-            return [(each["ServiceName"], each["ServiceTags"]) for each in entries(member)]
+            return [(entry["ServiceName"], entry["ServiceTags"]) for entry in entries(member)]
 
         def assemble(parts: Sequence[bytes]) -> bytes:
             found: dict[str, set[str]] = {}
@@ -246,7 +246,7 @@ class Consul:
 
     def _of_service(self, call: Call) -> Listing:
         name = call.values[0].lower()
-        return self._checks(call, lambda it: it["ServiceName"].lower() == name, service=name)
+        return self._checks(call, lambda check: check["ServiceName"].lower() == name, service=name)
 
     def _of_node(self, call: Call) -> Listing:
         return self._checks(call, bool, node=call.values[0])
@@ -257,8 +257,10 @@ class Consul:
     # What the lists share.
 
     def _by_id(self, member: Member, matches: Test = bool) -> Json:
-        found = (values.instance(member, each) for each in self._agent.catalog.services_of(member))
-        return {each["ID"]: each for each in filter(matches, found)}
+        found = (
+            values.instance(member, service) for service in self._agent.catalog.services_of(member)
+        )
+        return {instance["ID"]: instance for instance in filter(matches, found)}
 
     def _instances(
         self, call: Call, entry: Callable[[Member, Service], Json]
@@ -295,8 +297,8 @@ class Consul:
 
         def entries(member: Member) -> list[Json]:
             checks = values.node_checks(member)
-            for each in member.services:
-                checks += values.service_checks(member, each)
+            for own_service in member.services:
+                checks += values.service_checks(member, own_service)
             return [check for check in checks if is_wanted(check) and matches(check)]
 
         topics = _tables(call, Table.CHECKS, service=service)
@@ -311,7 +313,7 @@ class Consul:
         options = ""
         if call.options:
             index, near = call.option("index"), self._near(call)
-            options = repr([each for each in call.options.items() if each[0] not in _COMMON])
+            options = repr([option for option in call.options.items() if option[0] not in _COMMON])
             if call.option("dc").lower() not in ("", self._dc.lower()):
                 raise Refused(500, "No path to datacenter", hint=f"this is {self._dc!r}")
         if index:
@@ -344,7 +346,7 @@ def _encoder(call: Call, entries: Callable[[Member], Iterable[Any]]) -> Callable
     """Return a function that encodes the entries of a member, if the client wants that member."""
     if "" in call.values:
         raise Refused(400, "the name at the end of the path is missing")
-    meta = dict(each.partition(":")[::2] for each in call.options.get("node-meta", ())).items()
+    meta = dict(pair.partition(":")[::2] for pair in call.options.get("node-meta", ())).items()
 
     def encode(member: Member) -> bytes:
         is_wanted = Catalog.LISTED(member) and meta <= member.tags.items()

@@ -92,7 +92,7 @@ class ConsulRegistration:
         self._registry.report(id_of(call), fields.take("Status"), fields.take("Output"))
 
     def _checks(self, call: Call) -> HttpAnswer:
-        services = {each.id: (each.name, each.tags) for each in self._agent.me.services}
+        services = {service.id: (service.name, service.tags) for service in self._agent.me.services}
 
         def entry(check: CheckStatus) -> dict[str, Any]:
             service, tags = services.get(check.instance, ("", ()))
@@ -113,9 +113,11 @@ class ConsulRegistration:
             }
 
         matches = filter_of(call, entry(_maintenance("", "")))
-        withdrawn = [_maintenance(*each) for each in self._registry.maintenance().items()]
+        withdrawn = [
+            _maintenance(*withdrawal) for withdrawal in self._registry.maintenance().items()
+        ]
         entries = map(entry, (*withdrawn, *self._registry.checks()))
-        return answer_json({each["CheckID"]: each for each in filter(matches, entries)})
+        return answer_json({check["CheckID"]: check for check in filter(matches, entries)})
 
 
 def _put(

@@ -29,8 +29,8 @@ def node_meta(member: Member) -> Json:
 
 def node_id(member: Member) -> str:
     """Return a UUID for a member's name. Traefik tells the health of two hosts apart by it."""
-    it = sha256(member.name.encode(errors="surrogatepass")).hexdigest()
-    return f"{it[:8]}-{it[8:12]}-{it[12:16]}-{it[16:20]}-{it[20:32]}"
+    digits = sha256(member.name.encode(errors="surrogatepass")).hexdigest()
+    return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:32]}"
 
 
 def node(member: Member, datacenter: str) -> Json:

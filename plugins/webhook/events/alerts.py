@@ -91,7 +91,7 @@ class FailureAlerts(Alerts):
             for alert in self._raised.values():
                 alert.is_listed = False
         failed = agent.members(status=Status.FAILED)
-        self._failed = {each.name for each in failed if self._is_watched(each)}
+        self._failed = {member.name for member in failed if self._is_watched(member)}
         agent.follow(self._arrived)
         self._timer.set_within(CHANGE_DELAY)
 
@@ -172,7 +172,7 @@ class FailureAlerts(Alerts):
         if may_act.is_stale(situation_of(self._agent)):
             self._timer.set(CHANGE_DELAY)
             return
-        missing = {each.name: each for each in self._agent.missing_members()}
+        missing = {member.name: member for member in self._agent.missing_members()}
         now = self._agent.wall_clock()
         alerts = []
         finished = {}

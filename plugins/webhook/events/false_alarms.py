@@ -44,8 +44,8 @@ class FalseAlarms:
             # If the receiver was reached at once, the network was not the cause.
             age = agent.reactor.seconds() - failures[0].arrived
             await agent.sleep(min(RETURN_TIME, age, agent.hook_timeout / 4))
-        returned = [each for each in failures if self._is_alive(each.about)]
-        self._running_since = since = dict.fromkeys(each.about for each in returned)
+        returned = [failure for failure in failures if self._is_alive(failure.about)]
+        self._running_since = since = dict.fromkeys(failure.about for failure in returned)
         for _ in range(ASKED_MAX):
             if silent := [name for name, time in since.items() if time is None]:
                 self._backlog.ask(silent)
@@ -53,9 +53,9 @@ class FalseAlarms:
                 await self._answers.until(lambda: None not in since.values(), pause)
         self._running_since = {}
         return [
-            each
-            for each in returned
-            if (time := since[each.about]) is not None and time < each.arrived
+            failure
+            for failure in returned
+            if (time := since[failure.about]) is not None and time < failure.arrived
         ]
 
     def _is_alive(self, name: str) -> bool:

@@ -108,14 +108,14 @@ def annotations_of(name: str, member: Member | None, verb: str) -> dict[str, str
     if member is not None:
         annotations |= {"address": member.address, "tags": tags_of(member)}
         named = {f"tag_{tag}": value for tag, value in member.tags.items()}
-        annotations |= {key: it for key, it in named.items() if _LABEL_NAME.fullmatch(key)}
+        annotations |= {key: value for key, value in named.items() if _LABEL_NAME.fullmatch(key)}
     return {key: readable(value) for key, value in annotations.items()}
 
 
 def check(events: Sequence[str], labels: Mapping[str, str], timeout: float) -> None:
     """Raise ValueError for settings with which Alertmanager would get no valid alerts."""
     raising = ("*", "member-failed", "user", SERVICE_CHANGED, PROBLEMS)
-    if events and not any(each.partition(":")[0] in raising for each in events):
+    if events and not any(event.partition(":")[0] in raising for event in events):
         raise ValueError("events has nothing that raises an alert: add member-failed")
     for name in labels:
         is_own = name in _OWN_LABELS or (name in _PROBLEM_LABELS and PROBLEMS in events)

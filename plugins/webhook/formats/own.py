@@ -54,11 +54,11 @@ def fields_of(report: Report, node: str) -> dict[str, Any]:
         return {**fields, "name": event.name, "ltime": event.ltime, **payload}
     fields["members"] = [_member(member) for member in report.what]
     if report.notices:
-        fields["problems"] = [_problem(each) for each in report.notices]
+        fields["problems"] = [_problem(notice) for notice in report.notices]
     if report.changes:
         fields["changes"] = [
-            {**each.as_json(), "output": report.outputs.get(each.instance.key, "")}
-            for each in report.changes
+            {**change.as_json(), "output": report.outputs.get(change.instance.key, "")}
+            for change in report.changes
         ]
     return fields
 
@@ -87,7 +87,7 @@ def _member(member: Member) -> dict[str, Any]:
         "status": member.status.text,
     }
     if member.services:
-        fields["services"] = [_instance(Instance(member, each)) for each in member.services]
+        fields["services"] = [_instance(Instance(member, service)) for service in member.services]
     return fields
 
 

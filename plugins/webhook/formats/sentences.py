@@ -48,7 +48,9 @@ _VERBS = {
 _INERT_WORD = re.compile(r"\(?'?-{0,2}[^\W_]+(['-][^\W_]+)*'?\)?[,.:;]?")
 """A word in which no chat finds emphasis, a link, a mention or an emoji. Telegram takes every `_`
 for the start of italics, even within a word."""
-_LOOKALIKES = {ord(it): ord(it) + 0xFEE0 for it in "!#$&()*+<=>@[\\]^_`{|}~"} | {
+_LOOKALIKES = {
+    ord(character): ord(character) + 0xFEE0 for character in "!#$&()*+<=>@[\\]^_`{|}~"
+} | {
     ord("-"): 0x2010,
     ord("."): 0x2024,
 }
@@ -72,7 +74,7 @@ def lines_of(report: Report, quote: Quote, length_max: int = sys.maxsize) -> lis
         rest = [f"… and {len(lines) - count} more"] if count < len(lines) else []
         if length_of("\n".join([*lines[:count], *rest])) <= length_max:
             return [*lines[:count], *rest]
-    room = length_max - sum(len(each) + 1 for each in rest)
+    room = length_max - sum(len(line) + 1 for line in rest)
     return [shortened(lines[0], room, has_code=quote is as_code), *rest]
 
 
@@ -172,8 +174,8 @@ def _sentence(text: str, quote: Quote, length_max: int = SENTENCE_MAX) -> str:
 def _lines_of_notices(notices: Sequence[Alert], quote: Quote) -> list[str]:
     """Return a line for each problem, or group of like ones. A remedy is given only once."""
     alike: dict[object, list[Alert]] = {}
-    for each in notices:
-        alike.setdefault((each.name, _likeness(each), each.ended is None), []).append(each)
+    for notice in notices:
+        alike.setdefault((notice.name, _likeness(notice), notice.ended is None), []).append(notice)
     lines = []
     remedies = {""}
     for first, *others in alike.values():
@@ -256,9 +258,11 @@ def _line(event: str, member: Member, quote: Quote) -> str:
 
 def _services_of(member: Member) -> str:
     """Describe a member's unhealthy instances, as in `shop is critical`, or else all of them."""
-    instances = [Instance(member, each) for each in _unwell(member) or member.services]
-    return ", ".join(f"{each.service.id} is {HEALTH_WORDS[each.health]}" for each in instances)
+    instances = [Instance(member, service) for service in _unwell(member) or member.services]
+    return ", ".join(
+        f"{instance.service.id} is {HEALTH_WORDS[instance.health]}" for instance in instances
+    )
 
 
 def _unwell(member: Member) -> list[Service]:
-    return [each for each in member.services if each.health != "passing"]
+    return [service for service in member.services if service.health != "passing"]

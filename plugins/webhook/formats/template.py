@@ -122,7 +122,9 @@ class Template(Format):
 
         match self._content_type:
             case "application/json":
-                return encode(_with_strings(self._parsed, lambda it: _json_value(it, values(it))))
+                return encode(
+                    _with_strings(self._parsed, lambda source: _json_value(source, values(source)))
+                )
             case "application/x-www-form-urlencoded":
                 return _filled(self._parsed.strip(), values(self._parsed), quote_plus).encode()
             case "text/plain":
@@ -173,12 +175,14 @@ def _in_words(
     # A text whose other variables exceed the limit, such as `$members`, is no chat message.
     room = text_max - length_of(_filled(source, known, str))
     length_max = (room if room > 0 else text_max) // len(names)
-    return {it: "\n".join(lines_of(report, quote or _IN_WORDS[it], length_max)) for it in names}
+    return {
+        name: "\n".join(lines_of(report, quote or _IN_WORDS[name], length_max)) for name in names
+    }
 
 
 def _words_in(source: str) -> list[str]:
     """Return `summary` or `markdown` for each time that a template string has that variable."""
-    found = (each["named"] or each["braced"] for each in _Text.pattern.finditer(source))
+    found = (match["named"] or match["braced"] for match in _Text.pattern.finditer(source))
     return [name for name in found if name in _IN_WORDS]
 
 
@@ -201,9 +205,9 @@ def _with_strings(value: Any, change: Callable[[str], object]) -> Any:
         case str():
             return change(value)
         case list():
-            return [_with_strings(each, change) for each in value]
+            return [_with_strings(element, change) for element in value]
         case dict():
-            return {key: _with_strings(each, change) for key, each in value.items()}
+            return {key: _with_strings(field, change) for key, field in value.items()}
         case _:
             return value
 

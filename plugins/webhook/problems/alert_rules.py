@@ -85,16 +85,18 @@ class AlertRules:
 
     def note(self, outages: Sequence[Outage]) -> None:
         """Call this with each new list of outages, also while another member reports."""
-        keys = {each.key for each in outages}
+        keys = {outage.key for outage in outages}
         self._at_start = keys if self._at_start is None else self._at_start & keys
 
     def of_outages(
         self, outages: Sequence[Outage], told: Mapping[str, Alert]
     ) -> list[PendingAlert]:
         """Return the findings about members, services and instances."""
-        missing = {each.name: each for each in self._agent.missing_members()}
-        wanted = [each for each in outages if self._subscriptions[_NAMES[each.kind]].is_wanted]
-        found = [self._of_outage(each, missing.get(each.member)) for each in wanted]
+        missing = {member.name: member for member in self._agent.missing_members()}
+        wanted = [
+            outage for outage in outages if self._subscriptions[_NAMES[outage.kind]].is_wanted
+        ]
+        found = [self._of_outage(outage, missing.get(outage.member)) for outage in wanted]
         found += self.of_drained_members()
         if self._as_alerts:
             return found
@@ -128,7 +130,7 @@ class AlertRules:
     def of_missing_members(self) -> list[PendingAlert]:
         """Return what an isolated node can still tell: which members it misses."""
         missing = self._agent.missing_members() if self._subscriptions[MEMBER].is_wanted else ()
-        return [self._of_member(each) for each in missing if not is_withdrawn(each)]
+        return [self._of_member(member) for member in missing if not is_withdrawn(member)]
 
     def of_problems(
         self, problems: Sequence[MemberProblem], told: Mapping[str, Alert]
@@ -136,23 +138,25 @@ class AlertRules:
         """Return the findings about members' own problems; members that share one share those."""
         alike: dict[tuple[str, str, bool], dict[str, MemberProblem]] = defaultdict(dict)
         unheld: dict[tuple[str, str], dict[str, NodeProblem]] = defaultdict(dict)
-        for each in problems:
-            problem = each.problem
+        for listed in problems:
+            problem = listed.problem
             if resource := unheld_resource(problem):
-                unheld[resource][each.member] = problem
-            elif not self._is_covered(each):
-                alike[problem.kind, problem.subject, problem.is_outage][each.member] = each
+                unheld[resource][listed.member] = problem
+            elif not self._is_covered(listed):
+                alike[problem.kind, problem.subject, problem.is_outage][listed.member] = listed
         found = []
         for (plugin, name), reports in unheld.items():
             # A member that has just restarted, or runs an older release, does not know the cause.
-            best = max(reports.values(), key=lambda each: bool(each.due_to))
+            best = max(reports.values(), key=lambda report: bool(report.due_to))
             found.append(self.of_resource(plugin, name, best, reports))
         for (kind, subject, is_outage), members in alike.items():
             # Of these warnings, only that of a resource which fails on several members cannot pass.
-            has_spread = kind == "owner" and not all(it.problem.may_pass for it in members.values())
+            has_spread = kind == "owner" and not all(
+                listed.problem.may_pass for listed in members.values()
+            )
             if has_spread and not is_outage and (first := _first_warning(subject, told)):
                 # A resource moves, so its warning keeps its labels whichever member lists it.
-                labels = {key: it for key, it in first.labels.items() if key == "member"}
+                labels = {key: value for key, value in first.labels.items() if key == "member"}
                 found.append(self._of_problem(list(members.values()), **labels))
             elif kind != UNMET:
                 found += self._of_shared_problem(members, told)
@@ -172,9 +176,13 @@ class AlertRules:
 
     async def explain(self, notices: Sequence[Alert]) -> None:
         """Add the output of their checks to the first few notices about instances."""
-        some = [each for each in notices if each.name == INSTANCE and not each.is_muted]
-        instances = [(each, self._instance_of(each)) for each in some[:NAMED_MAX]]
-        asked = [(each, check_output(self._agent, it)) for each, it in instances if it is not None]
+        some = [notice for notice in notices if notice.name == INSTANCE and not notice.is_muted]
+        instances = [(notice, self._instance_of(notice)) for notice in some[:NAMED_MAX]]
+        asked = [
+            (notice, check_output(self._agent, instance))
+            for notice, instance in instances
+            if instance is not None
+        ]
         for notice, question in asked:
             if output := await question:
                 notice.details["output"] = plain(output)
@@ -224,8 +232,8 @@ class AlertRules:
         if member is None or member.status is not Status.ALIVE:
             return None
         services = self._agent.catalog.services_of(member)
-        wanted = (each for each in services if each.id == notice.labels["instance"])
-        return next((Instance(member, each) for each in wanted), None)
+        wanted = (service for service in services if service.id == notice.labels["instance"])
+        return next((Instance(member, service) for service in wanted), None)
 
     # Members' own problems.
 
@@ -244,8 +252,10 @@ class AlertRules:
         Members that get the problem together share one notice. One that gets it later has its own,
         unless `PLACES_MAX` members have that already. A member never changes its notice.
         """
-        singles = {name: self._of_problem([each], member=name) for name, each in members.items()}
-        alone = [name for name, each in singles.items() if each.notice.key in told]
+        singles = {
+            name: self._of_problem([listed], member=name) for name, listed in members.items()
+        }
+        alone = [name for name, single in singles.items() if single.notice.key in told]
         group = told.get(self._of_problem(list(members.values())).notice.key)
         known = {*alone, *(group.members if group else ())}
         new = [name for name in members if readable(name) not in known and name not in known]
@@ -256,34 +266,36 @@ class AlertRules:
         if not is_crowd and len(alone) + len(new) <= PLACES_MAX:
             alone += new
         yield from (singles[name] for name in alone)
-        if others := [each for name, each in members.items() if name not in alone]:
+        if others := [listed for name, listed in members.items() if name not in alone]:
             yield self._of_problem(others)
 
     def _of_problem(self, found: Sequence[MemberProblem], **labels: str) -> PendingAlert:
-        problem = min((each.problem for each in found), key=lambda each: bool(each.due_to))
+        problem = min((listed.problem for listed in found), key=lambda listed: bool(listed.due_to))
         labels |= {"kind": problem.kind, "subject": problem.subject}
-        notice = self._notice(PROBLEM, problem, [each.member for each in found], labels)
-        return PendingAlert(notice, any(each.due_in == 0 for each in found))
+        notice = self._notice(PROBLEM, problem, [listed.member for listed in found], labels)
+        return PendingAlert(notice, any(listed.due_in == 0 for listed in found))
 
     def mute_flapping(self, found: Mapping[str, PendingAlert], told: Mapping[str, Alert]) -> None:
         """Mute the warning that a check flaps, if the receiver knows that its instance fails."""
         failing = {
             (notice.labels.get("member"), notice.labels.get("instance"))
-            for notice in (*told.values(), *(each.notice for each in found.values()))
+            for notice in (*told.values(), *(pending.notice for pending in found.values()))
             if notice.name == INSTANCE
         }
         for notice, _ in found.values():
             if notice.kind == "flapping":
                 check = NodeProblem(notice.kind, "", "", subject=notice.subject)
                 members = filter(None, map(self._agent.member, notice.members))
-                places = [(it.name, id_) for it in members for id_ in _checked(it, check)]
+                places = [
+                    (member.name, id_) for member in members for id_ in _checked(member, check)
+                ]
                 notice.is_muted = not failing.isdisjoint(places)
 
     def _notice(
         self, name: str, problem: NodeProblem, members: Collection[str], labels: Mapping[str, str]
     ) -> Alert:
         is_direct = self._subscriptions[name].is_direct
-        own = {"alertname": name, **{label: readable(it) for label, it in labels.items()}}
+        own = {"alertname": name, **{label: readable(value) for label, value in labels.items()}}
         if not is_direct and not (problem.is_outage and "severity" in self._labels):
             own["severity"] = severity_of(is_outage=problem.is_outage)
         problem = replace(problem, subject=readable(problem.subject), cause=readable(problem.cause))
@@ -307,7 +319,7 @@ def without_consequences(
 
     A cause counts until its end has been told, which gives its consequences time to end too.
     """
-    causes = Causes([*told.values(), *(each.notice for each in found.values())])
+    causes = Causes([*told.values(), *(pending.notice for pending in found.values())])
 
     def is_no_news(notice: Alert) -> bool:
         # A member that is away for maintenance has no notice, but explains as much.
@@ -315,21 +327,25 @@ def without_consequences(
         return is_excused or causes.explain(notice)
 
     return {
-        key: each._replace(is_due=False) if is_no_news(each.notice) else each
-        for key, each in found.items()
+        key: pending._replace(is_due=False) if is_no_news(pending.notice) else pending
+        for key, pending in found.items()
     }
 
 
 def _first_warning(subject: str, told: Mapping[str, Alert]) -> Alert | None:
     """Return the oldest warning about a resource whose end the receiver has not been told."""
     wanted = "owner", readable(subject), False
-    warnings = (it for it in told.values() if (it.kind, it.subject, it.is_outage) == wanted)
-    return min(warnings, key=lambda each: each.began, default=None)
+    warnings = (
+        notice
+        for notice in told.values()
+        if (notice.kind, notice.subject, notice.is_outage) == wanted
+    )
+    return min(warnings, key=lambda notice: notice.began, default=None)
 
 
 def _checked(member: Member, problem: NodeProblem) -> list[str]:
     """Return the ids of the member's instances that have the check which a problem is about."""
-    return [each.id for each in member.services if problem.subject in each.checks]
+    return [service.id for service in member.services if problem.subject in service.checks]
 
 
 def _annotations(outage: Outage, missing: Member | None) -> dict[str, str]:

@@ -32,15 +32,19 @@ class Backlog:
     def next_post(self, news: Sequence[Alert]) -> list[Alert]:
         """Return the part of the news to post now, and forget all that is no longer news."""
         states = set(map(_state, news))
-        self._refusals = {it: each for it, each in self._refusals.items() if it in states}
-        self._attempted = {it: report for it, report in self._attempted.items() if it in states}
-        fewest = min((self.refusals(each).number for each in news), default=0)
-        first = [each for each in news if self.refusals(each).number == fewest]
+        self._refusals = {
+            state: refusals for state, refusals in self._refusals.items() if state in states
+        }
+        self._attempted = {
+            state: report for state, report in self._attempted.items() if state in states
+        }
+        fewest = min((self.refusals(notice).number for notice in news), default=0)
+        first = [notice for notice in news if self.refusals(notice).number == fewest]
         if self._format.is_per_problem:
             return first[:1]
         if not self._format.is_for_people:
-            return sorted(news, key=lambda each: each.rank)
-        first.sort(key=lambda each: each.rank)
+            return sorted(news, key=lambda notice: notice.rank)
+        first.sort(key=lambda notice: notice.rank)
         return first if fewest < SPLIT_AFTER else first[: (len(first) + 1) // 2]
 
     def as_first_attempted(self, report: Report) -> Report:
@@ -58,13 +62,17 @@ class Backlog:
 
     def refused(self, notices: Sequence[Alert], now: float) -> None:
         """Note that the receiver has answered a post of these notices, and not accepted it."""
-        self._refusals |= {_state(each): self.refusals(each).and_one_at(now) for each in notices}
+        self._refusals |= {
+            _state(notice): self.refusals(notice).and_one_at(now) for notice in notices
+        }
 
     def accepted(self, notices: Sequence[Alert]) -> None:
         """Note an accepted post. The receiver may have been down, so the rest is tried together."""
         self._attempted.pop(_state(notices[0]), None)
         rest = self._refusals.keys() - set(map(_state, notices))
-        self._refusals = {it: self._refusals[it]._replace(number=SPLIT_AFTER - 1) for it in rest}
+        self._refusals = {
+            state: self._refusals[state]._replace(number=SPLIT_AFTER - 1) for state in rest
+        }
 
 
 def _state(notice: Alert) -> _State:

@@ -32,11 +32,11 @@ def changes_of(
     `is_unknown` picks the notices that must not end, although they were not found.
     """
     begun = [
-        replace(each.notice, began=now)
-        for key, each in found.items()
-        if each.is_due and key not in told
+        replace(pending.notice, began=now)
+        for key, pending in found.items()
+        if pending.is_due and key not in told
     ]
-    begun = sorted(begun, key=lambda each: each.rank)[: max(0, ALERTS_MAX - len(told))]
+    begun = sorted(begun, key=lambda notice: notice.rank)[: max(0, ALERTS_MAX - len(told))]
     quiet = []
     gone = []
     for key, notice in told.items():
@@ -45,7 +45,11 @@ def changes_of(
                 quiet.append(updated)
         elif not is_unknown(notice):
             gone.append(notice)
-    waits = [now - it.gone_since for it in gone if it.gone_since is not None and not it.is_direct]
+    waits = [
+        now - notice.gone_since
+        for notice in gone
+        if notice.gone_since is not None and not notice.is_direct
+    ]
     # Problems that have gone at about the same time end in one message.
     enough = END_DELAY / 2 if max(waits, default=0.0) >= END_DELAY else END_DELAY
     ended = []
@@ -58,11 +62,11 @@ def changes_of(
             next_end = min(next_end, since + END_DELAY - now)
             if notice.gone_since is None:
                 quiet.append(replace(notice, gone_since=now))
-    news = [each for each in begun if not (each.is_muted or each.is_announced)]
-    quiet += [each for each in begun if each.is_muted or each.is_announced]
-    news += [each for each in ended if not each.is_muted]
-    quiet += [each for each in ended if each.is_muted]
-    return Changes(sorted(news, key=lambda each: each.rank), quiet, next_end)
+    news = [notice for notice in begun if not (notice.is_muted or notice.is_announced)]
+    quiet += [notice for notice in begun if notice.is_muted or notice.is_announced]
+    news += [notice for notice in ended if not notice.is_muted]
+    quiet += [notice for notice in ended if notice.is_muted]
+    return Changes(sorted(news, key=lambda notice: notice.rank), quiet, next_end)
 
 
 def _updated(told: Alert, found: Alert) -> Alert:

@@ -81,7 +81,7 @@ class NotificationLog:
 
     def last_change(self) -> float:
         """Return when an entry has last changed, in seconds since 1970; 0 if there is none."""
-        return max((each.changed for each in self._entries.values()), default=0.0)
+        return max((entry.changed for entry in self._entries.values()), default=0.0)
 
     async def stop(self) -> None:
         """Finish writing the file."""
@@ -153,11 +153,15 @@ class NotificationLog:
         """Drop the entries beyond the limits, and bring `open` and the digest up to date."""
         oldest = self._agent.wall_clock() - ENDED_TIME
         entries = sorted(self._entries.items())
-        ended = [it for it in entries if it[1].notice is None and it[1].changed > oldest]
-        going_on = [it for it in entries if it[1].notice is not None]
-        self._entries = dict(sorted([*_latest(ended), *_latest(going_on)], key=lambda it: it[0]))
-        self.open = {key: it.notice for key, it in self._entries.items() if it.notice is not None}
-        versions = [(key, it.changed) for key, it in self._entries.items()]
+        ended = [pair for pair in entries if pair[1].notice is None and pair[1].changed > oldest]
+        going_on = [pair for pair in entries if pair[1].notice is not None]
+        self._entries = dict(
+            sorted([*_latest(ended), *_latest(going_on)], key=lambda pair: pair[0])
+        )
+        self.open = {
+            key: entry.notice for key, entry in self._entries.items() if entry.notice is not None
+        }
+        versions = [(key, entry.changed) for key, entry in self._entries.items()]
         self._digest = sha256(json.encode(versions)).digest()[:12]
 
     def _path(self) -> Path | None:
@@ -169,7 +173,7 @@ class NotificationLog:
 
 
 def _latest(entries: list[tuple[str, _Entry]]) -> list[tuple[str, _Entry]]:
-    return heapq.nlargest(ALERTS_MAX, entries, key=lambda each: each[1].changed)
+    return heapq.nlargest(ALERTS_MAX, entries, key=lambda pair: pair[1].changed)
 
 
 def _parse(value: object) -> dict[str, _Entry]:
@@ -182,4 +186,8 @@ def _parse(value: object) -> dict[str, _Entry]:
 
 
 def _checked(entries: dict[str, _Entry]) -> dict[str, _Entry]:
-    return {key: it for key, it in entries.items() if it.notice is None or it.notice.key == key}
+    return {
+        key: entry
+        for key, entry in entries.items()
+        if entry.notice is None or entry.notice.key == key
+    }

@@ -56,7 +56,7 @@ class MessageNotifier:
         """Post the news, or as much of it as the backlog allows in one post."""
         if not self._poster.format.has_keys and (replaced := _replaced(news, self._told.open)):
             self._told.amend(replaced)
-            news = [each for each in news if each not in replaced]
+            news = [notice for notice in news if notice not in replaced]
         if any(map(self._refutes_own_failure, news)):
             self._in_doubt = set(self._told.open)
         self._in_doubt &= look.found.keys()
@@ -64,9 +64,9 @@ class MessageNotifier:
         now = self._backlog.next_post(news)
         if now and not await self._post(now):
             return False
-        if repeated := [each for each in now if each.key in self._in_doubt]:
+        if repeated := [notice for notice in now if notice.key in self._in_doubt]:
             self._told.insist(repeated)
-            self._in_doubt -= {each.key for each in repeated}
+            self._in_doubt -= {notice.key for notice in repeated}
         if len(now) < len(news):
             self._go_on()
         return True
@@ -83,8 +83,10 @@ class MessageNotifier:
         return self._ran_until >= notice.began or agent.uptime > notice.ended - notice.began
 
     def _repetitions(self, look: ProblemSnapshot) -> list[Alert]:
-        going_on = (it for key, it in self._told.open.items() if key in look.found)
-        return [each for each in going_on if each.key in self._in_doubt and not each.is_muted]
+        going_on = (notice for key, notice in self._told.open.items() if key in look.found)
+        return [
+            notice for notice in going_on if notice.key in self._in_doubt and not notice.is_muted
+        ]
 
     async def _post(self, news: list[Alert]) -> bool:
         agent = self._agent
@@ -125,7 +127,7 @@ class AlertmanagerNotifier:
     def must_repeat(self, look: ProblemSnapshot) -> bool:
         """Whether an alert that goes on is due again."""
         now = self._agent.reactor.seconds()
-        return any(self._repeat_at.get(each.key, now) <= now for each in self._going_on(look))
+        return any(self._repeat_at.get(notice.key, now) <= now for notice in self._going_on(look))
 
     async def tell(self, news: list[Alert], look: ProblemSnapshot) -> bool:
         """Post the news together with all alerts that go on."""
@@ -136,7 +138,7 @@ class AlertmanagerNotifier:
         if not await self._poster.post_alerts(body, has_news=bool(news)):
             return False
         now = self._agent.reactor.seconds()
-        self._repeat_at = {each.key: now + _repeat_after(each) for each in notices}
+        self._repeat_at = {notice.key: now + _repeat_after(notice) for notice in notices}
         # What an isolated node repeats may have ended, and must then be ended once more.
         if changed := (news if self._agent.trust else notices):
             self._told.record(changed)
@@ -157,15 +159,16 @@ def _repeat_after(notice: Alert) -> float:
 
 def _replaced(news: Collection[Alert], told: Mapping[str, Alert]) -> list[Alert]:
     """Return the ends of those problems that go on with another severity: no news for a person."""
-    ended = {each.key: each for each in news if each.ended is not None}
+    ended = {notice.key: notice for notice in news if notice.ended is not None}
     going_on = {
-        (each.kind, each.subject, member)
-        for key, each in told.items()
-        if key not in ended and not each.is_muted
-        for member in each.members
+        (notice.kind, notice.subject, member)
+        for key, notice in told.items()
+        if key not in ended and not notice.is_muted
+        for member in notice.members
     }
     return [
-        each
-        for each in ended.values()
-        if each.members and all((each.kind, each.subject, it) in going_on for it in each.members)
+        notice
+        for notice in ended.values()
+        if notice.members
+        and all((notice.kind, notice.subject, member) in going_on for member in notice.members)
     ]

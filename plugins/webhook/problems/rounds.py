@@ -245,13 +245,13 @@ class Rounds:
         outages, told = agent.outages(), self.told.open
         if outages is None:
             listed = findings.of_missing_members() if self._may_look() else []
-            problems = [each for each in problems if each.member == agent.name]
+            problems = [reported for reported in problems if reported.member == agent.name]
         else:
             listed = [*(self._unheld or ()), *findings.of_outages(outages, told)]
         found: dict[str, PendingAlert] = {}
-        for each in (*listed, *findings.of_problems(problems, told)):
-            if (key := each.notice.key) not in found or not found[key].is_due:
-                found[key] = each
+        for pending in (*listed, *findings.of_problems(problems, told)):
+            if (key := pending.notice.key) not in found or not found[key].is_due:
+                found[key] = pending
         findings.mute_flapping(found, told)
         if self._poster.format.is_for_people:
             found = without_consequences(found, told)
@@ -263,16 +263,16 @@ class Rounds:
                 return False
             return outages is None or not silent.isdisjoint(notice.members)
 
-        waiting = (each.due_in for each in problems if each.due_in)
+        waiting = (reported.due_in for reported in problems if reported.due_in)
         return ProblemSnapshot(found, is_unknown, min(waiting, default=math.inf))
 
     def _time_to_gather(self, changes: Changes) -> float:
         """Return for how many seconds new problems wait for more, so that they are one post."""
         now = self._agent.reactor.seconds()
         news = changes.news
-        begun = [each.key for each in news if each.ended is None]
+        begun = [notice.key for notice in news if notice.ended is None]
         self._gathered = {key: self._gathered.get(key, now) for key in begun}
-        if not begun or any(each.is_direct for each in news):
+        if not begun or any(notice.is_direct for notice in news):
             return 0.0
         times = self._gathered.values()
         pause = ROUND_INTERVAL if self._awaits_instances(changes) else GATHER_TIME
@@ -288,14 +288,14 @@ class Rounds:
         shape = self._poster.format
         if not shape.is_for_people or shape.is_per_problem or changes.quiet:
             return False
-        return all(each.name == INSTANCE and each.ended is None for each in changes.news)
+        return all(notice.name == INSTANCE and notice.ended is None for notice in changes.news)
 
     async def _tell(self, look: ProblemSnapshot, changes: Changes) -> bool:
         """Post the news, and record what has changed; return False if a post has failed."""
         if changes.quiet:
             self.told.amend(changes.quiet)
         news = self._without_own_failure(changes.news)
-        await self._findings.explain([each for each in news if each.ended is None])
+        await self._findings.explain([notice for notice in news if notice.ended is None])
         if may_act.is_stale(situation_of(self._agent)):
             return True
         return await self._notifier.tell(news, look)
@@ -303,5 +303,9 @@ class Rounds:
     def _without_own_failure(self, news: list[Alert]) -> list[Alert]:
         """Leave out that the receiver accepts no posts, if other news would refute that."""
         own = "webhook", self._agent.plugin, [self._agent.name], None
-        others = [it for it in news if (it.kind, it.subject, it.members, it.ended) != own]
+        others = [
+            notice
+            for notice in news
+            if (notice.kind, notice.subject, notice.members, notice.ended) != own
+        ]
         return others or news

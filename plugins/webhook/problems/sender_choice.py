@@ -79,7 +79,9 @@ class SharedSenderChoice(SenderChoice):
         self._has_yielded = False
         self._is_posting = False
         """Whether this node is posting, or is asking the members after it whether it may."""
-        peers.questions.answer_with(lambda it: Answer(self._state()) if it == _DIGEST else None)
+        peers.questions.answer_with(
+            lambda digest: Answer(self._state()) if digest == _DIGEST else None
+        )
         agent.answer(_OF_0_5_0, lambda *_: self._state() is not State.UNKNOWN)
 
     @property

@@ -40,15 +40,15 @@ class UnheldResources:
                 key = notice.labels.get("plugin", ""), notice.labels.get("resource", "")
                 before.setdefault(key, set(notice.members))
         causes: dict[tuple[str, str], str] = {}
-        for each in survey.resources:
-            key = each.plugin, each.name
-            candidates = {*each.voters, each.holder}.difference(each.witnesses, [""])
+        for resource in survey.resources:
+            key = resource.plugin, resource.name
+            candidates = {*resource.voters, resource.holder}.difference(resource.witnesses, [""])
             self._candidates.setdefault(key, set()).update(candidates or before.get(key, ()))
             # `problem` is empty for as long as a failover may take.
-            if each.state == "unheld" and each.problem:
-                causes[key] = each.problem
+            if resource.state == "unheld" and resource.problem:
+                causes[key] = resource.problem
         for key in before.keys() - self._candidates.keys():
-            if any(each.status is Status.FAILED for each in self._members(before[key])):
+            if any(member.status is Status.FAILED for member in self._members(before[key])):
                 causes[key] = "its candidates have failed"
             if key in causes or not before[key].isdisjoint(survey.silent):
                 self._candidates[key] = before[key]
@@ -63,15 +63,15 @@ class UnheldResources:
                 )
                 found.append(self._rules.of_resource(plugin, name, problem, names))
         if survey.silent or self._agent.uptime < GRACE:  # only an answer ends an alert
-            answered = {(each.plugin, readable(each.name)) for each in survey.resources}
+            answered = {(resource.plugin, readable(resource.name)) for resource in survey.resources}
             found += [
-                PendingAlert(each, is_due=False)
-                for each in told.values()
-                if each.name == RESOURCE
-                and (each.labels.get("plugin"), each.labels.get("resource")) not in answered
+                PendingAlert(notice, is_due=False)
+                for notice in told.values()
+                if notice.name == RESOURCE
+                and (notice.labels.get("plugin"), notice.labels.get("resource")) not in answered
             ]
         return found
 
     def _members(self, names: Collection[str]) -> list[Member]:
-        missing = {each.name: each for each in self._agent.missing_members()}
-        return list(filter(None, (self._agent.member(it) or missing.get(it) for it in names)))
+        missing = {member.name: member for member in self._agent.missing_members()}
+        return list(filter(None, (self._agent.member(name) or missing.get(name) for name in names)))
