@@ -104,7 +104,9 @@ class Responder:
         `may_recurse` says whether recursors may be asked for this client. Their answer comes later.
         """
         if (now := self._agent.reactor.seconds()) >= self._expires_at:
-            self._renewed_at, self._expires_at, self._zone.examined = now, now + ORDER_TIME_MAX, 0
+            self._renewed_at = now
+            self._expires_at = now + ORDER_TIME_MAX
+            self._zone.examined = 0
             self._forget()
         id_ = query[:2]
         key = (query[2:], limits.most, may_recurse)

@@ -26,7 +26,8 @@ from .zone import Host, Zone, reverse_address
 ADDRESSES = (Kind.A, Kind.AAAA)
 SAME = reference(0)
 """The question's name."""
-_NS, _HOSTMASTER = encode_labels([b"ns"]), encode_labels([b"hostmaster"])
+_NS = encode_labels([b"ns"])
+_HOSTMASTER = encode_labels([b"hostmaster"])
 _TOPS = ((b"node",), (b"service",), (b"tag",))
 
 

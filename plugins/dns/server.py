@@ -191,7 +191,8 @@ class Connection(Protocol):
             if len(self._unread) < max(2, 2 + size):
                 self.transport.resumeProducing()
                 return
-            query, self._unread = self._unread[2 : 2 + size], self._unread[2 + size :]
+            query = self._unread[2 : 2 + size]
+            self._unread = self._unread[2 + size :]
             answer = self._server.responder.respond(query, TCP, may_recurse=self._may_recurse)
             if not answer:
                 self.close()

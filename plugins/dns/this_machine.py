@@ -29,7 +29,8 @@ class ThisMachine:
         if is_loopback(host):
             return True
         if (now := self._seconds()) >= self._expires_at:
-            self._addresses, self._expires_at = _own_addresses(), now + MAX_AGE
+            self._addresses = _own_addresses()
+            self._expires_at = now + MAX_AGE
         return host.removeprefix("::ffff:") in self._addresses
 
 

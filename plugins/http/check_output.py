@@ -36,14 +36,19 @@ class CheckOutput:
     def route(self) -> Route:
         """Return the path."""
         return Route(
-            "GET", "/v1/members/{name}/checks", Right.READ, self._answer,
+            "GET",
+            "/v1/members/{name}/checks",
+            Right.READ,
+            self._answer,
             "A member's checks that do not pass, with their output",
             options={"instance": "only the checks that affect the instance with this id"},
             returns=UnwellChecks,
-        )  # fmt: skip
+        )
 
     async def _answer(self, call: Call) -> HttpAnswer:
-        agent, (name,), instance = self._agent, call.values, call.option("instance")
+        agent = self._agent
+        (name,) = call.values
+        instance = call.option("instance")
         member = agent.member(name)
         now = agent.reactor.seconds()
         if member is None or member.status is not Status.ALIVE:

@@ -71,7 +71,8 @@ class Listing:
         self.topics = topics
         self.is_touched = False
         """Whether there was such a change since the index has last moved."""
-        self.service, self.node = service.lower(), node.lower()
+        self.service = service.lower()
+        self.node = node.lower()
         self.encode = encode
         self.assemble = assemble
         self.needs_trust = needs_trust
@@ -104,7 +105,8 @@ class Listing:
             old = self.parts.get(name, b"")
             new = b""
             if (member := find(name)) is not None:
-                new, budget = self.encode(member), budget - 1 - len(member.services)
+                new = self.encode(member)
+                budget -= 1 + len(member.services)
             if new != old:
                 self.parts[name] = new
                 self.is_assembled = False
@@ -379,7 +381,8 @@ class Listings:
             # After an error, clients keep the list that they have.
             raise Refused(503, f"the list may be incomplete: {trust.reason}")
         if listing.outdated:
-            members, size_before = self.watch.by_name, listing.size
+            members = self.watch.by_name
+            size_before = listing.size
             remembered = self._followed if listing.has_remembered else {}
             try:
                 listing.encode_slice(lambda name: members.get(name) or remembered.get(name))
@@ -393,5 +396,7 @@ class Listings:
             body = listing.assemble([listing.parts[name] for name in sorted(listing.parts)])
         if listing.is_touched or body != listing.body:
             self._index = max(self._index + 1, int(self._agent.wall_clock() * 1000))
-            listing.body, listing.index, listing.is_touched = body, self._index, False
+            listing.body = body
+            listing.index = self._index
+            listing.is_touched = False
         return True

@@ -144,7 +144,8 @@ class Reads:
 
     def services(self, call: Call) -> Response:
         """Return instances, immediately or when they differ from the client's list."""
-        name, index = "".join(call.values), call.option("index")
+        name = "".join(call.values)
+        index = call.option("index")
         wants_all = call.option("healthy", "0") in ("0", "false")
 
         def encode(member: Member) -> bytes:
@@ -182,14 +183,16 @@ class Reads:
         """Return the healthy members as Prometheus's `http_sd_configs` expects them."""
         port = call.option("port")
         port_tag = call.option("port_tag")
-        service, has_service = call.option("service"), "service" in call.options
+        service = call.option("service")
+        has_service = "service" in call.options
         if not (port or port_tag or has_service):
             raise Refused(400, "port or port_tag is missing", hint="or ask for a `service`")
         if (port or port_tag) and has_service:
             raise Refused(400, "service excludes port and port_tag")
         if port and not is_port(port):
             raise Refused(400, f"port is {port!r}, expected a number from 1 to 65535")
-        wanted, number = selection(call, status="alive", exclude=NOT_WELL), int(port or 0) or None
+        wanted = selection(call, status="alive", exclude=NOT_WELL)
+        number = int(port or 0) or None
 
         def encode(member: Member) -> bytes:
             if has_service and wanted(self._agent.catalog.as_served(member, service)):
@@ -227,7 +230,8 @@ class Reads:
 
     def events(self, call: Call) -> Response:
         """Return a stream of events."""
-        wanted, form = types(call.option("types")), format_for(call.request)
+        wanted = types(call.option("types"))
+        form = format_for(call.request)
         since = call.request.headers.get("last-event-id") or call.option("since")
         has_snapshot = call.option("snapshot", "0") not in ("", "0")
         history = call.number("history", 0, digits=4)
@@ -247,7 +251,8 @@ class Reads:
 
     def follow_log(self, call: Call) -> HttpAnswer:
         """Return a stream of log lines."""
-        level, form = call.option("level", "INFO").upper(), format_for(call.request)
+        level = call.option("level", "INFO").upper()
+        form = format_for(call.request)
         if level not in LOG_LEVELS:
             raise Refused(400, f"level is {level!r}, expected {', '.join(LOG_LEVELS)}")
         if level in ("TRACE", "DEBUG") and call.caller.right < Right.ADMIN:

@@ -81,7 +81,9 @@ class Waiter:
 
         progress.begin(keys)
         await self._receipts.store(progress)
-        run.pid_file, run.receipts, run.ended = self._pid_file, self._receipts.path, Deferred()
+        run.pid_file = self._pid_file
+        run.receipts = self._receipts.path
+        run.ended = Deferred()
         run.when_over.append(note_outcome)
         self._queues.put([run])
         await run.ended

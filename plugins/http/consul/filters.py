@@ -63,12 +63,15 @@ class Filter:
             return inner
         path = self._operand()
         if self._take("is"):
-            is_negated, operator, value = bool(self._take("not")), self._expect("empty"), []
+            is_negated = bool(self._take("not"))
+            operator = self._expect("empty")
+            value = []
         else:
             is_negated = bool(self._take("not"))
             comparisons = () if is_negated else ("==", "!=")
             operator = self._expect("in", "contains", "matches", *comparisons)
-            is_negated, value = is_negated or operator == "!=", self._operand()
+            is_negated = is_negated or operator == "!="
+            value = self._operand()
         if operator == "in":
             path, value = value, path
         try:

@@ -112,11 +112,16 @@ class Consul:
         ]
         return [
             Route(
-                "GET", f"/v1/{path}", Right.READ, answer, f"Consul: {summary}",
-                options={**_COMMON, **options}, returns=returns,
+                "GET",
+                f"/v1/{path}",
+                Right.READ,
+                answer,
+                f"Consul: {summary}",
+                options={**_COMMON, **options},
+                returns=returns,
             )
             for path, answer, options, returns, summary in rows
-        ]  # fmt: skip
+        ]
 
     # This node.
 
@@ -145,7 +150,8 @@ class Consul:
 
     def _own_service(self, call: Call) -> Response:
         """This path waits by a hash of the answer instead of an index."""
-        (instance,), known = call.values, call.option("hash")
+        (instance,) = call.values
+        known = call.option("hash")
 
         def encode(member: Member) -> bytes:
             found = self._by_id(member).get(instance)
@@ -266,7 +272,8 @@ class Consul:
         self, call: Call, entry: Callable[[Member, Service], Json]
     ) -> Callable[[Member], Iterable[Json]]:
         """Return a function that yields an entry for each wanted instance on a member."""
-        matches, name = filter_of(call, entry(self._agent.me, _EXAMPLE)), "".join(call.values)
+        matches = filter_of(call, entry(self._agent.me, _EXAMPLE))
+        name = "".join(call.values)
         tags = _folded(call.options.get("tag", ())) - {""}
         only_passing = call.option("passing", "false").lower() not in _FALSE
 
@@ -312,7 +319,8 @@ class Consul:
         near = ""
         options = ""
         if call.options:
-            index, near = call.option("index"), self._near(call)
+            index = call.option("index")
+            near = self._near(call)
             options = repr([option for option in call.options.items() if option[0] not in _COMMON])
             if call.option("dc").lower() not in ("", self._dc.lower()):
                 raise Refused(500, "No path to datacenter", hint=f"this is {self._dc!r}")

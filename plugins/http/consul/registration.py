@@ -38,7 +38,8 @@ class ConsulRegistration:
 
     def routes(self) -> list[Route]:
         """Return the paths."""
-        registry, body = self._registry, Mapping[str, Any]
+        registry = self._registry
+        body = Mapping[str, Any]
         return [
             _put("service/register", self._register, "add a service", _REPLACE, body),
             _put(
@@ -130,9 +131,15 @@ def _put(
         return HttpAnswer(200, "", b"")
 
     return Route(
-        "PUT", f"/v1/agent/{path}", Right.WRITE, answer, f"Consul: {summary}",
-        options={**_SHARED, **options}, body=body, media=(),
-    )  # fmt: skip
+        "PUT",
+        f"/v1/agent/{path}",
+        Right.WRITE,
+        answer,
+        f"Consul: {summary}",
+        options={**_SHARED, **options},
+        body=body,
+        media=(),
+    )
 
 
 def _fields(call: Call) -> Fields:

@@ -66,7 +66,8 @@ def catalog_entry(member: Member, service: Service, datacenter: str) -> Json:
     """Return a node and its service in one."""
     entry = node(member, datacenter)
     own = instance(member, service)
-    entry["NodeMeta"], entry["ServiceName"] = entry.pop("Meta"), own.pop("Service")
+    entry["NodeMeta"] = entry.pop("Meta")
+    entry["ServiceName"] = own.pop("Service")
     return entry | {f"Service{key}": value for key, value in own.items()}
 
 

@@ -225,7 +225,8 @@ class AlertRules:
     def _note_event(self, notice: Alert) -> None:
         """Leave to the posts of events what they tell of an outage that has begun with an event."""
         subscription = self._subscriptions[notice.name]
-        notice.is_announced, notice.is_muted = subscription.is_announced, subscription.is_muted
+        notice.is_announced = subscription.is_announced
+        notice.is_muted = subscription.is_muted
 
     def _instance_of(self, notice: Alert) -> Instance | None:
         member = self._agent.member(notice.labels["member"])

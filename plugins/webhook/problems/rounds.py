@@ -239,10 +239,12 @@ class Rounds:
         return look, changes_of(self.told.open, look.found, look.is_unknown, now)
 
     async def _look(self) -> ProblemSnapshot:
-        agent, findings = self._agent, self._findings
+        agent = self._agent
+        findings = self._findings
         answers = await agent.member_problems() if findings.wants_problems else None
         problems, silent = (answers.problems, set(answers.silent)) if answers else ([], set())
-        outages, told = agent.outages(), self.told.open
+        outages = agent.outages()
+        told = self.told.open
         if outages is None:
             listed = findings.of_missing_members() if self._may_look() else []
             problems = [reported for reported in problems if reported.member == agent.name]

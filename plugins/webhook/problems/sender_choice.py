@@ -99,7 +99,8 @@ class SharedSenderChoice(SenderChoice):
         among = {me, *self._agent.problem_followers()} if self._follows_problems else None
         self._order = self._ranked(among)
         place = self._order.index(me) if me in self._order else len(self._order)
-        self.delay, self.is_near_front = place / QUESTIONS_RATE, place <= UNAWARE_MAX
+        self.delay = place / QUESTIONS_RATE
+        self.is_near_front = place <= UNAWARE_MAX
         if me not in self._order:
             return ""
         if self._has_yielded:
@@ -169,9 +170,11 @@ class _Search:
 
     async def first_able(self, members: Sequence[str]) -> str:
         """Return a member that is able to report, asking the first ones first; else empty."""
-        members, silences = members[:UNAWARE_MAX], 0
+        members = members[:UNAWARE_MAX]
+        silences = 0
         while not self._able() and (waiting := list(filter(self._is_awaited, members))):
-            first, silences = waiting[0], silences + 1
+            first = waiting[0]
+            silences += 1
             # While the first member is silent, one of the next may have taken its place.
             self._ask(waiting[: min(silences, NEXT_MAX)], timeout=ANSWER_TIME, times=1)
             patience = answer_time(self._agent, [first], CLAIM_QUESTIONS * LAN_ANSWER_TIME)
