@@ -103,7 +103,8 @@ class Responder:
 
         `may_recurse` says whether recursors may be asked for this client. Their answer comes later.
         """
-        if (now := self._agent.reactor.seconds()) >= self._expires_at:
+        now = self._agent.reactor.seconds()
+        if now >= self._expires_at:
             self._renewed_at = now
             self._expires_at = now + ORDER_TIME_MAX
             self._zone.examined = 0

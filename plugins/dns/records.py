@@ -93,7 +93,8 @@ class Records:
         """Return the addresses at the end of a chain of aliases, as far as serfd knows them."""
         if aliases.is_too_long:
             return SERVFAIL
-        if not (domain := self._domain_of(aliases.target)):
+        domain = self._domain_of(aliases.target)
+        if not domain:
             return Found(Code.NOERROR, aliases=aliases.records, unfinished=aliases)
         group = self._group(aliases.target[: -len(domain)])
         if isinstance(group, Code):
@@ -157,7 +158,9 @@ class Records:
         CNAME, so that name would lead nowhere: it stands for the member.
         """
         name = decode_name(host.address)
-        if len(name) == 1 and (members := self._zone.find((*name, b"node"))):
+        if len(name) != 1:
+            return name
+        if members := self._zone.find((*name, b"node")):
             return decode_name(self._zone.name_of(members[0], encode_labels(domain) + ROOT))
         return name
 
@@ -204,8 +207,10 @@ class Records:
         return record(owner, host.kind, self._options.ttl, host.address)
 
     def _reverse_name(self, host: Host, domain: bytes) -> bytes:
-        if host.service and self._zone.fits(name := host.service.name.lower(), "service"):
-            return encode_labels([*name.encode().split(b"."), b"service"]) + domain
+        if host.service:
+            name = host.service.name.lower()
+            if self._zone.fits(name, "service"):
+                return encode_labels([*name.encode().split(b"."), b"service"]) + domain
         return self._zone.name_of(host, domain)
 
     def _soa(self, end: bytes) -> bytes:

@@ -30,7 +30,8 @@ class Recursion:
 
     def resolve(self, request: Request, found: Found) -> "Deferred[Found | Reply]":
         """Return the records for the answer, or a reply that the client gets as it is."""
-        if (aliases := found.unfinished) is None:
+        aliases = found.unfinished
+        if aliases is None:
             asked = self._recursors.ask(Question.of(request))
             return asked.addCallback(self._forwarded, request)
         kind = Kind.AAAA if request.kind == Kind.AAAA else Kind.A

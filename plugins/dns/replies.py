@@ -201,9 +201,10 @@ def _read_name(message: bytes, at: int) -> Name:
             if not HEADER.size <= target < at or message[target] > LABEL_SIZE_MAX:
                 raise ValueError("a pointer does not lead back to a label")
             at = target
-        elif (left := left - 1 - size) < 0:
-            raise ValueError("a name is too long")
         else:
+            left -= 1 + size
+            if left < 0:
+                raise ValueError("a name is too long")
             labels.append(message[at + 1 : at + 1 + size].lower())
             at += 1 + size
     return tuple(labels)

@@ -28,7 +28,8 @@ class ThisMachine:
         """Whether an IP address is one of this machine's."""
         if is_loopback(host):
             return True
-        if (now := self._seconds()) >= self._expires_at:
+        now = self._seconds()
+        if now >= self._expires_at:
             self._addresses = _own_addresses()
             self._expires_at = now + MAX_AGE
         return host.removeprefix("::ffff:") in self._addresses

@@ -164,7 +164,8 @@ class Zone:
                 return None
 
     def _node(self, name: str) -> Group:
-        if (member := self._member(name)) is not None:
+        member = self._member(name)
+        if member is not None:
             return [Host(member)]
         return () if name in self._alive.grouped(_other_names) else None
 
@@ -227,7 +228,8 @@ class Zone:
 
 def _other_names(member: Member) -> Iterator[str]:
     """Yield `a.db.eu`, `db.eu` and `eu` for `A.db.eu`, and nothing for most members."""
-    if (name := member.name.lower()) != member.name:
+    name = member.name.lower()
+    if name != member.name:
         yield name
     while name := name.partition(".")[2]:
         yield name

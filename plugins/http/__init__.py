@@ -149,7 +149,8 @@ class Plugin:
         self._agent = agent
         self._settings = settings
         self._rules = rules(settings)
-        if (consul := settings.consul) is not None:
+        consul = settings.consul
+        if consul is not None:
             agent.service_rules = (
                 ServiceRule(name_tag=consul.service_tag, port_tag=consul.port_tag),
             )
@@ -277,7 +278,8 @@ def rules(settings: Plugin.Settings) -> Rules:
 def _affordable(limits: HttpLimits) -> HttpLimits:
     """Raise the limit of open files if possible; half of it stays for gossip and the rest."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft < (wanted := min(hard, 2 * limits.connections)):
+    wanted = min(hard, 2 * limits.connections)
+    if soft < wanted:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
     return limits._replace(connections=wanted // 2)
 

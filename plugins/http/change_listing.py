@@ -34,7 +34,8 @@ class ChangeListing(Listing):
         epoch, _, digits = version.partition("-")
         if epoch != self._epoch or not (digits.isascii() and digits.isdigit()) or len(digits) > 18:
             return None
-        if not self._oldest <= (known := int(digits)) <= self._latest:
+        known = int(digits)
+        if not self._oldest <= known <= self._latest:
             return None
         return sorted(name for name, number in self._changed_in.items() if number > known)
 

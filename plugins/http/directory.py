@@ -107,9 +107,12 @@ class Directory:
 
     def nearest(self, names: Iterable[str], near: str) -> list[str]:
         """Sort members by their round trip from another; unknown ones come last."""
-        return sorted(
-            names, key=lambda name: math.inf if (ms := self.rtt(name, near)) is None else ms
-        )
+
+        def distance(name: str) -> float:
+            milliseconds = self.rtt(name, near)
+            return math.inf if milliseconds is None else milliseconds
+
+        return sorted(names, key=distance)
 
     def _cut(self, listing: Listing, page: Page) -> tuple[str, bytes, Iterable[str], bytes]:
         """Return a page's version, its field `next`, its names, and its members as JSON."""
@@ -144,7 +147,8 @@ class Directory:
 
 def member_named(agent: Agent, name: str) -> Member:
     """Return a member. Raises Refused."""
-    if (member := agent.member(name)) is None:
+    member = agent.member(name)
+    if member is None:
         raise Refused(404, f"there is no member {name!r}")
     return member
 
@@ -187,4 +191,9 @@ def _listing(wanted: Selection = _ALL, fields: tuple[str, ...] = ()) -> Listing:
 def _only(fields: tuple[str, ...], member: MemberJson) -> Any:
     if not fields:
         return member
-    return {name: value for name in fields if (value := getattr(member, name)) is not UNSET}
+    shown = {}
+    for name in fields:
+        value = getattr(member, name)
+        if value is not UNSET:
+            shown[name] = value
+    return shown

@@ -104,7 +104,8 @@ class Listing:
             name = self.outdated.pop()
             old = self.parts.get(name, b"")
             new = b""
-            if (member := find(name)) is not None:
+            member = find(name)
+            if member is not None:
                 new = self.encode(member)
                 budget -= 1 + len(member.services)
             if new != old:
@@ -164,7 +165,8 @@ class ListingCache:
                 for key, listing in self._listings.items()
                 if not listing.waits and listing is not wanted
             )
-            if (oldest := next(idle, None)) is None:
+            oldest = next(idle, None)
+            if oldest is None:
                 break
             self.drop(oldest)
         if len(self) > KEPT_MAX or self.size > max(WATCHED_SIZE_MAX, wanted.size):
@@ -343,12 +345,10 @@ class Listings:
         by_service = {"": list(changes)}
         listed = {listing.service for listing in self._kept.values()}
         for name, both in changes.items():
-            for service in {
-                service
-                for member in both
-                if member
-                for service in catalog.names_of(member) & listed
-            }:
+            services: set[str] = set()
+            for member in filter(None, both):
+                services.update(catalog.names_of(member) & listed)
+            for service in services:
                 by_service.setdefault(service, []).append(name)
         for question, listing in self._kept.items():
             if names := list(filter(listing.may_have, by_service.get(listing.service, ()))):
@@ -377,9 +377,11 @@ class Listings:
     def _advance(self, listing: Listing) -> bool:
         """Encode one slice, and return whether the list is up to date. Raises Refused."""
         self._kept.make_room(listing)
-        if listing.needs_trust and self._fails_if_isolated and not (trust := self._agent.trust):
-            # After an error, clients keep the list that they have.
-            raise Refused(503, f"the list may be incomplete: {trust.reason}")
+        if listing.needs_trust and self._fails_if_isolated:
+            trust = self._agent.trust
+            if not trust:
+                # After an error, clients keep the list that they have.
+                raise Refused(503, f"the list may be incomplete: {trust.reason}")
         if listing.outdated:
             members = self.watch.by_name
             size_before = listing.size

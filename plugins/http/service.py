@@ -50,8 +50,10 @@ class Service:
         return later.addErrback(_caught).addCallback(_with, shared)
 
     def _answer(self, request: HttpRequest) -> HttpAnswer | Awaitable[HttpAnswer]:
-        if request.path not in OPEN and (refusal := self._access.refusal(request)) is not None:
-            return refusal
+        if request.path not in OPEN:
+            refusal = self._access.refusal(request)
+            if refusal is not None:
+                return refusal
         file = self._files.get(request.path)
         if file is not None and request.method in ("GET", "HEAD"):
             return not_modified_or(request, file)
@@ -77,13 +79,15 @@ class Service:
         return route.answer(Call(asked, caller, found.values, options_of(request, route.options)))
 
     async def _by_plugin_or_route(self, request: HttpRequest, found: Found) -> HttpAnswer:
-        if (own := await self._ask_plugin(request)) is not None:
+        own = await self._ask_plugin(request)
+        if own is not None:
             return own
         answer = self._by_route(request, found)
         return answer if isinstance(answer, HttpAnswer) else await answer
 
     def _without_route(self, request: HttpRequest) -> HttpAnswer | Awaitable[HttpAnswer]:
-        if not (name := plugin_name(request)):
+        name = plugin_name(request)
+        if not name:
             return _NOTHING
         if name in self._of_consul and all(plugin.name != name for plugin in self._agent.plugins()):
             raise Refused(

@@ -57,7 +57,8 @@ class MemberOrder:
 
         def remove(**_: object) -> None:
             for name in names:
-                if (latest := self._latest.get(name, {})).get(key, (None,))[0] is run:
+                latest = self._latest.get(name, {})
+                if key in latest and latest[key][0] is run:
                     del latest[key]
                     if not latest:
                         del self._latest[name]

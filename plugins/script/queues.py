@@ -63,7 +63,8 @@ class ScriptQueues(RunQueues[Run]):
             run.ended.callback(None)
 
     def _review_backlog(self, *, dropped: int) -> None:
-        if (added := self.waiting - self._counted) or dropped:
+        added = self.waiting - self._counted
+        if added or dropped:
             self._counted += added
             script_link_of(self._agent).count_runs(added=added, dropped=dropped)
         self._has_postponed_event &= bool(self.running)

@@ -114,7 +114,8 @@ class Questions:
             asked = request(
                 self._agent, member, _TOPIC, some, timeout=timeout, interval=timeout / times
             )
-            self._open.add(question := asked.addCallback(partial(_pass_on, answered, member, some)))
+            question = asked.addCallback(partial(_pass_on, answered, member, some))
+            self._open.add(question)
             _ = question.addCallback(lambda _, ended: self._open.discard(ended), question)
 
     def take_asker(self, digest: bytes) -> str:
@@ -135,7 +136,8 @@ class Questions:
 
     def _answer(self, digest: bytes, asker: str) -> Answer:
         for source in self._sources:
-            if (answer := source(digest)) is not None:
+            answer = source(digest)
+            if answer is not None:
                 return answer
         first = self._askers.get(digest, asker)
         self._askers.renew(digest, first)

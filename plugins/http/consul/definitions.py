@@ -167,7 +167,8 @@ def _has_value(given: Mapping[str, Any]) -> bool:
 
 def _url(text: str) -> str:
     """Return a URL as Go reads it: the host may be missing, and the path may have any text."""
-    if (found := _URL.fullmatch(text)) is None:
+    found = _URL.fullmatch(text)
+    if found is None:
         return text
     return found[1] + _with_host(found[2]) + quote(found[3], safe=punctuation)
 

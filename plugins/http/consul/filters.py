@@ -104,7 +104,8 @@ class Filter:
         return self._tokens.pop() if self._tokens and self._tokens[-1] in words else ""
 
     def _expect(self, *words: str) -> str:
-        if not (word := self._take(*words)):
+        word = self._take(*words)
+        if not word:
             raise self._unexpected(" or ".join(f"`{expected}`" for expected in words))
         return word
 

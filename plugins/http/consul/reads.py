@@ -282,10 +282,10 @@ class Consul:
                 shown = _as_shown(Instance(member, service))
                 if only_passing and shown.health != "passing":
                     continue
-                if tags <= _folded(service.tags) and matches(
-                    found := entry(shown.member, shown.service)
-                ):
-                    yield found
+                if tags <= _folded(service.tags):
+                    found = entry(shown.member, shown.service)
+                    if matches(found):
+                        yield found
 
         return entries
 

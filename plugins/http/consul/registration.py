@@ -126,7 +126,8 @@ def _put(
 ) -> Route:
     async def answer(call: Call) -> HttpAnswer:
         with refusals():
-            if (stored := change(call)) is not None:
+            stored = change(call)
+            if stored is not None:
                 await stored
         return HttpAnswer(200, "", b"")
 

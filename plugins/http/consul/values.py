@@ -75,7 +75,8 @@ def node_checks(member: Member) -> list[Json]:
     """Return whether gossip reaches a member, and the result of its own checks."""
     reached = "passing" if member.status is Status.ALIVE else "critical"
     found = [_check(member, "serfHealth", "Serf Health Status", reached)]
-    if (health := member.tags.get("health")) is not None:
+    health = member.tags.get("health")
+    if health is not None:
         check = "_node_maintenance" if health == "maint" else "health"
         found.append(_check(member, check, "Health checks of this node", health))
     return found

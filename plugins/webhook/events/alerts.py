@@ -138,7 +138,8 @@ class FailureAlerts(Alerts):
     def resolved(self, name: str, member: Member | None, time: float) -> dict[str, Any]:
         """Return the end of an alert, with the labels that raised it, even after a reload."""
         alert = super().resolved(name, member, time)
-        if (raised := self._raised.get(name)) is not None:
+        raised = self._raised.get(name)
+        if raised is not None:
             alert["labels"] = raised.labels
             raised.ended = time
         return alert

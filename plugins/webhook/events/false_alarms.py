@@ -52,11 +52,12 @@ class FalseAlarms:
                 pause = answer_time(agent, silent) / ASKED_MAX
                 await self._answers.until(lambda: None not in since.values(), pause)
         self._running_since = {}
-        return [
-            failure
-            for failure in returned
-            if (time := since[failure.about]) is not None and time < failure.arrived
-        ]
+        false_alarms = []
+        for failure in returned:
+            running_since = since[failure.about]
+            if running_since is not None and running_since < failure.arrived:
+                false_alarms.append(failure)
+        return false_alarms
 
     def _is_alive(self, name: str) -> bool:
         member = self._agent.member(name)

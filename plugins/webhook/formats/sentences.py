@@ -183,7 +183,8 @@ def _lines_of_notices(notices: Sequence[Alert], quote: Quote) -> list[str]:
         where = f" on {quote(names_of(first.members))}" if first.name == PROBLEM else ""
         line = f"{state if first.ended is None else 'Ended'}{where}: "
         line += _sentence(first.cause, quote)
-        if first.ended is None and (output := first.details.get("output")):
+        output = first.details.get("output")
+        if first.ended is None and output:
             line += f": {_sentence(output, quote, VALUE_MAX)}"
         if others:
             most = NAMED_MAX if first.name == MEMBER else PLACES_MAX

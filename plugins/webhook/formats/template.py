@@ -170,7 +170,8 @@ def _in_words(
     They are shortened so that the filled-in string has at most `text_max` characters. `quote`
     replaces the way in which each of the two shows names.
     """
-    if not (names := _words_in(source)):
+    names = _words_in(source)
+    if not names:
         return {}
     # A text whose other variables exceed the limit, such as `$members`, is no chat message.
     room = text_max - length_of(_filled(source, known, str))

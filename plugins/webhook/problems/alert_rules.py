@@ -154,7 +154,8 @@ class AlertRules:
             has_spread = kind == "owner" and not all(
                 listed.problem.may_pass for listed in members.values()
             )
-            if has_spread and not is_outage and (first := _first_warning(subject, told)):
+            first = _first_warning(subject, told) if has_spread and not is_outage else None
+            if first:
                 # A resource moves, so its warning keeps its labels whichever member lists it.
                 labels = {key: value for key, value in first.labels.items() if key == "member"}
                 found.append(self._of_problem(list(members.values()), **labels))

@@ -41,7 +41,8 @@ def changes_of(
     gone = []
     for key, notice in told.items():
         if key in found:
-            if (updated := _updated(notice, found[key].notice)) != notice:
+            updated = _updated(notice, found[key].notice)
+            if updated != notice:
                 quiet.append(updated)
         elif not is_unknown(notice):
             gone.append(notice)

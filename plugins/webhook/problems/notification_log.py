@@ -122,7 +122,8 @@ class NotificationLog:
     def _replace(self, notices: Iterable[Alert], posted: float | None) -> None:
         now = self._agent.wall_clock()
         for notice in notices:
-            before = self._entries.get(key := notice.key)
+            key = notice.key
+            before = self._entries.get(key)
             changed = now if before is None else before.changed + 0.001
             if posted is not None or notice.ended is not None:  # an end is kept from now on
                 changed = max(changed, posted or now)  # the last reporter's clock may be ahead
@@ -153,11 +154,15 @@ class NotificationLog:
         """Drop the entries beyond the limits, and bring `open` and the digest up to date."""
         oldest = self._agent.wall_clock() - ENDED_TIME
         entries = sorted(self._entries.items())
-        ended = [pair for pair in entries if pair[1].notice is None and pair[1].changed > oldest]
-        going_on = [pair for pair in entries if pair[1].notice is not None]
-        self._entries = dict(
-            sorted([*_latest(ended), *_latest(going_on)], key=lambda pair: pair[0])
-        )
+        ended = []
+        going_on = []
+        for key, entry in entries:
+            if entry.notice is not None:
+                going_on.append((key, entry))
+            elif entry.changed > oldest:
+                ended.append((key, entry))
+        kept = [*_latest(ended), *_latest(going_on)]
+        self._entries = dict(sorted(kept, key=lambda pair: pair[0]))
         self.open = {
             key: entry.notice for key, entry in self._entries.items() if entry.notice is not None
         }

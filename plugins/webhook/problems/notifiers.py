@@ -54,7 +54,8 @@ class MessageNotifier:
 
     async def tell(self, news: list[Alert], look: ProblemSnapshot) -> bool:
         """Post the news, or as much of it as the backlog allows in one post."""
-        if not self._poster.format.has_keys and (replaced := _replaced(news, self._told.open)):
+        replaced = [] if self._poster.format.has_keys else _replaced(news, self._told.open)
+        if replaced:
             self._told.amend(replaced)
             news = [notice for notice in news if notice not in replaced]
         if any(map(self._refutes_own_failure, news)):

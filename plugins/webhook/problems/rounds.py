@@ -164,7 +164,8 @@ class Rounds:
     def _is_troubled(self) -> bool:
         """Whether something may be wrong, or the end of something is still to be told."""
         agent = self._agent
-        if (outages := agent.outages()) is not None:
+        outages = agent.outages()
+        if outages is not None:
             self._findings.note(outages)
         if outages or self.told.open or self._unheld or self._findings.of_drained_members():
             return True
@@ -185,10 +186,10 @@ class Rounds:
         if wait := self._time_to_gather(changes):
             return wait
         has_changes = bool(changes.news or changes.quiet)
-        if (has_changes or self._notifier.must_repeat(look)) and (
-            wait := await self._test_contact()
-        ):
-            return wait
+        if has_changes or self._notifier.must_repeat(look):
+            wait = await self._test_contact()
+            if wait:
+                return wait
         if not has_changes:
             return await self._plan_next(look, changes, is_accepted=await self._tell(look, changes))
         async with self._duty.claim() as is_claimed:
@@ -252,7 +253,8 @@ class Rounds:
             listed = [*(self._unheld or ()), *findings.of_outages(outages, told)]
         found: dict[str, PendingAlert] = {}
         for pending in (*listed, *findings.of_problems(problems, told)):
-            if (key := pending.notice.key) not in found or not found[key].is_due:
+            key = pending.notice.key
+            if key not in found or not found[key].is_due:
                 found[key] = pending
         findings.mute_flapping(found, told)
         if self._poster.format.is_for_people:

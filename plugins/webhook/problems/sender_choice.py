@@ -172,7 +172,10 @@ class _Search:
         """Return a member that is able to report, asking the first ones first; else empty."""
         members = members[:UNAWARE_MAX]
         silences = 0
-        while not self._able() and (waiting := list(filter(self._is_awaited, members))):
+        while not self._able():
+            waiting = list(filter(self._is_awaited, members))
+            if not waiting:
+                break
             first = waiting[0]
             silences += 1
             # While the first member is silent, one of the next may have taken its place.

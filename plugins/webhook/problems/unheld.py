@@ -54,7 +54,8 @@ class UnheldResources:
                 self._candidates[key] = before[key]
         found = []
         for (plugin, name), why in causes.items():
-            members = self._members(names := self._candidates[plugin, name])
+            names = self._candidates[plugin, name]
+            members = self._members(names)
             if not (members and all(map(is_withdrawn, members))):
                 cause = f"{plain(plugin)} {plain(name)} has no holder: {plain(why)}"
                 subject = resource_subject(plugin, name)
