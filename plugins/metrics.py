@@ -289,12 +289,12 @@ class Figures(Collector):
         self._counters = dict(metrics.counters)
         self._gauges = dict(metrics.gauges)
         self._samples = {
-            name: Histogram(each.bounds, tuple(each.buckets), each.sum, each.unit)
-            for name, each in metrics.samples.items()
+            name: Histogram(sample.bounds, tuple(sample.buckets), sample.sum, sample.unit)
+            for name, sample in metrics.samples.items()
         }
         self._stats = agent.stats()["serf"]
         self._plugins = agent.plugins()
-        self._problems = Counter((each.kind, each.severity) for each in agent.problems())
+        self._problems = Counter((problem.kind, problem.severity) for problem in agent.problems())
         self._status_counts = agent.status_counts()
         self._members_version = agent.members_version
         self._is_ready = is_ready

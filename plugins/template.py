@@ -194,14 +194,15 @@ class Originals:
         return kept[1]
 
     def _made(self, instances: list[Instance]) -> list[Original]:
-        counts = Counter(each.member.name for each in instances)
-        found = [each for each in instances if each.service.is_healthy]
+        counts = Counter(instance.member.name for instance in instances)
+        found = [instance for instance in instances if instance.service.is_healthy]
         # nginx refuses the weight 0, so an instance that has it is left out. If all have it, they
         # share the requests as they do while they pass.
-        weighted = [(each, each.weight) for each in found if each.weight]
+        weighted = [(instance, instance.weight) for instance in found if instance.weight]
         return [
-            Original(each, weight, has_siblings=counts[each.member.name] > 1)
-            for each, weight in weighted or [(each, each.service.weight or 1) for each in found]
+            Original(instance, weight, has_siblings=counts[instance.member.name] > 1)
+            for instance, weight in weighted
+            or [(instance, instance.service.weight or 1) for instance in found]
         ]
 
 
@@ -219,22 +220,25 @@ class Services(Mapping[str, list[dict[str, object]]]):
         self._catalog = catalog
         self._members = members
         self._originals = originals
-        self._shown = {member.name: each for member, each in zip(members, as_shown, strict=True)}
+        self._shown = {
+            member.name: shown_member
+            for member, shown_member in zip(members, as_shown, strict=True)
+        }
         self._asked: set[str] = set()
         """The names that the template has looked up, in lower case."""
 
     @cached_property
     def _by_name(self) -> dict[str, list[Instance]]:
         found: dict[str, list[Instance]] = {}
-        for each in self._catalog.instances(self._members):
-            found.setdefault(printable(each.service.name.lower()), []).append(each)
+        for instance in self._catalog.instances(self._members):
+            found.setdefault(printable(instance.service.name.lower()), []).append(instance)
         return found
 
     def __getitem__(self, name: str) -> list[dict[str, object]]:
         self._asked.add(name := name.lower())
         if (instances := self._by_name.get(name)) is None:
             return []
-        return [each.copy(self._shown) for each in self._originals.of(name, instances)]
+        return [original.copy(self._shown) for original in self._originals.of(name, instances)]
 
     def __contains__(self, name: object) -> bool:
         self._asked.add(name := str(name).lower())
@@ -519,10 +523,14 @@ class Template:
             return None
         tree = self._environment.parse(read_text(self._path, size_max=RENDERED_MAX))
         services = nodes.Name("services", "load")
-        names = {each.attr for each in tree.find_all(nodes.Getattr) if each.node == services}
-        for each in tree.find_all(nodes.Getitem):
-            if each.node == services and isinstance(each.arg, nodes.Const):
-                names.add(str(each.arg.value))
+        names = {
+            attribute.attr
+            for attribute in tree.find_all(nodes.Getattr)
+            if attribute.node == services
+        }
+        for lookup in tree.find_all(nodes.Getitem):
+            if lookup.node == services and isinstance(lookup.arg, nodes.Const):
+                names.add(str(lookup.arg.value))
         return self._warning_about(name for name in names if not hasattr(Services, name))
 
     def render(self, members: Sequence[Member], me: Member, old: bytes | None) -> bytes:
@@ -552,7 +560,11 @@ class Template:
         self.left_out = frozenset(self._backends.left_out)
         self._log_left_out(members)
         # `services.items()` looks up a service `items` too, which counts only if there is one.
-        used = [it for it in tuple(services._asked) if not hasattr(Services, it) or it in services]
+        used = [
+            name
+            for name in tuple(services._asked)
+            if not hasattr(Services, name) or name in services
+        ]
         self.unnamed = self._warning_about(used)
         return text.encode()
 
@@ -579,18 +591,18 @@ class Template:
         """The filter `backends`."""
         instances = []
         shown_as = {}
-        for each in given:
-            if not isinstance(each, ShownInstance):
+        for item in given:
+            if not isinstance(item, ShownInstance):
                 raise TypeError("backends expects instances, such as services.web")
-            instances.append(instance := each._original.instance)
-            shown_as[id(instance)] = each
+            instances.append(instance := item._original.instance)
+            shown_as[id(instance)] = item
         found = []
         for backend in self._backends.of(instances, default_port):
-            each = shown_as[id(backend.instance)]
-            found.append(made := ShownInstance(each))
+            shown_instance = shown_as[id(backend.instance)]
+            found.append(made := ShownInstance(shown_instance))
             made["host"], made["port"], made["weight"] = backend.ip, backend.port, backend.weight
-            made["address"], made["label"] = backend.address, self._label(each._original)
-            made._original = each._original
+            made["address"], made["label"] = backend.address, self._label(shown_instance._original)
+            made._original = shown_instance._original
         return found
 
     def _label(self, original: Original) -> str:
@@ -614,7 +626,7 @@ class Template:
             for text in map(printable, member.tags.values())
             if text in self._no_ports
         }
-        found |= {f"leaving out {each}" for each in self.left_out}
+        found |= {f"leaving out {reason}" for reason in self.left_out}
         for line in sorted(found - self._logged):
             self._log.warning("%s: %s", self._path, line)
         self._logged = found

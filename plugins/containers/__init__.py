@@ -160,8 +160,9 @@ class Plugin:
     def _is_shutting_down(self) -> bool:
         """Whether this node is shutting down, and has put itself into maintenance for that."""
         return any(
-            each.author == "shutdown" and not (each.is_ending or each.instance or each.service)
-            for each in self._agent.registry.withdrawals()
+            withdrawal.author == "shutdown"
+            and not (withdrawal.is_ending or withdrawal.instance or withdrawal.service)
+            for withdrawal in self._agent.registry.withdrawals()
         )
 
     def _publish(self) -> None:
@@ -170,7 +171,9 @@ class Plugin:
         if follower.containers is not None:
             offers, faults = self._offers(follower.containers)
             follower.attend_to(
-                it.container for it in offers.values() if it.container.id in follower.containers
+                offer.container
+                for offer in offers.values()
+                if offer.container.id in follower.containers
             )
             self._provide(offers, check_ports=bool(follower.outage))
             for instance, why in self._refused.items():
@@ -208,7 +211,9 @@ class Plugin:
         )
         # While an end may yet be a stop, only an instance that is critical already stays listed. So
         # a stop begins no alert, and a crash ends none.
-        critical = {each.id for each in self._agent.me.services if each.health == "critical"}
+        critical = {
+            service.id for service in self._agent.me.services if service.health == "critical"
+        }
         # After a reboot, the node's maintenance covers them all, and must not end for lack of them.
         if self._agent.me.tags.get("health") == "maint" and self._agent.registry.is_booting:
             return offers, faults

@@ -37,7 +37,7 @@ IPv4 and for IPv6 only."""
 _STOP_TIMEOUT = 10
 """Seconds that Docker and Podman wait by default between a container's stop signal and SIGKILL."""
 _SIGNALS: Mapping[str, int] = {
-    **{name.removeprefix("SIG"): each for name, each in signal.Signals.__members__.items()},
+    **{name.removeprefix("SIG"): number for name, number in signal.Signals.__members__.items()},
     **{f"RTMIN+{offset}": 34 + offset for offset in range(16)},
     **{f"RTMAX-{offset}": 64 - offset for offset in range(15)},
     **{str(number): number for number in range(1, 65)},
@@ -150,7 +150,9 @@ class Container(NamedTuple):
     def has_labels(self) -> bool:
         """Whether the container has a label or variable that may declare a service instance."""
         labels = self.labels
-        return bool(self.variables) or any(it.startswith(("serfd.", "SERVICE_")) for it in labels)
+        return bool(self.variables) or any(
+            label.startswith(("serfd.", "SERVICE_")) for label in labels
+        )
 
     @property
     def is_swarm_task(self) -> bool:
@@ -187,11 +189,15 @@ class Engine:
 
         A network cannot be changed while a running container uses it.
         """
-        bindings = (it for each in containers for it in chain(*each.published.values()))
-        bound = {each.ip for each in bindings}
-        self._gateways = {ip: it for ip, it in self._gateways.items() if ip in bound}
-        used = {name for each in containers for name in each.networks}
-        self._forwarding = {name: it for name, it in self._forwarding.items() if name in used}
+        bindings = (
+            binding for container in containers for binding in chain(*container.published.values())
+        )
+        bound = {binding.ip for binding in bindings}
+        self._gateways = {ip: subnet for ip, subnet in self._gateways.items() if ip in bound}
+        used = {name for container in containers for name in container.networks}
+        self._forwarding = {
+            name: is_forwarding for name, is_forwarding in self._forwarding.items() if name in used
+        }
 
     async def ping(self) -> None:
         """Raise EngineError unless the engine answers."""
@@ -201,20 +207,20 @@ class Engine:
         """Return the running containers by their ids, without paused and restarting ones."""
         summaries = _decoded(await self._get("/containers/json"), list[responses.Summary])
         return {
-            each.id: Listed(
-                each.names[0].lstrip("/") if each.names else each.id[:12],
-                frozenset(each.ports or ()),
-                "".join(_HEALTH.findall(each.status)),
+            summary.id: Listed(
+                summary.names[0].lstrip("/") if summary.names else summary.id[:12],
+                frozenset(summary.ports or ()),
+                "".join(_HEALTH.findall(summary.status)),
             )
-            for each in summaries
-            if each.state == "running"
+            for summary in summaries
+            if summary.state == "running"
         }
 
     async def not_running(self) -> list[str]:
         """Return the ids of the containers that do not run; none if the engine refuses the list."""
         path = f"/containers/json?all=true&limit={SURVEYED_MAX}"
         summaries = await self._optional(path, list[responses.Summary]) or ()
-        return [each.id for each in summaries if each.state != "running"]
+        return [summary.id for summary in summaries if summary.state != "running"]
 
     async def inspect(self, container: str) -> Container | None:
         """Return the details of a container in any state; None if it has been removed."""
@@ -235,7 +241,8 @@ class Engine:
         published = {}
         for port, bindings in found.published.items():
             published[port] = [
-                each._replace(gateway_of=await self._gateway_of(each.ip)) for each in bindings
+                binding._replace(gateway_of=await self._gateway_of(binding.ip))
+                for binding in bindings
             ]
         return found._replace(published=published)
 
@@ -316,10 +323,10 @@ class Engine:
         if ip not in EVERYWHERE and ip not in self._gateways:
             networks = await self._optional("/networks", list[responses.NetworkDetails]) or ()
             subnets = (
-                each.subnet
+                address_range.subnet
                 for network in networks
-                for each in network.ipam.config or ()
-                if network.driver == "bridge" and _is_gateway(ip, each)
+                for address_range in network.ipam.config or ()
+                if network.driver == "bridge" and _is_gateway(ip, address_range)
             )
             self._gateways[ip] = next(subnets, "")
         return self._gateways.get(ip, "")
@@ -408,12 +415,14 @@ def _event(subject: str, event: responses.Event) -> Event:
 
 def _container(identity: str, details: responses.Details, *, is_podman: bool) -> Container:
     config, health = details.config, details.state.health or details.state.healthcheck
-    variables = (each.partition("=") for each in config.env or () if each.startswith("SERVICE_"))
+    variables = (
+        variable.partition("=") for variable in config.env or () if variable.startswith("SERVICE_")
+    )
     published = {
         port: [
-            Binding(each.host_ip, int(each.host_port))
-            for each in bindings or ()
-            if each.host_port.isdecimal()
+            Binding(binding.host_ip, int(binding.host_port))
+            for binding in bindings or ()
+            if binding.host_port.isdecimal()
         ]
         for port, bindings in (details.network_settings.ports or {}).items()
     }
@@ -433,7 +442,9 @@ def _container(identity: str, details: responses.Details, *, is_podman: bool) ->
         exposed=list(config.exposed_ports or ()),
         published={port: bindings for port, bindings in published.items() if bindings},
         networks=frozenset(networks),
-        addresses=frozenset(ip for each in networks.values() for ip in (each.ip, each.ipv6) if ip),
+        addresses=frozenset(
+            ip for network in networks.values() for ip in (network.ip, network.ipv6) if ip
+        ),
         health="" if health is None or health.status == "none" else health.status,
         stop_signal=_SIGNALS.get(stop_signal, signal.SIGTERM),
         stop_timeout=inf if stop_timeout < 0 else stop_timeout,
@@ -446,8 +457,8 @@ def _wanted_bindings(details: responses.Details) -> dict[str, list[Binding]]:
     exposed = details.config.exposed_ports or () if host.publish_all_ports else ()
     return {port: [Binding("", 0)] for port in exposed} | {
         port: [
-            Binding(each.host_ip, int(each.host_port) if each.host_port.isdecimal() else 0)
-            for each in bindings or ()
+            Binding(binding.host_ip, int(binding.host_port) if binding.host_port.isdecimal() else 0)
+            for binding in bindings or ()
         ]
         for port, bindings in (host.port_bindings or {}).items()
     }

@@ -112,7 +112,7 @@ class Follower:
 
     def attend_to(self, containers: Iterable[Container]) -> None:
         """Watch only these containers for health checks and for the exit of their process."""
-        self._attended = {each.id: each.pid for each in containers}
+        self._attended = {container.id: container.pid for container in containers}
         self._exits.watch(self._attended)
 
     def stopping(self) -> Mapping[str, float]:
@@ -199,7 +199,9 @@ class Follower:
                         self.signs.unconfirmed -= signalled
                     self._changed()
                     await self._await_list(engine, awaited)
-                elif due := [each for each, at in self._looks.items() if at[0] <= self._now]:
+                elif due := [
+                    identity for identity, at in self._looks.items() if at[0] <= self._now
+                ]:
                     await self._look_at(engine, due[0])
                 elif self._poll_at(engine) <= self._now:
                     if await self._list(engine) != self._listed:
@@ -311,7 +313,9 @@ class Follower:
             if details == known[container]:
                 return
             if details is None:  # at once: Podman answers no list while it cleans up
-                self.containers = {each: known[each] for each in known if each != container}
+                self.containers = {
+                    identity: known[identity] for identity in known if identity != container
+                }
                 self._changed()
         self._compare_again(container)
 
@@ -362,16 +366,24 @@ class Follower:
     async def _compare(self, engine: Engine) -> None:
         listed = await self._list(engine)
         self._agent.metrics.count("comparisons")
-        changed = {each for each in listed if listed[each] != self._listed.get(each)}
+        changed = {
+            identity for identity in listed if listed[identity] != self._listed.get(identity)
+        }
         self._listed = listed
-        found = {each: it for each, it in (self.containers or {}).items() if each in listed}
+        found = {
+            identity: known
+            for identity, known in (self.containers or {}).items()
+            if identity in listed
+        }
         if len(found) < len(self.containers or ()):  # at once: reading details may take long
-            for each in (self.containers or {}).values():
-                if each.id not in found:
-                    self.ended.left_the_list(each)
+            for known in (self.containers or {}).values():
+                if known.id not in found:
+                    self.ended.left_the_list(known)
             self.containers = dict(found)
             self._changed()
-        self._unreadable = {each: why for each, why in self._unreadable.items() if each in listed}
+        self._unreadable = {
+            identity: why for identity, why in self._unreadable.items() if identity in listed
+        }
         self._stale |= changed | (listed.keys() - found.keys() - self._unreadable.keys())
         if self._retry_at <= self._now:
             self._stale.update(self._unreadable)

@@ -72,19 +72,21 @@ def offers_of(
     """
     offers: dict[str, Offer] = {}
     faults = {}
-    for container in sorted(containers.values(), key=lambda each: each.id in crashes):
+    for container in sorted(containers.values(), key=lambda candidate: candidate.id in crashes):
         crash = crashes.get(container.id)
         if crash is None and container.id not in serving:
             continue
         try:
             own: dict[str, Offer] = {}
             ports = Ports(container, containers, node)
-            for each in _declared(container, ports, registrator=registrator):
-                if crash is not None and each.id in offers:
+            for declared in _declared(container, ports, registrator=registrator):
+                if crash is not None and declared.id in offers:
                     continue
-                if (other := offers.get(each.id) or own.get(each.id)) is not None:
-                    raise LabelError(f"the id {each.id!r} is taken by {other.container.name!r}")
-                own[each.id] = Offer(container, each.endpoint, _completed(each, node), crash)
+                if (other := offers.get(declared.id) or own.get(declared.id)) is not None:
+                    raise LabelError(f"the id {declared.id!r} is taken by {other.container.name!r}")
+                own[declared.id] = Offer(
+                    container, declared.endpoint, _completed(declared, node), crash
+                )
             offers |= own
         except LabelError as error:
             if crash is None:
@@ -103,12 +105,12 @@ def _declared(container: Container, ports: Ports, *, registrator: bool) -> list[
         declared = declared_for_registrator(container, ports) if registrator else []
     if declared:
         # Only one instance gets Traefik's labels, or it would send requests to the others too.
-        first = next((each for each in declared if each.endpoint.port), declared[0])
+        first = next((instance for instance in declared if instance.endpoint.port), declared[0])
         address = first.table.get("address", "")
         tags = tags_for_traefik(container.labels, ports, address)
         named = routed_ports(container.labels, ports)
         routed = ports.endpoint("its port", named[0], address=address) if len(named) == 1 else None
-        chosen = next((each for each in declared if each.endpoint == routed), first)
+        chosen = next((instance for instance in declared if instance.endpoint == routed), first)
         chosen.table["tags"] += tags
     return declared
 

@@ -23,7 +23,7 @@ from .values import (
 )
 
 _LABEL = re.compile(r"serfd\.(?:([0-9]+)\.)?(.*)", re.DOTALL)
-_LATER = {each.name: each.type for each in msgspec.structs.fields(later_fields(ServiceSettings))}
+_LATER = {field.name: field.type for field in msgspec.structs.fields(later_fields(ServiceSettings))}
 """The type of each further field of an instance. Its label has the same name."""
 _KEYS = ("service", "port", "id", "address", "tags", "weight", "warning_weight", *_LATER)
 _KINDS = ("http", "https", "tcp", "grpc", "ttl")

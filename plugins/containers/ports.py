@@ -42,9 +42,9 @@ class Ports:
         self._exposed = container.exposed
         self._published = owner.published
         found = container.exposed if self._is_on_host else self._published
-        self.known = sorted(filter(_PORT.fullmatch, found), key=lambda each: _parsed("", each))
+        self.known = sorted(filter(_PORT.fullmatch, found), key=lambda port: _parsed("", port))
         """The ports that are published; in the host's network, the ports that are exposed."""
-        self.numbers = sorted({_parsed("", each)[0] for each in self.known})
+        self.numbers = sorted({_parsed("", port)[0] for port in self.known})
         """The numbers of the ports in `known`, without their protocols."""
 
     def only(self, label: str) -> str:
@@ -71,7 +71,7 @@ class Ports:
         if number + suffix in (*self._exposed, *self._published):
             return port
         for inner in self.known:
-            outer = {str(each.port) for each in self._published.get(inner, ())}
+            outer = {str(binding.port) for binding in self._published.get(inner, ())}
             if inner.endswith(suffix) and number in outer:
                 return inner if protocol else inner.removesuffix(suffix)
         return port
@@ -79,14 +79,14 @@ class Ports:
     def endpoint(self, label: str, port: str, *, address: str = "") -> Endpoint:
         """Return where a port is reached; with an `address`, it need not be published."""
         number, protocol = _parsed(label, port)
-        for each in [protocol] if protocol else ["tcp", "udp", "sctp"]:
-            if bindings := self._published.get(f"{number}/{each}"):
+        for transport in [protocol] if protocol else ["tcp", "udp", "sctp"]:
+            if bindings := self._published.get(f"{number}/{transport}"):
                 best = min(bindings, key=self._preference)
                 if not address and (why := self._obstacle(best)):
                     raise LabelError(f"port {number} is published only {why}")
                 ip = self._node if best.ip in EVERYWHERE else best.ip
                 is_direct = address in self._own_addresses
-                return Endpoint(ip, best.port, each, number if is_direct else best.port)
+                return Endpoint(ip, best.port, transport, number if is_direct else best.port)
         if self._is_on_host or address:
             ip = self._node if self._is_on_host else address
             return Endpoint(ip, number, protocol or "tcp", number)

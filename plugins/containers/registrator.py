@@ -84,7 +84,7 @@ def _check(values: Mapping[str, str], endpoint: Endpoint) -> dict[str, Any]:
             )
     check: dict[str, Any]
     verify = not _is_set(values, "check_tls_skip_verify")
-    if scheme := next((each for each in ("http", "https") if f"check_{each}" in values), ""):
+    if scheme := next((kind for kind in ("http", "https") if f"check_{kind}" in values), ""):
         key = f"check_{scheme}"
         check = {
             "http": url(f"SERVICE_{key.upper()}", scheme, endpoint, values[key]),

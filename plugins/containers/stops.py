@@ -69,7 +69,7 @@ class Signals:
         found = {}
         for identity in self._received.keys() & running.keys():
             container, (pid, times, _) = running[identity], self._received[identity]
-            sent_at = max(times.get(each, -inf) for each in (container.stop_signal, SIGKILL))
+            sent_at = max(times.get(signal, -inf) for signal in (container.stop_signal, SIGKILL))
             if sent_at > -inf and pid in (None, container.pid):
                 found[identity] = sent_at + container.stop_timeout + SURVIVAL
         return {identity: until for identity, until in found.items() if now < until}
@@ -116,7 +116,7 @@ class StopSigns:
     def has_docker_seen_end(self, container: Container) -> bool:
         """Whether the latest run of a container has ended since Docker's own latest start."""
         ends = self._times.get(container.id, {}).get(("die", 0), ())
-        return not self.is_podman and any(each >= container.run.began_at for each in ends)
+        return not self.is_podman and any(ended_at >= container.run.began_at for ended_at in ends)
 
     def was_stopped(self, container: Container, after: float, *, has_crashed: bool = False) -> bool:
         """Whether somebody has ended the latest run of a container that no longer runs.
@@ -132,9 +132,9 @@ class StopSigns:
         survived_before = run.ended_at - container.stop_timeout - SURVIVAL
         is_marked = run.is_stopped_by_user and run.ended_at >= after and not has_crashed
         for (action, signal), all_times in self._times.get(container.id, {}).items():
-            times = [each for each in all_times if each >= max(run.began_at, after)]
+            times = [moment for moment in all_times if moment >= max(run.began_at, after)]
             if action == "kill":
-                if signal in fatal and any(each >= survived_before for each in times):
+                if signal in fatal and any(moment >= survived_before for moment in times):
                     return True
                 is_marked &= not times  # the mark may be that of a SIGHUP
             elif action != "die" and len(times) >= (2 if action == "cleanup" else 1):

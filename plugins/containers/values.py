@@ -38,7 +38,7 @@ def split_tags(text: str) -> list[str]:
     r"""Split at commas, except at `\,`. `["a", "b"]` is understood too."""
     if found := _LIST.fullmatch(text):
         text = found[1]
-    tags = (unquoted(each.replace("\\,", ",")) for each in re.split(r"(?<!\\),", text))
+    tags = (unquoted(piece.replace("\\,", ",")) for piece in re.split(r"(?<!\\),", text))
     return [tag for tag in tags if tag]
 
 

@@ -152,11 +152,13 @@ class Plugin:
 
     def _report_warnings(self) -> None:
         results = self._checks.results()
-        warned = {name: each for name, each in results.items() if each.status is Health.WARNING}
+        warned = {
+            name: result for name, result in results.items() if result.status is Health.WARNING
+        }
         for gone in self._warnings.current.keys() - warned.keys():
             self._warnings.set(gone, None)
-        for name, each in warned.items():
-            if each.latest is Health.WARNING:  # otherwise the note is that of another status
-                cause = f"check {name!r} warns: {each.note or 'no output'}"
+        for name, result in warned.items():
+            if result.latest is Health.WARNING:  # otherwise the note is that of another status
+                cause = f"check {name!r} warns: {result.note or 'no output'}"
                 remedy = "fix the fault that the check reports, before it becomes critical"
                 self._warnings.set(name, NodeProblem("check", cause, remedy, subject=name))

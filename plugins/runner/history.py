@@ -52,7 +52,9 @@ class KeptRuns:
             await self._disk.run(self._agent.in_thread, self._files.write, record)
         except OSError as error:
             self._agent.logger.error("The output of job %r is lost: %s", record.job, error)
-            failures = {job: it for job, it in self._files.failures.items() if job != record.job}
+            failures = {
+                job: file for job, file in self._files.failures.items() if job != record.job
+            }
             self._listed(failures)
         else:
             self._listed(self._files.failures)
@@ -119,15 +121,18 @@ class History:
             is_surplus = place >= RUNS_MAX and file not in self.failures.values()
             if is_surplus or now - date > DAYS_MAX * 86_400:
                 file.unlink()
-                self.failures = {job: it for job, it in self.failures.items() if it != file}
+                self.failures = {job: kept for job, kept in self.failures.items() if kept != file}
 
     def _scan(self, now: float) -> list[tuple[float, Path]]:
         """Update `failures`, and return all files with their dates, newest first."""
         dated = [(file.stat().st_mtime, file) for file in self._directory.iterdir()]
         # A file from the future was written before the clock was set back, so it is not the newest.
-        dated.sort(key=lambda each: (each[0] > now, -each[0], each[1]))
+        dated.sort(key=lambda dated_file: (dated_file[0] > now, -dated_file[0], dated_file[1]))
         known = self._failed_jobs
-        self._failed_jobs = {it: known[it] if it in known else _failed_job(it[1]) for it in dated}
+        self._failed_jobs = {
+            dated_file: known[dated_file] if dated_file in known else _failed_job(dated_file[1])
+            for dated_file in dated
+        }
         self.failures = {job: file for (_, file), job in reversed(self._failed_jobs.items()) if job}
         return dated
 

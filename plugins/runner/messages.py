@@ -176,7 +176,7 @@ class Gate:
             right = (
                 self._sign(payload, key) for key in (self._key, self._key.rstrip(b"\r\n")) if key
             )
-            if not any(hmac.compare_digest(signature, each) for each in right):
+            if not any(hmac.compare_digest(signature, expected) for expected in right):
                 raise Refused("its signature is wrong")
         try:
             return msgspec.json.decode(payload, type=kind), signature is not None

@@ -67,8 +67,10 @@ class Outcomes:
                 self._outcomes[name] = stored[name]
                 self._old_trouble.add(name)
                 self._list_problem(name)
-            elif it := stored.get(name):
-                self._outcomes[name] = Outcome(running=it.running, running_at=it.running_at)
+            elif earlier := stored.get(name):
+                self._outcomes[name] = Outcome(
+                    running=earlier.running, running_at=earlier.running_at
+                )
         if self._outcomes != stored:
             self.file.save_soon()
 
@@ -109,10 +111,10 @@ class Outcomes:
 
     def clock_reads(self, now: float) -> None:
         """Move dates that lie after `now` back to it, because the clock has been set back."""
-        for name, each in list(self._outcomes.items()):
-            if each.troubled_at > now:
+        for name, outcome in list(self._outcomes.items()):
+            if outcome.troubled_at > now:
                 self._update(name, troubled_at=now)
-            if each.succeeded_at > now:
+            if outcome.succeeded_at > now:
                 self._update(name, succeeded_at=0.0)
 
     def began(self, name: str, run: str, at: float) -> None:

@@ -59,8 +59,8 @@ class Requests:
         self._deploys = deploys
         self._once = once
         self._view_wait = ViewWait(agent)
-        for name, each in once.items():
-            each.owners.on_change(partial(self._owner_changed, name))
+        for name, once_job in once.items():
+            once_job.owners.on_change(partial(self._owner_changed, name))
 
     def by_query(self, query: Query) -> None:
         """Take a request that is a query; the answer follows when the run has ended."""
@@ -241,7 +241,7 @@ class Requests:
     def _handover(self, name: str) -> Timer | None:
         """Return the timer of the one request that waits for a job's lease, or None."""
         return next(
-            (it.handover for it in self._runs.held if it.name == name and it.handover), None
+            (run.handover for run in self._runs.held if run.name == name and run.handover), None
         )
 
     def _owner_changed(self, name: str) -> None:

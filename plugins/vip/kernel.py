@@ -77,9 +77,9 @@ class _Entry(NamedTuple):
 
 def find(address: IPInterface) -> Found | None:
     """Return where this machine has an address, if it has. Raises OSError."""
-    for each in _entries(address):
-        if each.address.ip == address.ip:
-            return Found(socket.if_indextoname(each.link), each.is_foreign)
+    for entry in _entries(address):
+        if entry.address.ip == address.ip:
+            return Found(socket.if_indextoname(entry.link), entry.is_foreign)
     return None
 
 
@@ -89,9 +89,9 @@ def add(address: IPInterface, interface: str, lifetime: int, *, has_label: bool 
     An IPv4 address gets a label like `eth0:serfd` if `has_label` is true and that name fits.
     """
     link = socket.if_nametoindex(interface)
-    entries = [each for each in _entries(address) if each.link == link]
-    own = [each.address for each in entries if each.is_foreign]
-    if any(each.ip == address.ip for each in own):
+    entries = [entry for entry in _entries(address) if entry.link == link]
+    own = [entry.address for entry in entries if entry.is_foreign]
+    if any(configured.ip == address.ip for configured in own):
         raise OSError(errno.EEXIST, "somebody else has configured the address")
     attributes = {_IFA_CACHE_INFO: _CACHE_INFO.pack(0, lifetime, 0, 0)}
     if address.version == 6:
@@ -104,17 +104,19 @@ def add(address: IPInterface, interface: str, lifetime: int, *, has_label: bool 
     if has_label and len(label := interface.encode() + LABEL) <= LABEL_SIZE_MAX:
         attributes[_IFA_LABEL] = label
     _change(_NEW_ADDRESS, _CREATE | _REPLACE, ip_interface(address.ip), link, attributes)
-    if address.network.prefixlen < 32 and not any(address.ip in each.network for each in own):
+    if address.network.prefixlen < 32 and not any(
+        address.ip in configured.network for configured in own
+    ):
         _add_route(address, link)
 
 
 def remove(address: IPInterface, interface: str) -> None:
     """Remove an address, if this plugin has added it. Raises OSError."""
     try:
-        for each in _entries(address):
-            is_meant = each.address.ip == address.ip and not each.is_foreign
-            if is_meant and socket.if_indextoname(each.link) == interface:
-                _change(_DELETE_ADDRESS, 0, each.address, each.link, {})
+        for entry in _entries(address):
+            is_meant = entry.address.ip == address.ip and not entry.is_foreign
+            if is_meant and socket.if_indextoname(entry.link) == interface:
+                _change(_DELETE_ADDRESS, 0, entry.address, entry.link, {})
     except OSError as error:
         if error.errno not in (errno.EADDRNOTAVAIL, errno.ENODEV, errno.ENXIO):
             raise

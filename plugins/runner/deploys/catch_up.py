@@ -139,7 +139,7 @@ class CatchUp:
         target = self._target()
         if not (target.record and target.job and self._peers):
             return False
-        is_running = any(each.unfinished for each in self._store.of(self._service))
+        is_running = any(record.unfinished for record in self._store.of(self._service))
         if is_running or self.standing(target.record.id) is not Standing.CURRENT:
             return False
         return await self._peers.are_current(partial(self._deployer.roster, target.job))
@@ -157,7 +157,9 @@ class CatchUp:
         agent = self._agent
         store = self._store
         service = self._service
-        members = {name for each in store.of(service) for name in (*each.parts, *each.left_out)}
+        members = {
+            name for record in store.of(service) for name in (*record.parts, *record.left_out)
+        }
         for name, job in self._jobs.items():
             has_service = store.installed(service).id or self._deployer.is_target(job)
             may_have_missed = store.seconds_stopped >= job.drain_delay + job.healthy_for
@@ -357,8 +359,8 @@ class CatchUp:
 
     def _members_for(self, job: Job) -> set[str]:
         """Return the members that may catch up, even if a deploy has cost them their instances."""
-        deployed = {name for each in self._store.of(self._service) for name in each.parts}
-        selected = {each.name for each in self._agent.members(tags=job.tags)}
+        deployed = {name for record in self._store.of(self._service) for name in record.parts}
+        selected = {member.name for member in self._agent.members(tags=job.tags)}
         return {*self._deployer.roster(job), *(deployed & selected)}
 
     def _serves(self) -> bool:
@@ -370,18 +372,24 @@ class CatchUp:
         agent = self._agent
         service = self._service
         if instances := agent.catalog.instances([agent.me], service):
-            return not self._serves() and any(each.health == "critical" for each in instances)
+            return not self._serves() and any(
+                instance.health == "critical" for instance in instances
+            )
         return bool(self._store.installed(service).id) and not self._withdrawals.of(service)
 
     def _do_others_serve(self, job: Job) -> bool:
         """Whether other members have `healthy_min` healthy instances, and at least one."""
         agent = self._agent
-        others = [it for it in agent.members(status=Status.ALIVE) if it.name != agent.name]
+        others = [
+            member for member in agent.members(status=Status.ALIVE) if member.name != agent.name
+        ]
         instances = agent.catalog.instances(others, self._service)
-        return sum(each.is_healthy for each in instances) >= max(1, job.healthy_min)
+        return sum(instance.is_healthy for instance in instances) >= max(1, job.healthy_min)
 
     def _is_free(self) -> bool:
-        is_expected = any(self._agent.name in it.unfinished for it in self._store.of(self._service))
+        is_expected = any(
+            self._agent.name in record.unfinished for record in self._store.of(self._service)
+        )
         is_busy = is_expected or self._deployer.is_busy(self._service)
         is_pausing = self._patience.pause_left or self._exchange.rounds <= self._failed_in_round
         return not (is_busy or is_pausing)

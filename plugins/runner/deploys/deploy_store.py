@@ -77,12 +77,12 @@ class DeployStore:
 
     def of(self, service: str) -> list[Record]:
         """Return the records of a service, the newest first."""
-        records = (each for each in self._stored.records.values() if each.service == service)
-        return sorted(records, key=lambda each: each.order, reverse=True)
+        records = (record for record in self._stored.records.values() if record.service == service)
+        return sorted(records, key=lambda record: record.order, reverse=True)
 
     def wanted(self, service: str) -> Record | None:
         """Return the newest deploy that has installed a version of a service with success."""
-        succeeded = (each for each in self.of(service) if each.result == "succeeded")
+        succeeded = (record for record in self.of(service) if record.result == "succeeded")
         return next(filter(self.installs, succeeded), None)
 
     def rollback_of(self, record: Record) -> Record | None:
@@ -112,8 +112,10 @@ class DeployStore:
         """
         if (job := self._jobs.get(record.job)) is None:
             return bool(record.version or record.request)
-        jobs = [each for each in self._jobs.values() if each.drain.lower() == record.service]
-        if any(each.version or each.converge for each in jobs):
+        jobs = [
+            sibling for sibling in self._jobs.values() if sibling.drain.lower() == record.service
+        ]
+        if any(sibling.version or sibling.converge for sibling in jobs):
             return bool(job.version or job.converge)
         return not job.runs_by_itself
 
@@ -132,7 +134,7 @@ class DeployStore:
 
         It is later than that of every known deploy of the service, even if the clock is behind.
         """
-        return max([self._now(), *(nextafter(each.time, inf) for each in self.of(service))])
+        return max([self._now(), *(nextafter(record.time, inf) for record in self.of(service))])
 
     def merge(self, record: Record) -> None:
         """Store another member's record of a deploy, merged with this member's copy, if any."""
@@ -199,7 +201,7 @@ class DeployStore:
         Of each installed version only a time stays. So this member does not count as having missed
         the deploys before it, if another member still has their records.
         """
-        times = (each.time for each in self._stored.records.values())
+        times = (record.time for record in self._stored.records.values())
         since = nextafter(max([self._stored.stopped_at, *times]), inf)
         self._stored = _Stored(
             installed=dict.fromkeys(self._stored.installed, Installed(time=since))
@@ -209,10 +211,12 @@ class DeployStore:
     def _drop_old(self, service: str) -> None:
         records = self.of(service)
         if older := records[LATEST_KEPT:]:
-            successes = {it.job: it.id for it in records[::-1] if it.result == "succeeded"}
-            needed = [it.id for it in older if it.id in successes.values()]
-            needed += [it.id for it in older if it.unfinished]
-            for run in {it.id for it in older} - {*needed[: RECORDS_MAX - LATEST_KEPT]}:
+            successes = {
+                record.job: record.id for record in records[::-1] if record.result == "succeeded"
+            }
+            needed = [record.id for record in older if record.id in successes.values()]
+            needed += [record.id for record in older if record.unfinished]
+            for run in {record.id for record in older} - {*needed[: RECORDS_MAX - LATEST_KEPT]}:
                 del self._stored.records[run]
 
     def _save(self) -> None:

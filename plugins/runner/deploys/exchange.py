@@ -146,22 +146,36 @@ class Exchange:
 
     async def _ask_some(self, members: Sequence[str], service: str, sources: int) -> None:
         while sources > 0 and members:
-            asked = [self._agent.as_task(self.fetch(it, service)) for it in members[:sources]]
+            asked = [
+                self._agent.as_task(self.fetch(member, service)) for member in members[:sources]
+            ]
             members = members[sources:]
-            sources -= [await each for each in asked].count(None)
+            sources -= [await answer for answer in asked].count(None)
 
     def _candidates(self, service: str, joined: Iterable[str]) -> list[str]:
         """Return the members to ask about a service; each round begins one member further on."""
         agent, number = self._agent, self.rounds
-        others = [it for it in agent.members(status=Status.ALIVE) if it.name != agent.name]
-        names = [it.name for it in sorted(others, key=lambda it: (it.name < agent.name, it.name))]
+        others = [
+            member for member in agent.members(status=Status.ALIVE) if member.name != agent.name
+        ]
+        names = [
+            member.name
+            for member in sorted(others, key=lambda member: (member.name < agent.name, member.name))
+        ]
         if self._stranger not in names:
             self._refuse("", None)
         # The members of recorded deploys count too, since their instances may not be known yet.
         likely = {name for record in self._store.of(service) for name in record.parts}
-        likely.update(it.name for it in others if agent.catalog.services_of(it, service))
-        groups = [it for it in names if it in likely], [it for it in names if it not in likely]
-        in_turn = [each[(at + number) % len(each)] for each in groups for at in range(len(each))]
+        likely.update(
+            member.name for member in others if agent.catalog.services_of(member, service)
+        )
+        groups = (
+            [name for name in names if name in likely],
+            [name for name in names if name not in likely],
+        )
+        in_turn = [
+            group[(at + number) % len(group)] for group in groups for at in range(len(group))
+        ]
         first = {*joined, self._stranger}
         return sorted(in_turn, key=lambda name: name not in first)[:ASKED_MAX]
 

@@ -67,7 +67,7 @@ class HostRollout:
         # n2, the deploy that brings the fix could never drain n1, which has the only instance.
         own = agent.catalog.instances([agent.me], self._service)
         needs_job = bool(self._left_before) or job.everywhere
-        self._served_nothing = not any(each.is_healthy for each in own)
+        self._served_nothing = not any(instance.is_healthy for instance in own)
         self._is_repair = needs_job and self._served_nothing
         self._result: dict[str, Any] = {}
         """The outcome of the job's program, such as its exit status; empty until the program has
@@ -303,10 +303,14 @@ class HostRollout:
         """Return the members that have run the job and returned their instances."""
         slot, me = self._slot, self._agent.name
         ended = (
-            it for it in slot.roster if it not in (me, slot.failed_on) and it not in slot.unfinished
+            name
+            for name in slot.roster
+            if name not in (me, slot.failed_on) and name not in slot.unfinished
         )
         others = [
-            it for it in ended if self._reporter.step_of(it) not in (Step.FAILED, Step.SKIPPED)
+            name
+            for name in ended
+            if self._reporter.step_of(name) not in (Step.FAILED, Step.SKIPPED)
         ]
         return [*others, me] if self._has_returned else others
 
@@ -316,7 +320,7 @@ class HostRollout:
         """Return the reason to give; the member that has stopped the deploy may not be at fault."""
         if not (stopper := self._slot.failed_on):
             return str(error)
-        failed = (it for it in self._slot.roster if self._reporter.step_of(it) is Step.FAILED)
+        failed = (name for name in self._slot.roster if self._reporter.step_of(name) is Step.FAILED)
         if self._reporter.step_of(stopper) is Step.SKIPPED:
             stopper = next(failed, stopper)
         if self._is_watching and (fault := self._stability.first_fault()):
@@ -409,7 +413,11 @@ class HostRollout:
         current = self._current()
         if last in BEFORE_THE_JOB:
             if current is not None:
-                earlier = [each for each in self._left_before if each.scope == current.scope]
+                earlier = [
+                    withdrawal
+                    for withdrawal in self._left_before
+                    if withdrawal.scope == current.scope
+                ]
                 if earlier:
                     withdrawals.put(earlier[0])
                 else:
@@ -421,7 +429,11 @@ class HostRollout:
 
     def _current(self) -> Withdrawal | None:
         """Return this deploy's withdrawal of the service from the registry; None once ended."""
-        own = (it for it in self._withdrawals.of(self._service) if it.run == self.run.id)
+        own = (
+            withdrawal
+            for withdrawal in self._withdrawals.of(self._service)
+            if withdrawal.run == self.run.id
+        )
         return next(own, None)
 
     def _passes_checks(self) -> bool:

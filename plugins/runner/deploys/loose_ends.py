@@ -45,7 +45,12 @@ class LooseEnds:
 
     def _unfinished(self) -> list[Record]:
         store = self._store
-        return [it for service in store.services for it in store.of(service) if it.unfinished]
+        return [
+            record
+            for service in store.services
+            for record in store.of(service)
+            if record.unfinished
+        ]
 
     def _inquire(self) -> None:
         self.plan()
@@ -56,7 +61,7 @@ class LooseEnds:
     async def _settle(self, record: Record) -> None:
         agent = self._agent
         run = record.id
-        alive = {each.name for each in agent.members(status=Status.ALIVE)}
+        alive = {peer.name for peer in agent.members(status=Status.ALIVE)}
         begun = [name for name in record.unfinished if record.parts[name].is_under_way]
         gone = [name for name in begun or record.unfinished if name not in alive]
         self._end(run, gone, Step.FAILED, "it has failed or left")

@@ -42,7 +42,7 @@ class OldMembers:
 
         Raises CommandError if they cannot be asked.
         """
-        old = {name for name, each in answers.items() if each is DeployState.OLD}
+        old = {name for name, state in answers.items() if state is DeployState.OLD}
         if unknown := old - self._with_the_job:
             self._with_the_job |= await self._ask(unknown)
         return dict.fromkeys(old - self._with_the_job, DeployState.ABSENT)
@@ -76,9 +76,11 @@ async def too_old_for_exceptions(
     """
     asked = {name: request(agent, name, KNOWS_EXCEPTIONS, job) for name in members}
     answers = {name: await answer for name, answer in asked.items()}
-    unable = [name for name, it in answers.items() if it in (NoAnswer.ABSENT, NoAnswer.TOO_OLD)]
+    unable = [
+        name for name, answer in answers.items() if answer in (NoAnswer.ABSENT, NoAnswer.TOO_OLD)
+    ]
     states = await status_poll.ask(run, job, unable)
-    return sorted(name for name, it in states.items() if it is not DeployState.ABSENT)
+    return sorted(name for name, state in states.items() if state is not DeployState.ABSENT)
 
 
 def adopt_older_parts(store: DeployStore, service: str, me: str) -> None:

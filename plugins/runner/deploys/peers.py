@@ -81,16 +81,24 @@ Positions = Mapping[str, Position | None]
 
 def in_the_way(me: str, standings: Mapping[str, Standing | None]) -> list[str]:
     """Return the members that have a place or go before `me`; the nearest before it first."""
-    placed = [k for k, it in standings.items() if it in (Standing.CLAIMING, Standing.WORKING, None)]
-    waiting = [k for k, it in standings.items() if it is Standing.WAITING and k < me]
+    placed = [
+        name
+        for name, standing in standings.items()
+        if standing in (Standing.CLAIMING, Standing.WORKING, None)
+    ]
+    waiting = [
+        name for name, standing in standings.items() if standing is Standing.WAITING and name < me
+    ]
     return sorted(sorted(placed + waiting, reverse=True), key=lambda name: name > me)
 
 
 def awaited_to_stop_serving(me: str, positions: Positions, places: int) -> list[str]:
     """Return the members for which `me` must wait before it stops serving; empty if it may."""
-    if first := [name for name, it in positions.items() if it and it.goes_first]:
+    if first := [name for name, position in positions.items() if position and position.goes_first]:
         return first[:1]
-    found = in_the_way(me, {name: it.standing if it else None for name, it in positions.items()})
+    found = in_the_way(
+        me, {name: position.standing if position else None for name, position in positions.items()}
+    )
     return found[:places] if len(found) >= places else []
 
 
@@ -99,11 +107,17 @@ def awaited_to_repair(me: str, ticket: float, positions: Positions) -> list[str]
 
     A silent member does not count: one broken link must not keep a member out of use for good.
     """
-    known = {name: it for name, it in positions.items() if it}
+    known = {name: position for name, position in positions.items() if position}
     placed = Standing.CLAIMING, Standing.WORKING
-    if at_work := [name for name, it in known.items() if it.is_repairing or it.standing in placed]:
+    if at_work := [
+        name
+        for name, position in known.items()
+        if position.is_repairing or position.standing in placed
+    ]:
         return at_work[:1]
-    queue = [(it.ticket, name) for name, it in known.items() if it.ticket is not None]
+    queue = [
+        (position.ticket, name) for name, position in known.items() if position.ticket is not None
+    ]
     first = min([(ticket, me), *queue])[1]
     return [] if first == me else [first]
 
@@ -138,7 +152,9 @@ class Peers:
         One that is gone cannot say so, but its entry in the record can. A member that has failed in
         the middle of its attempt counts too, because the job may have taken its machine down.
         """
-        names = {name for name, it in self._known.items() if it.standing is Standing.FAILED}
+        names = {
+            name for name, position in self._known.items() if position.standing is Standing.FAILED
+        }
         for name, entry in wanted.catch_ups.items():
             status = member.status if (member := self._agent.member(name)) else None
             has_died = entry.is_under_way and status is Status.FAILED
@@ -152,8 +168,14 @@ class Peers:
     def has_cured(self, installed: str) -> bool:
         """Whether a member that had the deploy with the id `installed` has caught up and serves."""
         agent = self._agent
-        names = (name for name, it in self._known.items() if it.replaced == installed != "")
-        members = [it for it in map(agent.member, names) if it and it.status is Status.ALIVE]
+        names = (
+            name for name, position in self._known.items() if position.replaced == installed != ""
+        )
+        members = [
+            member
+            for member in map(agent.member, names)
+            if member and member.status is Status.ALIVE
+        ]
         return any_works(agent.catalog.instances(members, self._service))
 
     async def has_place(self, members: Callable[[], Collection[str]], places: int) -> bool:
@@ -187,7 +209,11 @@ class Peers:
 
     async def are_current(self, members: Callable[[], Collection[str]]) -> bool:
         """Whether all `members` have the deploy. One that lacked it last time is asked first."""
-        lacking = sorted(k for k, it in self._known.items() if it.standing is not Standing.CURRENT)
+        lacking = sorted(
+            name
+            for name, position in self._known.items()
+            if position.standing is not Standing.CURRENT
+        )
         return await self._are_current(lacking[-1:]) and await self._are_current(members())
 
     async def ask(self, members: Collection[str]) -> Positions:
@@ -199,7 +225,9 @@ class Peers:
         asked = {
             name: agent.as_task(self._ask(name))
             for name in sorted(set(members) - self._ignored())
-            if name != agent.name and (it := agent.member(name)) and it.status is Status.ALIVE
+            if name != agent.name
+            and (member := agent.member(name))
+            and member.status is Status.ALIVE
         }
         return {name: await answer for name, answer in asked.items()}
 
@@ -220,7 +248,7 @@ class Peers:
 
     async def _are_current(self, members: Collection[str]) -> bool:
         positions = (await self.ask(members)).values()
-        return all(it and it.standing is Standing.CURRENT for it in positions)
+        return all(position and position.standing is Standing.CURRENT for position in positions)
 
     async def _ask(self, member: str) -> Position | None:
         agent = self._agent

@@ -117,7 +117,7 @@ class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
         catch_ups = dict(self.catch_ups)
         for name, entry in other.catch_ups.items():
             both = catch_ups.get(name, entry), entry
-            catch_ups[name] = max(both, key=lambda each: (each.count, _rank(each)))
+            catch_ups[name] = max(both, key=lambda copy: (copy.count, _rank(copy)))
         # Whom the other member merely expects depends on its view, and must not hold up this one.
         heard = {name: entry for name, entry in other.parts.items() if entry != EXPECTED}
         return replace(

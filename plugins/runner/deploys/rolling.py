@@ -92,17 +92,22 @@ class Deploys:
         )
         self._catch_ups = {service: catch_up(service) for service in store.services}
         if not agent.take_over():  # or this is a reload, and the member was never away
-            for each in self._catch_ups.values():
-                each.hold_back()
+            for service_catch_up in self._catch_ups.values():
+                service_catch_up.hold_back()
         self._aftermath = Aftermath(agent, jobs, outcomes, self._catch_ups)
         agent.answer(POSITION, lambda _, question: self._position(*question))
         agent.answer(STANDING, lambda _, question: self._position(*question).for_older_release)
         agent.answer(
-            PENDING, lambda _, it: it in self._catch_ups and self._catch_ups[it].holds_others_up
+            PENDING,
+            lambda _, service: (
+                service in self._catch_ups and self._catch_ups[service].holds_others_up
+            ),
         )
         agent.answer(KNOWS_EXCEPTIONS, lambda _member, _job: True)
         agent.on_trust_change(self._report_interrupted)
-        agent.watch(lambda it: it.name == agent.name, lambda _: self.review(), trusted=False)
+        agent.watch(
+            lambda member: member.name == agent.name, lambda _: self.review(), trusted=False
+        )
         store.changed = self.review
         programs.earlier_ended = self.review  # it may have kept this member from catching up
 
@@ -145,15 +150,15 @@ class Deploys:
 
     def joined(self, members: Sequence[Member]) -> None:
         """Fetch the deploy records of members that have joined, which may know newer deploys."""
-        self._exchange.hurry(each.name for each in members)
+        self._exchange.hurry(member.name for member in members)
 
     def review(self) -> None:
         """Update all that follows from the records of deploys and from this member's state."""
         self._loose_ends.plan()
         self._aftermath.plan()
         self._showing.set_within(0)
-        for each in self._catch_ups.values():
-            each.review_soon()
+        for catch_up in self._catch_ups.values():
+            catch_up.review_soon()
 
     def announce(self, run: str, job: Job, excepted: Collection[str]) -> None:
         """If this member goes first in a deploy, tell `serfctl run` whose results to wait for."""
@@ -190,7 +195,7 @@ class Deploys:
         `running` is the id of a run of the same job that has not ended.
         """
         rivals = self._rivals(run.job.drain.lower())
-        rival = next((each for each in rivals if not each.is_catch_up), None)
+        rival = next((rollout for rollout in rivals if not rollout.is_catch_up), None)
         if not (other := running or (rival.run.id if rival else "")):
             return False
         record = self._store.get(other)
@@ -213,8 +218,12 @@ class Deploys:
         Whoever may start the job may stop it. Raises Refused.
         """
         request, is_signed = self._gate.open(payload, Stop)
-        rollouts = (it for it in self._rollouts if it.run.id == request.stop)
-        if (rollout := next((it for it in rollouts if not it.is_catch_up), None)) is None:
+        rollouts = (candidate for candidate in self._rollouts if candidate.run.id == request.stop)
+        if (
+            rollout := next(
+                (candidate for candidate in rollouts if not candidate.is_catch_up), None
+            )
+        ) is None:
             return {"state": "ended"} if self._store.get(request.stop) else None
         if not (is_signed or rollout.run.job.unsigned):
             raise Refused("it is not signed")
@@ -266,7 +275,7 @@ class Deploys:
     ) -> list[str]:
         """Return the sorted names of the members with this status that `job` deploys to."""
         members = self._agent.members(status=status, tags=job.tags)
-        targets = (each.name for each in members if self._is_target(each, job))
+        targets = (member.name for member in members if self._is_target(member, job))
         return sorted(name for name in targets if name not in excepted)
 
     def is_busy(self, service: str) -> bool:
@@ -314,12 +323,20 @@ class Deploys:
     def _is_blocked(self, rollout: HostRollout) -> bool:
         """Whether a rollout must wait for a catch-up's program, even one from before a restart."""
         service = rollout.run.job.drain.lower()
-        earlier = (it for it in self._rivals(service) if it is not rollout)
-        names = (k for k, it in self._jobs.items() if it.converge and it.drain.lower() == service)
-        return any(it.is_catch_up for it in earlier) or any(map(self._programs.has_program, names))
+        earlier = (rival for rival in self._rivals(service) if rival is not rollout)
+        names = (
+            name
+            for name, job in self._jobs.items()
+            if job.converge and job.drain.lower() == service
+        )
+        return any(rival.is_catch_up for rival in earlier) or any(
+            map(self._programs.has_program, names)
+        )
 
     def _has_service(self, service: str) -> bool:
-        return any(self.is_target(it) for it in self._jobs.values() if it.drain.lower() == service)
+        return any(
+            self.is_target(job) for job in self._jobs.values() if job.drain.lower() == service
+        )
 
     def _is_over_for_me(self, record: Record) -> bool:
         """Whether a deploy has ended, or no longer waits for this member, as after a partition."""
@@ -339,7 +356,7 @@ class Deploys:
         if member.name != self._agent.name:
             return is_left_without_instance(member, job.drain)
         service = job.drain.lower()  # this member needs no tag, for which there may be no room
-        is_withdrawn = any(each.step != HELD for each in self._withdrawals.of(service))
+        is_withdrawn = any(withdrawal.step != HELD for withdrawal in self._withdrawals.of(service))
         return is_withdrawn and not self._withdrawals.instances(service)
 
     def _new_rollout(self, run: Run) -> HostRollout:
@@ -407,7 +424,7 @@ class Deploys:
             agent.logger.error("Deploy %s was interrupted: %s", run, text)
             self._interrupted[run] = Entry(step=Step.FAILED, text=text), True
         why = "serfd or the plugin has crashed"
-        for record in [each for service in store.services for each in store.of(service)]:
+        for record in [stored for service in store.services for stored in store.of(service)]:
             run = record.id
             text = texts.get(record.id, why)
             if (own := record.catch_ups.get(agent.name, EXPECTED)).is_under_way:

@@ -163,7 +163,7 @@ class RolloutSlot:
         service = self._run.job.drain
         if member is None or not self._is_large:
             return False
-        healths = {each.health for each in self._agent.catalog.instances([member], service)}
+        healths = {instance.health for instance in self._agent.catalog.instances([member], service)}
         return healths == {"maint"} or is_left_without_instance(member, service)
 
     def _conclude(self, member: str, state: DeployState | None) -> None:

@@ -29,7 +29,9 @@ def shown(record: Record) -> DeployRecord:
 
 
 def _steps(entries: Mapping[str, Entry]) -> dict[str, MemberStep]:
-    return {name: MemberStep(str(it.step), it.text) for name, it in sorted(entries.items())}
+    return {
+        name: MemberStep(str(entry.step), entry.text) for name, entry in sorted(entries.items())
+    }
 
 
 class Showing:

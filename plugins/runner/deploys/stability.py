@@ -15,7 +15,7 @@ Fault = Literal["critical", "gone"]
 
 def any_works(instances: Iterable[Instance]) -> bool:
     """Whether an instance is healthy by its checks, and not merely served as a last resort."""
-    return any(each.health in ("passing", "warning") for each in instances)
+    return any(instance.health in ("passing", "warning") for instance in instances)
 
 
 class Stability:
@@ -34,7 +34,7 @@ class Stability:
         """The members that were seen in maintenance, and have not served since. They may leave,
         reboot or stop their instances."""
         before = agent.catalog.instances(agent.members(), service)
-        self._never_served = {each.key for each in before if not each.is_healthy}
+        self._never_served = {instance.key for instance in before if not instance.is_healthy}
         """The instances that existed when the deploy began, and have not been seen healthy."""
         self._failed: Callable[[str], None]
         self._timer = Timer.in_plugin(agent, self._look)
@@ -81,17 +81,21 @@ class Stability:
         instances = self._agent.catalog.instances([member] if member else [], self._service)
         # A member that is gone still has the tags and instances that it last announced.
         is_out = member is not None and member.tags.get("health") == "maint"
-        if is_out or {each.service.health for each in instances} == {"maint"}:
+        if is_out or {instance.service.health for instance in instances} == {"maint"}:
             self._drained.add(name)
         if member is None or member.status is not Status.ALIVE:
             return None if name in self._drained else "gone"
-        if healthy := {each.key for each in instances if each.is_healthy}:
+        if healthy := {instance.key for instance in instances if instance.is_healthy}:
             self._drained.discard(name)
             self._never_served -= healthy
             # The container of an earlier version that crashed says nothing about this one.
             old = self._never_served
-            instances = [it for it in instances if not (it.service.has_ended and it.key in old)]
-        if any(each.health == "critical" for each in instances):
+            instances = [
+                instance
+                for instance in instances
+                if not (instance.service.has_ended and instance.key in old)
+            ]
+        if any(instance.health == "critical" for instance in instances):
             return "critical"
         if len(instances) < self._served.get(name, 1) and name not in self._drained:
             return "gone"

@@ -50,7 +50,9 @@ def judge(
 _TOPIC: Final = Topic(
     "",
     tuple[Literal[1], str, str],  # the format's version, the run, the job
-    Encoding[DeployState](lambda it: it.value.encode(), lambda text: DeployState(text.decode())),
+    Encoding[DeployState](
+        lambda state: state.value.encode(), lambda text: DeployState(text.decode())
+    ),
 )
 _UNANSWERED: Final = {NoAnswer.ABSENT: DeployState.ABSENT, NoAnswer.TOO_OLD: DeployState.OLD}
 

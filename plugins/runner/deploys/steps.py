@@ -72,7 +72,7 @@ def event_state(step: Step) -> EventState:
 def step_of_event(state: EventState, at: str) -> Step:
     """Return the step that an event reports. Releases before 0.6.0 send no `at`."""
     coarse = Step.RUNNING if state == "working" else Step(state)
-    return next((each for each in Step if each == at), coarse)
+    return next((step for step in Step if step == at), coarse)
 
 
 # In the status poll.

@@ -53,7 +53,7 @@ def at_step(withdrawal: Withdrawal, step: str, *, is_catch_up: bool = False) -> 
 
 def named(instances: Iterable[str]) -> str:
     """Return the ids of instances as a list for people, in which `NODE` reads "the node"."""
-    return ", ".join(each or "the node" for each in instances)
+    return ", ".join(instance or "the node" for instance in instances)
 
 
 class Withdrawals:
@@ -77,7 +77,7 @@ class Withdrawals:
         self._broken: set[str] = set()
         """The services whose instances here are critical or gone, or were so before a deploy."""
         self.close = agent.registry.follow_withdrawals(self.make_known)
-        agent.watch(lambda it: it.name == agent.name, self.make_known, trusted=False)
+        agent.watch(lambda member: member.name == agent.name, self.make_known, trusted=False)
         self.make_known()
 
     def instances(self, service: str) -> list[str]:
@@ -87,7 +87,9 @@ class Withdrawals:
         """
         me = self._agent.me
         found = self._agent.catalog.services_of(me, service)
-        return [each.id for each in found if each in me.services] or ([NODE] if found else [])
+        return [instance.id for instance in found if instance in me.services] or (
+            [NODE] if found else []
+        )
 
     def new(self, run: str, job: str) -> Withdrawal:
         """Build, but do not apply, the withdrawal that takes a job's service out of use."""
@@ -99,10 +101,10 @@ class Withdrawals:
         """Return the withdrawals that deploys have made here of `service`, a name in lower case."""
         instances = self.instances(service)
         return [
-            each
-            for each in self._all()
-            if service in (each.service, self._services.get(each.job))
-            or (not each.service and each.instance in instances)
+            withdrawal
+            for withdrawal in self._all()
+            if service in (withdrawal.service, self._services.get(withdrawal.job))
+            or (not withdrawal.service and withdrawal.instance in instances)
         ]
 
     def in_maintenance(self, service: str) -> list[str]:
@@ -112,7 +114,9 @@ class Withdrawals:
         """
         withdrawn = self._agent.registry.maintenance()
         if instances := self.instances(service):
-            return [each for each in instances if each in withdrawn or NODE in withdrawn]
+            return [
+                instance for instance in instances if instance in withdrawn or NODE in withdrawn
+            ]
         return [service] if self.of(service) else []
 
     def put(self, withdrawal: Withdrawal) -> None:
@@ -135,23 +139,26 @@ class Withdrawals:
 
     def is_held(self, service: str) -> bool:
         """Whether a service is kept out of use because this member may have missed a deploy."""
-        return any(each.step == HELD for each in self.of(service))
+        return any(withdrawal.step == HELD for withdrawal in self.of(service))
 
     def is_kept_out(self, service: str) -> bool:
         """Whether a deploy has withdrawn a service, and no operator has returned any of it."""
-        return any(it.step != HELD and it.is_lasting and not it.returned for it in self.of(service))
+        return any(
+            withdrawal.step != HELD and withdrawal.is_lasting and not withdrawal.returned
+            for withdrawal in self.of(service)
+        )
 
     def end_hold(self, service: str) -> None:
         """Put a service that `hold` has withdrawn back into use, unless a deploy now has it."""
-        for each in self.of(service):
-            if each.step == HELD:
-                self.release(each)
+        for withdrawal in self.of(service):
+            if withdrawal.step == HELD:
+                self.release(withdrawal)
 
     def end_failed(self, service: str, jobs: Collection[str]) -> None:
         """End the withdrawals of a service that failed or interrupted runs of these jobs left."""
-        for each in self.of(service):
-            if each.step in ENDINGS and each.job in jobs:
-                self.release(each)
+        for withdrawal in self.of(service):
+            if withdrawal.step in ENDINGS and withdrawal.job in jobs:
+                self.release(withdrawal)
 
     def mark_interrupted(self) -> dict[str, list[str]]:
         """At the plugin's start, mark the withdrawals of unfinished runs as interrupted.
@@ -159,55 +166,71 @@ class Withdrawals:
         Return the names of what each such run has withdrawn, by the run's id.
         """
         found: dict[str, list[str]] = {}
-        for each in self._all():
-            if each.step == HELD:
-                if each.job not in self._services:
-                    self.release(each)
-            elif each.step not in ENDINGS:
-                found.setdefault(each.run, []).append(each.scope.name)
-                self.put(at_step(each, INTERRUPTED))
+        for withdrawal in self._all():
+            if withdrawal.step == HELD:
+                if withdrawal.job not in self._services:
+                    self.release(withdrawal)
+            elif withdrawal.step not in ENDINGS:
+                found.setdefault(withdrawal.run, []).append(withdrawal.scope.name)
+                self.put(at_step(withdrawal, INTERRUPTED))
         return found
 
     def make_known(self, _: object = None) -> None:
         """Update the problems and tags that follow from the withdrawals."""
-        withdrawals = [each for each in self._all() if each.step != HELD]
+        withdrawals = [withdrawal for withdrawal in self._all() if withdrawal.step != HELD]
         services = set(map(self._service_of, withdrawals))
-        missing = {each for each in services if each and not self.instances(each)}
-        retried = {self._service_of(each) for each in withdrawals if each.step not in ENDINGS}
+        missing = {service for service in services if service and not self.instances(service)}
+        retried = {
+            self._service_of(withdrawal)
+            for withdrawal in withdrawals
+            if withdrawal.step not in ENDINGS
+        }
         self._left = {
-            key: it for key, it in self._left.items() if self._service_of(it[0]) in retried
+            key: left for key, left in self._left.items() if self._service_of(left[0]) in retried
         }
         self._left |= {
-            it.scope: (it, self._explain(it)) for it in withdrawals if it.step in ENDINGS
+            withdrawal.scope: (withdrawal, self._explain(withdrawal))
+            for withdrawal in withdrawals
+            if withdrawal.step in ENDINGS
         }
         self._list_problems(self._left.values(), missing)
         others = set(self._services.values()) - services
         self._broken = (self._broken & services) | set(filter(self._is_broken, others))
-        down = {each for each in self._broken & services if not self._is_served(each)}
-        down |= {self._service_of(each) for each, _ in self._left.values()} - {""}
+        down = {service for service in self._broken & services if not self._is_served(service)}
+        down |= {self._service_of(withdrawal) for withdrawal, _ in self._left.values()} - {""}
         self._set_tags(
-            {_TAG_PREFIX + each: "no-instance" for each in sorted(missing)}
-            | {_DOWN_PREFIX + each: "1" for each in sorted(down) if not self._is_taken_out(each)}
+            {_TAG_PREFIX + service: "no-instance" for service in sorted(missing)}
+            | {
+                _DOWN_PREFIX + service: "1"
+                for service in sorted(down)
+                if not self._is_taken_out(service)
+            }
         )
 
     def _is_broken(self, service: str) -> bool:
         own = self._agent.catalog.instances([self._agent.me], service)
-        return all(each.health == "critical" for each in own)
+        return all(instance.health == "critical" for instance in own)
 
     def _is_served(self, service: str) -> bool:
-        return any(each.is_healthy for each in self._agent.services(service))
+        return any(instance.is_healthy for instance in self._agent.services(service))
 
     def _is_taken_out(self, service: str) -> bool:
         """Whether an operator, too, has put this member's instances of a service in maintenance."""
         instances = self.instances(service)
         return any(
-            each.service == service if each.service else each.instance in instances
-            for each in self._agent.registry.withdrawals()
-            if not each.is_unattended
+            withdrawal.service == service
+            if withdrawal.service
+            else withdrawal.instance in instances
+            for withdrawal in self._agent.registry.withdrawals()
+            if not withdrawal.is_unattended
         )
 
     def _all(self) -> list[Withdrawal]:
-        return [each for each in self._agent.registry.withdrawals() if each.author == "deploy"]
+        return [
+            withdrawal
+            for withdrawal in self._agent.registry.withdrawals()
+            if withdrawal.author == "deploy"
+        ]
 
     def _service_of(self, withdrawal: Withdrawal) -> str:
         return withdrawal.service or self._services.get(withdrawal.job, "")
@@ -216,9 +239,9 @@ class Withdrawals:
         self, left: Iterable[tuple[Withdrawal, Explanation]], missing: set[str]
     ) -> None:
         problems = []
-        for each, (why, retried, output) in left:
-            name = each.scope.name
-            is_missing = each.service in missing
+        for withdrawal, (why, retried, output) in left:
+            name = withdrawal.scope.name
+            is_missing = withdrawal.service in missing
             command = "serfctl maint -disable" + (f" -service {shlex.quote(name)}" if name else "")
             cause = f"{named([name])} stays in maintenance: {why}"
             if retried:
@@ -233,7 +256,7 @@ class Withdrawals:
                 remedy += f"; for the job's output, see {output}"
             problems.append(
                 NodeProblem(
-                    "deploy", cause, remedy, subject=each.job, is_outage=True, may_pass=False
+                    "deploy", cause, remedy, subject=withdrawal.job, is_outage=True, may_pass=False
                 )
             )
         self._problems.replace(problems)
@@ -245,7 +268,9 @@ class Withdrawals:
         members that this maintenance excuses no outage.
         """
         agent = self._agent
-        current = {tag: it for tag, it in agent.me.tags.items() if tag.startswith(_TAG_PREFIX)}
+        current = {
+            tag: value for tag, value in agent.me.tags.items() if tag.startswith(_TAG_PREFIX)
+        }
         if wanted != current:
             changed = agent.update_tags(wanted, delete=list(current), store_first=False)
             _ = changed.addErrback(

@@ -258,7 +258,7 @@ class OnceJob:
         view = self._lease.view
         living = [name for name in view.voters if name not in view.failed]
         silent = set(view.order) - {self._agent.name, *lease.uptimes}
-        return len(living) >= lease.terms.quorum and any(it not in view.unfit for it in silent)
+        return len(living) >= lease.terms.quorum and any(name not in view.unfit for name in silent)
 
     def _review_fitness(self) -> None:
         """Declare this member unfit for the job while it gets no votes, and fit when it does.

@@ -74,7 +74,7 @@ class Successes:
         owner = self._once[name].owners.owner(name)
         holder = me if owner is None else owner.name
         members = self._agent.members(status=Status.ALIVE, tags=self._jobs[name].tags)
-        others = sorted({each.name for each in members} - {me, holder})
+        others = sorted({member.name for member in members} - {me, holder})
         first = round_number * OTHERS_ASKED % max(1, len(others))
         return sorted({holder, *(others * 2)[first : first + OTHERS_ASKED]} - {me})
 
