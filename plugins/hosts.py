@@ -95,7 +95,8 @@ class Block:
             if len(member.addr) not in (4, 16) or not is_host_name(self._full(member.name)):
                 left_out[member.name] = "is not a host name"
                 continue
-            if not (both := self._names(member.name)):
+            both = self._names(member.name)
+            if not both:
                 left_out[member.name] = "has a dot but is not in the domain"
                 continue
             names = [name for name in both if name.lower() not in taken]

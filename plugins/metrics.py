@@ -155,7 +155,9 @@ class Family(NamedTuple):
 
 def _suffix(unit: str) -> str:
     """Return the end of a family's name; all durations are in seconds for Prometheus."""
-    return "_seconds" if unit.endswith("seconds") else f"_{unit}" if unit else ""
+    if unit.endswith("seconds"):
+        return "_seconds"
+    return f"_{unit}" if unit else ""
 
 
 def _family(name: str) -> Family:
@@ -166,7 +168,11 @@ def _family(name: str) -> Family:
     stem = re.sub("(?<=[a-z])(?=[A-Z])", "_", stem).lower()
     suffix = _suffix(unit)
     total = "_total" if kind == "counter" else ""
-    labels = ("name",) if name.endswith(".NAME") else ("plugin",) if ".PLUGIN" in name else ()
+    labels: Labels = ()
+    if name.endswith(".NAME"):
+        labels = ("name",)
+    elif ".PLUGIN" in name:
+        labels = ("plugin",)
     return Family(
         f"serfd_{re.sub('[^a-z0-9]', '_', stem).removesuffix(suffix)}{suffix}{total}",
         "histogram" if kind == "sample" else kind,
@@ -319,7 +325,8 @@ class Figures(Collector):
         for which, count in self._problems.items():
             put("serfd_problems", which, count)
         for key, (name, labels) in _STATS.items():
-            if (text := self._stats.get(key)) is not None:
+            text = self._stats.get(key)
+            if text is not None:
                 put(name, labels, text == "true" if text in ("true", "false") else float(text))
         for plugin in self._plugins:
             put("serfd_plugin_state", (plugin.name, plugin.state), 1)

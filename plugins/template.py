@@ -167,7 +167,8 @@ class Original:
         """Return it for a rendering that has these members."""
         made = ShownInstance(self._fields)
         made["member"] = members[self.instance.member.name]
-        made["tags"], made["meta"] = list(made["tags"]), Labels(made["meta"])
+        made["tags"] = list(made["tags"])
+        made["meta"] = Labels(made["meta"])
         for name in _LATER_FIELDS:
             made[name] = copy(made[name])
         made._original = self
@@ -235,14 +236,17 @@ class Services(Mapping[str, list[dict[str, object]]]):
         return found
 
     def __getitem__(self, name: str) -> list[dict[str, object]]:
-        self._asked.add(name := name.lower())
-        if (instances := self._by_name.get(name)) is None:
+        name = name.lower()
+        self._asked.add(name)
+        instances = self._by_name.get(name)
+        if instances is None:
             return []
         return [original.copy(self._shown) for original in self._originals.of(name, instances)]
 
     def __contains__(self, name: object) -> bool:
-        self._asked.add(name := str(name).lower())
-        return name in self._by_name
+        lowered = str(name).lower()
+        self._asked.add(lowered)
+        return lowered in self._by_name
 
     def __iter__(self) -> Iterator[str]:
         return iter(sorted(self._by_name))
@@ -284,7 +288,8 @@ class Plugin(FilePlugin):
         return Backends()
 
     def renderer(self, settings: Settings) -> Callable[..., bytes]:
-        self._path, self._seen = settings.template, version(settings.template)
+        self._path = settings.template
+        self._seen = version(settings.template)
         self._template = Template(
             settings.template,
             self.agent.logger,
@@ -548,7 +553,8 @@ class Template:
             "name": own.name,
             "tags": own.tags,
         }
-        self._words, self._no_ports = Words(), set()
+        self._words = Words()
+        self._no_ports = set()
         self._backends.begin()
         self._originals.begin()
         try:
@@ -594,15 +600,20 @@ class Template:
         for item in given:
             if not isinstance(item, ShownInstance):
                 raise TypeError("backends expects instances, such as services.web")
-            instances.append(instance := item._original.instance)
+            instance = item._original.instance
+            instances.append(instance)
             shown_as[id(instance)] = item
         found = []
         for backend in self._backends.of(instances, default_port):
             shown_instance = shown_as[id(backend.instance)]
-            found.append(made := ShownInstance(shown_instance))
-            made["host"], made["port"], made["weight"] = backend.ip, backend.port, backend.weight
-            made["address"], made["label"] = backend.address, self._label(shown_instance._original)
+            made = ShownInstance(shown_instance)
+            made["host"] = backend.ip
+            made["port"] = backend.port
+            made["weight"] = backend.weight
+            made["address"] = backend.address
+            made["label"] = self._label(shown_instance._original)
             made._original = shown_instance._original
+            found.append(made)
         return found
 
     def _label(self, original: Original) -> str:
@@ -693,7 +704,9 @@ def labels(values: Mapping[str, str]) -> Labels:
 
 def printable(text: str) -> str:
     """Replace every character that is not printable, such as a line break, by `_`."""
-    return text if is_printable(text) else "".join(c if is_printable(c) else "_" for c in text)
+    if is_printable(text):
+        return text
+    return "".join(character if is_printable(character) else "_" for character in text)
 
 
 class Words:
@@ -723,7 +736,8 @@ class Words:
         key = value if key is None else key
         found = self._words.get(key)
         if found is None:
-            if (plain := self._plain.get(value)) is None:
+            plain = self._plain.get(value)
+            if plain is None:
                 plain = self._plain[value] = _NO_WORD.sub("_", value)[:WORD_MAX] or "_"
             found = plain
             number = self._numbers.get(plain, 1)

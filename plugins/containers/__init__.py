@@ -98,7 +98,8 @@ class Plugin:
     @hookimpl
     def start(self) -> None:
         """Begin to follow the engine's containers, without waiting for the engine to answer."""
-        name, self._address = self._agent.name, self._agent.me.ip
+        name = self._agent.name
+        self._address = self._agent.me.ip
         self._agent.watch(lambda member: member.name == name, self._own_change, trusted=False)
         self._load_records()
         self.reload(self._settings)
@@ -147,7 +148,8 @@ class Plugin:
             self._follower.resume(stored.records, stored.changed_at)
 
     def _store_records(self) -> None:
-        if (stored := self._crashes.stored()) != self._stored:
+        stored = self._crashes.stored()
+        if stored != self._stored:
             self._stored = stored
             self._file.save_soon()
 

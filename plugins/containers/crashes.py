@@ -73,7 +73,9 @@ class Crashes:
 
     def __init__(self, stored: Stored | None, boot: str, now: float) -> None:
         stored = stored or Stored(now, boot, now, {})
-        self._since, self._boot, self._changed_at = stored.since, boot, stored.changed_at
+        self._since = stored.since
+        self._boot = boot
+        self._changed_at = stored.changed_at
         self._records: BoundedMap[str, Record] = BoundedMap(RECORDS_MAX)
         for identity, record in stored.records.items():
             is_cut_short = stored.boot != boot and record.verdict in ("running", "looping")

@@ -50,7 +50,8 @@ class Ended:
         """Note that the engine has failed to describe a container that it does not list."""
         self.urgent.discard(identity)
         self.backlog.discard(identity)
-        if (known := self.containers.get(identity)) and known.is_running:
+        known = self.containers.get(identity)
+        if known and known.is_running:
             self.containers[identity] = known._replace(run=known.run._replace(status="unknown"))
 
     def surveyed(self, identities: Collection[str]) -> None:

@@ -414,7 +414,8 @@ def _event(subject: str, event: responses.Event) -> Event:
 
 
 def _container(identity: str, details: responses.Details, *, is_podman: bool) -> Container:
-    config, health = details.config, details.state.health or details.state.healthcheck
+    config = details.config
+    health = details.state.health or details.state.healthcheck
     variables = (
         variable.partition("=") for variable in config.env or () if variable.startswith("SERVICE_")
     )

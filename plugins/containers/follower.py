@@ -186,7 +186,8 @@ class Follower:
             following = LAG
             while not ended:
                 if self._compare_at <= self._now and self._comparisons.take(self._now):
-                    self._compare_at, following = self._now + following, interval
+                    self._compare_at = self._now + following
+                    following = interval
                     awaited, self._awaited = self._awaited, {}
                     signalled = {*self.signs.unconfirmed}
                     await self._compare(engine)
@@ -214,7 +215,8 @@ class Follower:
                     self._changed()
                 elif await self._stays_quiet(self._poll_at(engine)):
                     await engine.ping()
-            if (failure := ended[0]) is not None:
+            failure = ended[0]
+            if failure is not None:
                 failure.raiseException()
         finally:
             self._pause = succeed(result=False)  # the end of the stream must wake nobody now
@@ -326,7 +328,8 @@ class Follower:
         """
         details = await engine.inspect(container)
         is_running = details is not None and details.is_running
-        if not is_running and (known := (self.containers or {}).get(container)):
+        known = (self.containers or {}).get(container)
+        if known and not is_running:
             self.ended.left_the_list(known)
         self.ended.described(container, details)
         return details if is_running else None

@@ -82,7 +82,8 @@ def offers_of(
             for declared in _declared(container, ports, registrator=registrator):
                 if crash is not None and declared.id in offers:
                     continue
-                if (other := offers.get(declared.id) or own.get(declared.id)) is not None:
+                other = offers.get(declared.id) or own.get(declared.id)
+                if other is not None:
                     raise LabelError(f"the id {declared.id!r} is taken by {other.container.name!r}")
                 own[declared.id] = Offer(
                     container, declared.endpoint, _completed(declared, node), crash

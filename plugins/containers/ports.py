@@ -82,7 +82,8 @@ class Ports:
         for transport in [protocol] if protocol else ["tcp", "udp", "sctp"]:
             if bindings := self._published.get(f"{number}/{transport}"):
                 best = min(bindings, key=self._preference)
-                if not address and (why := self._obstacle(best)):
+                why = "" if address else self._obstacle(best)
+                if why:
                     raise LabelError(f"port {number} is published only {why}")
                 ip = self._node if best.ip in EVERYWHERE else best.ip
                 is_direct = address in self._own_addresses
@@ -91,7 +92,8 @@ class Ports:
             ip = self._node if self._is_on_host else address
             return Endpoint(ip, number, protocol or "tcp", number)
         why = f"{label} is {port!r}, but the container does not publish that port"
-        if (inner := self.inner(port)) != port:
+        inner = self.inner(port)
+        if inner != port:
             why += f": name the port in the container, {inner}"
         raise LabelError(why + self._why_none())
 

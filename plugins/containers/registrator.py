@@ -55,7 +55,8 @@ def _values_by_port(container: Container) -> dict[str, dict[str, str]]:
     by_port: dict[str, dict[str, str]] = {}
     for source in (container.variables, container.labels):
         for name, value in source.items():
-            if (found := _NAME.fullmatch(name)) is None:
+            found = _NAME.fullmatch(name)
+            if found is None:
                 continue
             key = found[2].lower()
             # Programs have variables like SERVICE_PASSWORD, and all members can read meta.

@@ -68,7 +68,8 @@ class Signals:
         """
         found = {}
         for identity in self._received.keys() & running.keys():
-            container, (pid, times, _) = running[identity], self._received[identity]
+            container = running[identity]
+            pid, times, _ = self._received[identity]
             sent_at = max(times.get(signal, -inf) for signal in (container.stop_signal, SIGKILL))
             if sent_at > -inf and pid in (None, container.pid):
                 found[identity] = sent_at + container.stop_timeout + SURVIVAL

@@ -40,7 +40,8 @@ def tags_for_traefik(labels: Mapping[str, str], ports: Ports, address: str) -> l
 
 def _inner_port(label: str, value: str, ports: Ports) -> str:
     """Labels for traefik-kop, which connects from another host, name the published port."""
-    if (found := _PORT_LABEL.fullmatch(label)) is None:
+    found = _PORT_LABEL.fullmatch(label)
+    if found is None:
         return ""
     port = unquoted(value)
     return ports.inner(f"{port}/udp" if found[1].lower() == "udp" else port)

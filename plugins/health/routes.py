@@ -38,7 +38,8 @@ def answer_request(request: HttpRequest, checks: NodeChecks) -> HttpAnswer | Non
         shown = {name: _shown(result) for name, result in checks.results().items()}
         return _json({"status": checks.status.text, "checks": shown})
     name = "/".join(names)
-    if (result := checks.result(name)) is None:
+    result = checks.result(name)
+    if result is None:
         return None
     if request.method == "PUT":
         if not result.has_ttl:

@@ -46,8 +46,10 @@ class Dispatcher:
 
     def begin(self, run: Run) -> None:
         """Begin a held run, unless its job has a run already."""
-        if (other := self._runs.begun.get(run.name)) is None:
-            run.state, run.date = RunState.WAITING, run.date or self._now()
+        other = self._runs.begun.get(run.name)
+        if other is None:
+            run.state = RunState.WAITING
+            run.date = run.date or self._now()
             watch(self._agent, Deferred.fromCoroutine(self._carry_out(run)), f"Job {run.name!r}")
             return
         self._runs.end(run)

@@ -96,7 +96,8 @@ class History:
         """
         with self._writing:
             self._directory.mkdir(mode=0o700, exist_ok=True)
-            write_atomically(file := self.file_of(record.id), msgspec.json.encode(record))
+            file = self.file_of(record.id)
+            write_atomically(file, msgspec.json.encode(record))
             with suppress(FileNotFoundError):  # the plugin from before a reload deletes them too
                 self._delete_old(now=file.stat().st_mtime)
 

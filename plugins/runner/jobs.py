@@ -228,8 +228,10 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     def occurrences(self, first: float, until: float) -> Iterator[float]:
         """Yield `first`, and the later occurrences up to `until`; all in seconds since 1970."""
         yield first
-        while (first := self.next_time(first)) <= until:
-            yield first
+        occurrence = self.next_time(first)
+        while occurrence <= until:
+            yield occurrence
+            occurrence = self.next_time(occurrence)
 
     @property
     def words(self) -> tuple[str, ...]:

@@ -38,13 +38,15 @@ class LostRun:
         self._runs = runs
         self._is_running = is_running
         self._ended = ended
-        self._run, self._date = outcomes[name].running, outcomes[name].running_at
+        self._run = outcomes[name].running
+        self._date = outcomes[name].running_at
         self._was_running = True
         self._timer = Timer.in_plugin(agent, self._look)
         self._timer.set(0)
 
     async def _look(self) -> None:
-        was_running, self._was_running = self._was_running, self._is_running()
+        was_running = self._was_running
+        self._was_running = self._is_running()
         self._timer.set(LOOK_INTERVAL)
         if was_running or self._was_running:
             return

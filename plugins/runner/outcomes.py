@@ -165,7 +165,8 @@ class Outcomes:
             self.changed()
 
     def _list_problem(self, name: str) -> None:
-        if (problem := self._problem(name)) is None:
+        problem = self._problem(name)
+        if problem is None:
             self._old_trouble.discard(name)
         elif name in self._old_trouble:
             problem = replace(problem, may_pass=False)

@@ -245,7 +245,8 @@ class Requests:
         )
 
     def _owner_changed(self, name: str) -> None:
-        if (timer := self._handover(name)) is not None:
+        timer = self._handover(name)
+        if timer is not None:
             timer.set(0)
 
 

@@ -142,12 +142,14 @@ class Slots:
         if self._agent.member(node) is None:
             return
         self._reports.setdefault(run, {})[node] = ok
-        if (slot := self._slots.get(run)) is not None:
+        slot = self._slots.get(run)
+        if slot is not None:
             slot.ended(node, ok=ok)
 
     def began(self, run: str, node: str) -> None:
         """Take note that a member has begun its part of a rolling deploy."""
-        if (slot := self._slots.get(run)) is not None and node in slot.unfinished:
+        slot = self._slots.get(run)
+        if slot is not None and node in slot.unfinished:
             slot.taking_part.add(node)
 
     def gone(self, members: Iterable[Member]) -> None:

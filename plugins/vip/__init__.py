@@ -44,7 +44,8 @@ class Plugin:
                 if address.ip in seen:
                     raise ValueError(f"addresses: {address.ip} has two tables")
                 seen.add(address.ip)
-            if not 1 <= (size := len(self.addresses)) <= ADDRESSES_MAX:
+            size = len(self.addresses)
+            if not 1 <= size <= ADDRESSES_MAX:
                 raise ValueError(f"addresses has {size} tables, expected 1 to {ADDRESSES_MAX}")
 
     def __init__(self, agent: Agent, settings: Settings) -> None:

@@ -167,7 +167,8 @@ class VirtualAddress:
         self._agent.later(CARRIER_INTERVAL, self._check_carrier)
         interface = self.settings.interface
         log = self._agent.logger
-        had_carrier, self._has_carrier = self._has_carrier, kernel.has_carrier(interface)
+        had_carrier = self._has_carrier
+        self._has_carrier = kernel.has_carrier(interface)
         if not self._has_carrier:
             self._no_carrier_at = _now()
             if had_carrier:
@@ -187,7 +188,8 @@ class VirtualAddress:
             self._missing_since = math.inf
             self._missing_interface.set(None)
             return
-        self._missing_since = min(self._missing_since, now := agent.reactor.seconds())
+        now = agent.reactor.seconds()
+        self._missing_since = min(self._missing_since, now)
         if now >= self._missing_since + INTERFACE_GRACE:
             subject = resource_subject(agent.plugin, self._name)
             cause = (
@@ -275,7 +277,8 @@ class VirtualAddress:
         kernel.add(self._address, settings.interface, self._lifetime, has_label=settings.label)
 
     def _remove(self) -> None:
-        if (found := kernel.find(self._address)) is not None:
+        found = kernel.find(self._address)
+        if found is not None:
             kernel.remove(self._address, found.interface)
 
     # While the address is here.

@@ -18,7 +18,10 @@ _GET = 0x101
 _DELETE = 0x102
 _ATTRIBUTE = struct.Struct("=HH")
 _NESTED = 0x8000
-_TUPLE_ORIG, _STATUS, _PROTOINFO, _STATUS_MASK = 1 | _NESTED, 3, 4 | _NESTED, 26
+_TUPLE_ORIG = 1 | _NESTED
+_STATUS = 3
+_PROTOINFO = 4 | _NESTED
+_STATUS_MASK = 26
 _FILTER = 25 | _NESTED
 _FILTER_ORIG_FLAGS = 1
 _BY_DESTINATION = 0x02
@@ -97,6 +100,7 @@ def _inside(attributes: Mapping[int, bytes], *path: int) -> Mapping[int, bytes]:
         found = {}
         while rest:
             size, kind = _ATTRIBUTE.unpack_from(rest)
-            found[kind], rest = rest[_ATTRIBUTE.size : size], rest[size + 3 & ~3 :]
+            found[kind] = rest[_ATTRIBUTE.size : size]
+            rest = rest[size + 3 & ~3 :]
         attributes = found
     return attributes

@@ -101,7 +101,8 @@ def add(address: IPInterface, interface: str, lifetime: int, *, has_label: bool 
     if own and entries[0].address.ip == address.ip:
         # The interface was configured anew, and its first address is the source of last resort.
         remove(address, interface)
-    if has_label and len(label := interface.encode() + LABEL) <= LABEL_SIZE_MAX:
+    label = interface.encode() + LABEL
+    if has_label and len(label) <= LABEL_SIZE_MAX:
         attributes[_IFA_LABEL] = label
     _change(_NEW_ADDRESS, _CREATE | _REPLACE, ip_interface(address.ip), link, attributes)
     if address.network.prefixlen < 32 and not any(

@@ -83,7 +83,10 @@ class Link:
                 group = IPv6Address("ff02::1:ff00:0").packed[:13] + self._ip[13:]
                 self._send_ndp(_SOLICITATION, 0, bytes(16), group, b"")
             deadline = time.monotonic() + PROBE_TIME
-            while (left := deadline - time.monotonic()) > 0:
+            while True:
+                left = deadline - time.monotonic()
+                if left <= 0:
+                    break
                 self._socket.settimeout(left)
                 try:
                     frame = self._socket.recv(_FRAME_MAX)

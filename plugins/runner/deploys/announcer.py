@@ -63,8 +63,9 @@ class Announcer:
 
     def progress(self, progress: Progress) -> None:
         """Announce what a member is doing or how its part has ended, shortened to fit an event."""
-        while len(text := progress.text) > 8 and not _fits(progress):
-            progress = replace(progress, text=text[: len(text) * 7 // 8 - 1] + "…")
+        while len(progress.text) > 8 and not _fits(progress):
+            kept_length = len(progress.text) * 7 // 8 - 1
+            progress = replace(progress, text=progress.text[:kept_length] + "…")
         self._send(PROGRESS, progress)
 
     def done(self, run: str, member: str, *, ok: bool) -> None:

@@ -200,16 +200,20 @@ class CatchUp:
         if decided is Course.SERVE and target.job:
             self._obstacle = f"fewer than {target.job.healthy_min} other instances are healthy"
         elif not decided.is_pending:
-            self._obstacle, self._failed_in_round = "", -1
+            self._obstacle = ""
+            self._failed_in_round = -1
         self._problem.set(self._problem_of(target, decided) if facts.is_target else None)
         is_held = self._withdrawals.is_held(service)
         self._watch_members(is_waiting=decided.is_pending or decided is Course.STOP or is_held)
         if is_held and not facts.has_waited and not self._timer.is_set:
             self._timer.set_at(self._patient_until)
-        if decided.is_pending and (pause := self._patience.pause_left):
-            self._timer.set_within(pause)
-        elif decided is Course.STOP and target.job and (left := self._recovery_left(target.job)):
-            self._timer.set_within(left)
+        if decided.is_pending:
+            if pause := self._patience.pause_left:
+                self._timer.set_within(pause)
+        elif decided is Course.STOP and target.job:
+            recovery_left = self._recovery_left(target.job)
+            if recovery_left:
+                self._timer.set_within(recovery_left)
         self._act(target, decided, facts)
 
     def _needs_no_job(self, target: _Target) -> bool:
@@ -241,7 +245,8 @@ class CatchUp:
             _ = self._agent.as_task(self._ask_again(asked))
 
     def _target(self) -> _Target:
-        if (wanted := self._store.wanted(self._service)) is None:
+        wanted = self._store.wanted(self._service)
+        if wanted is None:
             return _Target()
         if self._peers is None or self._peers.deploy != wanted.id:
             self._peers = Peers(self._agent, self._store, self._exchange, wanted)
@@ -406,7 +411,10 @@ class CatchUp:
         wanted = target.record
         job = target.job
         peers = self._peers
-        if not (wanted and job and peers and (failed_on := peers.failed_on(wanted))):
+        if not (wanted and job and peers):
+            return []
+        failed_on = peers.failed_on(wanted)
+        if not failed_on:
             return []
         may_recover = self._recovery_left(job) and not peers.has_cured(self._installed_id)
         return failed_on if may_recover or self._has_something_to_lose(wanted) else []

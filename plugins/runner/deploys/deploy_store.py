@@ -110,7 +110,8 @@ class DeployStore:
         If any job of the service has `version` or `converge`, only such jobs do. Otherwise all do
         that have no schedule.
         """
-        if (job := self._jobs.get(record.job)) is None:
+        job = self._jobs.get(record.job)
+        if job is None:
             return bool(record.version or record.request)
         jobs = [
             sibling for sibling in self._jobs.values() if sibling.drain.lower() == record.service
@@ -143,12 +144,14 @@ class DeployStore:
 
     def note(self, run: str, member: str, entry: Entry) -> None:
         """Add a member's entry to the record of a deploy, if that is known here."""
-        if (record := self.get(run)) is not None:
+        record = self.get(run)
+        if record is not None:
             self.put(record.with_parts({member: replace(entry, text=entry.text[:TEXT_MAX])}))
 
     def note_catch_up(self, run: str, entry: Entry) -> None:
         """Note in a missed deploy's record how far this member has come in catching up with it."""
-        if (record := self.get(run)) is not None:
+        record = self.get(run)
+        if record is not None:
             own = {self._me: replace(entry, text=entry.text[:TEXT_MAX])}
             self.put(replace(record, catch_ups={**record.catch_ups, **own}))
 
@@ -157,7 +160,8 @@ class DeployStore:
 
         Until a call with `is_complete`, the job has only begun, and may have done half its work.
         """
-        if (record := self.get(run)) is not None and self.installs(record) and not self._is_closed:
+        record = self.get(run)
+        if record is not None and self.installs(record) and not self._is_closed:
             self._stored.installed[record.service] = Installed(
                 id=run,
                 time=record.time,
@@ -169,7 +173,8 @@ class DeployStore:
 
     def put(self, record: Record) -> None:
         """Store a record in place of the one with its id, and drop those that are too old."""
-        if record == (before := self.get(record.id)) or self._is_closed:
+        before = self.get(record.id)
+        if record == before or self._is_closed:
             return
         self._stored.records[record.id] = record
         if before and is_large(record.parts) and self._gist(record) == self._gist(before):

@@ -111,7 +111,8 @@ class Exchange:
         for digest in index[:RECORDS_MAX]:
             if digest in own or digest in self._merged:
                 continue
-            if (content := await self._read(member, digest)) is None:
+            content = await self._read(member, digest)
+            if content is None:
                 return NoAnswer.SILENT
             try:
                 record = self._gate.open_report(content, _Copy).deploy
@@ -154,7 +155,8 @@ class Exchange:
 
     def _candidates(self, service: str, joined: Iterable[str]) -> list[str]:
         """Return the members to ask about a service; each round begins one member further on."""
-        agent, number = self._agent, self.rounds
+        agent = self._agent
+        number = self.rounds
         others = [
             member for member in agent.members(status=Status.ALIVE) if member.name != agent.name
         ]

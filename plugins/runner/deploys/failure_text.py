@@ -33,7 +33,8 @@ def explain_withdrawal(
 ) -> Explanation:
     """Return what people are told of a withdrawal that a deploy has left on the member `me`."""
     why = _why_withdrawn(withdrawal, me, store, jobs)
-    if (job := jobs.get(withdrawal.job)) is None:
+    job = jobs.get(withdrawal.job)
+    if job is None:
         return Explanation(why)
     wanted = store.wanted(job.drain.lower())
     is_kept_out = withdrawal.is_lasting and not withdrawal.returned
@@ -53,7 +54,8 @@ def _why_withdrawn(
     withdrawal: Withdrawal, me: str, store: DeployStore, jobs: Mapping[str, Job]
 ) -> str:
     """Return why the member `me` still has a withdrawal that a deploy has left behind."""
-    if (record := store.get(withdrawal.run)) is None:
+    record = store.get(withdrawal.run)
+    if record is None:
         return withdrawal.reason
     is_catch_up = me in record.catch_ups
     entry = (record.catch_ups if is_catch_up else record.parts).get(me, EXPECTED)
@@ -62,6 +64,7 @@ def _why_withdrawn(
     why = entry.text
     if why.endswith(" stays in maintenance"):  # the problem begins with these words
         why = why.rpartition("; ")[0]
-    if is_catch_up and (job := jobs.get(record.job)) and job.converge_retry:
+    job = jobs.get(record.job)
+    if is_catch_up and job and job.converge_retry:
         why += "; it is repeated until it succeeds"
     return failure_text(record, why, is_catch_up=is_catch_up, rollback=store.rollback_of(record))

@@ -232,7 +232,8 @@ class HostRollout:
                 raise CommandError(f"not run: {job.drain} would have {fewer}")
             await agent.sleep(ASK_INTERVAL)
         slot.check()
-        if job.converge and (newer := self._reporter.newer):
+        newer = self._reporter.newer if job.converge else None
+        if newer:
             raise Stopped(f"{newer.title} is newer")
 
     async def _drain(self) -> bool:
@@ -271,7 +272,8 @@ class HostRollout:
     async def _check_and_return(self) -> None:
         job = self._job
         self._enter(Step.CHECKING)
-        if (current := self._current()) is not None:  # an operator may have ended it
+        current = self._current()
+        if current is not None:  # an operator may have ended it
             self._withdrawals.put(at_step(current, Step.CHECKING))
         self._say(f"returning {self._what()} when it is healthy for {job.healthy_for:g} s")
         await self._agent.undrain(
@@ -301,7 +303,8 @@ class HostRollout:
 
     def _finished(self) -> list[str]:
         """Return the members that have run the job and returned their instances."""
-        slot, me = self._slot, self._agent.name
+        slot = self._slot
+        me = self._agent.name
         ended = (
             name
             for name in slot.roster
@@ -318,12 +321,14 @@ class HostRollout:
 
     def _why_stopped(self, error: Stopped) -> str:
         """Return the reason to give; the member that has stopped the deploy may not be at fault."""
-        if not (stopper := self._slot.failed_on):
+        stopper = self._slot.failed_on
+        if not stopper:
             return str(error)
         failed = (name for name in self._slot.roster if self._reporter.step_of(name) is Step.FAILED)
         if self._reporter.step_of(stopper) is Step.SKIPPED:
             stopper = next(failed, stopper)
-        if self._is_watching and (fault := self._stability.first_fault()):
+        fault = self._stability.first_fault() if self._is_watching else ""
+        if fault:
             return fault
         return f"it failed on {stopper}"
 
@@ -389,7 +394,8 @@ class HostRollout:
             is_withdrawn=bool(self._withdrawals.of(self._service)),
             is_superseded=bool(self._job.converge and self._reporter.newer),
         )
-        if (consequence := consequence_of(failure)) is Consequence.NONE:
+        consequence = consequence_of(failure)
+        if consequence is Consequence.NONE:
             return {}
         has_changed = last not in BEFORE_THE_JOB or self._finished()
         rollback = self._reporter.rollback if has_changed else None

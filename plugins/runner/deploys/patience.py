@@ -19,8 +19,10 @@ class Patience:
         self._has_failed = False
         self._attempts = 0
         """How many attempts in a row have failed since the plugin started."""
-        self._ended_at, self._ended_on = agent.reactor.seconds(), agent.wall_clock()
-        """When the last attempt has ended, on the reactor's clock and in seconds since 1970."""
+        self._ended_at = agent.reactor.seconds()
+        """When the last attempt has ended, on the reactor's clock."""
+        self._ended_on = agent.wall_clock()
+        """When the last attempt has ended, in seconds since 1970."""
 
     @property
     def is_critical(self) -> bool:
@@ -55,7 +57,8 @@ class Patience:
     def attempt_ended(self) -> None:
         """Begin the pause that follows if the attempt has failed."""
         self._attempts += 1
-        self._ended_at, self._ended_on = self._agent.reactor.seconds(), self._agent.wall_clock()
+        self._ended_at = self._agent.reactor.seconds()
+        self._ended_on = self._agent.wall_clock()
 
     def recovery_left(self, failure_at: float, seconds: float) -> float:
         """Return what is left of the `seconds` in which a critical member may recover by itself.

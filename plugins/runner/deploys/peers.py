@@ -128,7 +128,9 @@ class Peers:
     def __init__(
         self, agent: Agent, store: DeployStore, exchange: Exchange, wanted: Record
     ) -> None:
-        self._agent, self._exchange, self._service = agent, exchange, wanted.service
+        self._agent = agent
+        self._exchange = exchange
+        self._service = wanted.service
         self._store = store
         self.deploy = wanted.id
         self._known: dict[str, Position] = {}
@@ -156,7 +158,8 @@ class Peers:
             name for name, position in self._known.items() if position.standing is Standing.FAILED
         }
         for name, entry in wanted.catch_ups.items():
-            status = member.status if (member := self._agent.member(name)) else None
+            member = self._agent.member(name)
+            status = member.status if member else None
             has_died = entry.is_under_way and status is Status.FAILED
             if has_died or (entry.step is Step.FAILED and status is not Status.ALIVE):
                 names.add(name)
@@ -222,13 +225,11 @@ class Peers:
         A member that a deploy has excepted is not asked either.
         """
         agent = self._agent
-        asked = {
-            name: agent.as_task(self._ask(name))
-            for name in sorted(set(members) - self._ignored())
-            if name != agent.name
-            and (member := agent.member(name))
-            and member.status is Status.ALIVE
-        }
+        asked = {}
+        for name in sorted(set(members) - self._ignored()):
+            member = agent.member(name)
+            if name != agent.name and member and member.status is Status.ALIVE:
+                asked[name] = agent.as_task(self._ask(name))
         return {name: await answer for name, answer in asked.items()}
 
     def _ignored(self) -> set[str]:

@@ -116,7 +116,9 @@ class Deploys:
         job = run.job
         request = run.request
         store = self._store
-        if store.get(run.id) is None and (roster := self.roster(job, excepted=request.excepted)):
+        if store.get(run.id) is not None:
+            return
+        if roster := self.roster(job, excepted=request.excepted):
             service = job.drain.lower()
             excepted = {*self.roster(job)} - {*roster}
             record = Record(
@@ -137,7 +139,8 @@ class Deploys:
         """Note what an event says about a deploy: a member's step, or who has asked for it."""
         if report.author:
             self._authors[report.id] = report.author
-            if (record := self._store.get(report.id)) is not None:
+            record = self._store.get(report.id)
+            if record is not None:
                 self._store.put(record.with_author(report.author))
         elif self._agent.member(report.node) and (report.step or report.state == "failed"):
             self._store.note(report.id, report.node, entry_of(report))  # not if it is left out
@@ -196,7 +199,8 @@ class Deploys:
         """
         rivals = self._rivals(run.job.drain.lower())
         rival = next((rollout for rollout in rivals if not rollout.is_catch_up), None)
-        if not (other := running or (rival.run.id if rival else "")):
+        other = running or (rival.run.id if rival else "")
+        if not other:
             return False
         record = self._store.get(other)
         why = f"{'it' if running else 'another deploy'} is still running, as {other}"
@@ -219,11 +223,8 @@ class Deploys:
         """
         request, is_signed = self._gate.open(payload, Stop)
         rollouts = (candidate for candidate in self._rollouts if candidate.run.id == request.stop)
-        if (
-            rollout := next(
-                (candidate for candidate in rollouts if not candidate.is_catch_up), None
-            )
-        ) is None:
+        rollout = next((candidate for candidate in rollouts if not candidate.is_catch_up), None)
+        if rollout is None:
             return {"state": "ended"} if self._store.get(request.stop) else None
         if not (is_signed or rollout.run.job.unsigned):
             raise Refused("it is not signed")
@@ -388,19 +389,20 @@ class Deploys:
         Two rollouts conflict if they have the same service, or if either drains the whole member.
         """
         instances = self._withdrawals.instances
-        return [
-            rollout
-            for rollout in self._rollouts
-            if (other := rollout.run.job.drain.lower()) == service
-            or NODE in instances(service) + instances(other)
-        ]
+        rivals = []
+        for rollout in self._rollouts:
+            other = rollout.run.job.drain.lower()
+            if other == service or NODE in instances(service) + instances(other):
+                rivals.append(rollout)
+        return rivals
 
     def _state(self, run: str, name: str) -> DeployState:
         for rollout in self._rollouts:
             if rollout.run.id == run and not rollout.is_catch_up:
                 return rollout.state
         record = self._store.get(run)
-        if record is not None and (own := record.parts.get(self._agent.name, EXPECTED)).count:
+        own = EXPECTED if record is None else record.parts.get(self._agent.name, EXPECTED)
+        if own.count:
             return polled_state(own.step if own.step.is_final else Step.FAILED)
         if run in self._interrupted:
             return DeployState.FAILED
@@ -427,10 +429,12 @@ class Deploys:
         for record in [stored for service in store.services for stored in store.of(service)]:
             run = record.id
             text = texts.get(record.id, why)
-            if (own := record.catch_ups.get(agent.name, EXPECTED)).is_under_way:
+            own = record.catch_ups.get(agent.name, EXPECTED)
+            if own.is_under_way:
                 store.note_catch_up(run, Entry(step=Step.FAILED, count=own.count + 1, text=text))
                 self._interrupted.pop(run, None)
-            if (own := record.parts.get(agent.name, EXPECTED)).is_under_way:
+            own = record.parts.get(agent.name, EXPECTED)
+            if own.is_under_way:
                 entry = Entry(step=Step.FAILED, count=own.count + 1, text=text)
                 store.note(run, agent.name, entry)
                 self._interrupted[run] = entry, run in texts

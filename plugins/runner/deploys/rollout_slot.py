@@ -99,7 +99,8 @@ class RolloutSlot:
         Raises Stopped if the deploy must not go on. With `is_repair`, this member has no healthy
         instance and needs the job. Such members go first, in the reverse order of their names.
         """
-        slot, me = self._slot, self._agent.name
+        slot = self._slot
+        me = self._agent.name
         while not (is_repair or slot.verdict.called):
             # Each member watches only the one before it, so a large cluster is not flooded.
             before = [name for name in slot.unfinished if name < me]
@@ -107,7 +108,8 @@ class RolloutSlot:
             is_far_off = self._is_large and len(before) > slot.at_once
             pause = WATCH_INTERVAL if is_far_off else ASK_INTERVAL
             await slot.changes.until(lambda: slot.verdict.called, pause)
-        unready, repairing = set(slot.unfinished), set[str]()
+        unready = set(slot.unfinished)
+        repairing: set[str] = set()
         places = slot.at_once if is_repair else 1
 
         def has_come() -> bool:

@@ -41,7 +41,11 @@ class Stability:
 
     def faults(self) -> dict[str, Fault]:
         """Return what is wrong now with the instances of finished members, by their names."""
-        return {name: fault for name in sorted(self._finished()) if (fault := self._fault(name))}
+        faults: dict[str, Fault] = {}
+        for name in sorted(self._finished()):
+            if fault := self._fault(name):
+                faults[name] = fault
+        return faults
 
     def first_fault(self) -> str:
         """Return a sentence on the first of `faults`, or an empty string."""

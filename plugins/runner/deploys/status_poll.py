@@ -42,7 +42,9 @@ def judge(
         case DeployState.FAILED:
             return Verdict.FAILED
         case DeployState.OLD:
-            return Verdict.AT_WORK if report is None else Verdict.DONE if report else Verdict.FAILED
+            if report is None:
+                return Verdict.AT_WORK
+            return Verdict.DONE if report else Verdict.FAILED
         case DeployState.ABSENT | DeployState.UNAWARE | None:
             return Verdict.LOST if doubted_for >= patience else Verdict.DOUBTED
 

@@ -191,14 +191,16 @@ class OnceJob:
         if due > now:
             self._raise_mark(now)
             return due - now
-        if (seconds := self._running_for()) is not None:
+        seconds = self._running_for()
+        if seconds is not None:
             # A run that only began late delays the next occurrence; one that is too long costs it.
             if seconds >= job.next_time(due) - due:
                 self._skip(due, now, "it is still running")
             return 1.0
         if not (self._may_act() and self._is_confirmed()):
             return 1.0
-        if due < (oldest := self._oldest_allowed(now)):
+        oldest = self._oldest_allowed(now)
+        if due < oldest:
             self._skip(due, oldest, "catch_up has passed")
         elif (known := self._known_since(now)) is not None and due < known:
             self._skip(due, known, "a member that is away may have run it")
@@ -318,7 +320,8 @@ class OnceJob:
         An earlier run may have been started by a member that is away now. All runs are known if
         every member answers that the job's file names, or that matches the job's tags.
         """
-        uptimes, old = self._lease.uptimes, self._saved_members
+        uptimes = self._lease.uptimes
+        old = self._saved_members
         if old is not None and old.union(self._members.by_name) <= uptimes.keys():
             return None
         return now - max(uptime or 0.0 for uptime in uptimes.values())
@@ -338,7 +341,10 @@ class OnceJob:
 
     def _skip_up_to(self, until: float, why: str) -> None:
         """Skip the occurrences between the watermark and `until`, if there are any."""
-        if self._lease.mark and (due := self._job.next_time(self._lease.mark)) <= until:
+        if not self._lease.mark:
+            return
+        due = self._job.next_time(self._lease.mark)
+        if due <= until:
             self._skip(due, until, why)
 
     def _skip(self, first: float, until: float, why: str) -> None:
@@ -391,13 +397,17 @@ class OnceJob:
         self._dates.reviewed_mark = lease.mark or None
         if seen is None or seen >= lease.mark_since:
             return
-        if (due := self._job.next_time(seen)) <= lease.mark_since:
+        due = self._job.next_time(seen)
+        if due <= lease.mark_since:
             self._report(due, lease.mark_since, "a member that knew no earlier run took over")
 
     def _save_mark(self) -> None:
         """Save the job's file if the watermark has passed an occurrence since the last time."""
         mark = self._lease.mark
-        if mark and (due := self._job.next_time(mark)) != self._dates.first_unsaved:
+        if not mark:
+            return
+        due = self._job.next_time(mark)
+        if due != self._dates.first_unsaved:
             self._dates.first_unsaved = due
             self.file.save_soon()
 

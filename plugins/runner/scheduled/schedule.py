@@ -84,7 +84,8 @@ class Schedule:
             if "error" in outcome:
                 self._log_missed(name, [at], outcome["error"])
             # `Deploys` has a problem of its own for a deploy that has not run.
-            if not job.drain and (why := outcome.get("error") or outcome.get("skipped")):
+            why = outcome.get("error") or outcome.get("skipped")
+            if why and not job.drain:
                 self._outcomes.missed(name, at, why)
 
         # All members give the same id to the same occurrence, so `at_once` works for timers too.
