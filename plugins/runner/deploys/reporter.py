@@ -1,7 +1,13 @@
-"""`Reporter`: writes this member's entry in the record of a deploy, and makes it known."""
+"""`Reporter`: writes this member's entry in the record of a deploy, and makes it known.
+
+n7 is one of 100 members in a deploy. It stores each of its steps, and lists the current one in the
+cluster's status. But it sends an event only when it has finished, or has been at work for long.
+Every member hears every event, so the steps of all 100 would crowd out the reports for which the
+next members wait.
+"""
 
 from collections.abc import Callable
-from functools import partial
+from typing import NamedTuple
 
 from serfd.hooks import Agent, Timer
 
@@ -12,8 +18,20 @@ from .records import EXPECTED, Entry, Record, is_large
 from .steps import Step
 
 
+class _StepAnnouncement(NamedTuple):
+    """What an event tells all members about this member's part in a deploy."""
+
+    entry: Entry
+    is_drained: bool
+    """Whether the event says that this member has its service out of use."""
+
+
 class Reporter:
-    """All that others learn of one part goes through here: the record, events and the status."""
+    """Tells others how far this member has come in one deploy, or in catching up with one.
+
+    They learn of it in three ways: from the deploy's record, from the cluster's status, and from
+    events. `write` serves the first two, and `say` all three.
+    """
 
     def __init__(
         self, agent: Agent, store: DeployStore, record: Record, announcer: Announcer | None
@@ -23,30 +41,26 @@ class Reporter:
         self._store = store
         self._announcer = announcer
         self.record = record
-        """The record as it was when the part began."""
+        """The deploy's record as it was when this member's part began."""
         self.is_catch_up = announcer is None
         entries = record.catch_ups if self.is_catch_up else record.parts
-        self._count = entries.get(agent.name, EXPECTED).count
-        self._unlist: Callable[[], None] = lambda: None
+        self._entry_count = entries.get(agent.name, EXPECTED).count
+        """The `count` of this member's latest entry; 0 before its first."""
+        self._remove_from_status: Callable[[], None] = lambda: None
+        """Takes the step that was last listed out of the cluster's status."""
         # The first member shows whoever watches that the deploy has begun, and how it goes.
-        self._is_quiet = is_large(record.parts) and agent.name != min(record.parts)
-        self._announce: Callable[[], None] = lambda: None
-        """Sends the latest entry that `say` was called for."""
-        self._held = Timer.in_plugin(agent, lambda: self._announce())
+        self._delays_steps = is_large(record.parts) and agent.name != min(record.parts)
+        """Whether this member announces only its end at once."""
+        self._latest: _StepAnnouncement | None = None
+        """What `say` was last called for; it may have been sent already."""
+        self._delay = Timer.in_plugin(agent, self._announce_latest)
 
     def write(self, step: Step, text: str = "") -> Entry:
         """Store this member's step, list it in the cluster's status, and return the new entry."""
-        agent = self._agent
-        record = self.record
-        self._count += 1
-        entry = Entry(step=step, count=self._count, text=text)
-        if self.is_catch_up:
-            self._store.note_catch_up(record.id, entry)
-        else:
-            self._store.note(record.id, agent.name, entry)
-        self._unlist()
-        if not step.is_final:
-            self._unlist = agent.report_deploy(record.id, record.job, str(step))
+        self._entry_count += 1
+        entry = Entry(step=step, count=self._entry_count, text=text)
+        self._store_entry(entry)
+        self._list_in_status(step)
         return entry
 
     def say(self, step: Step, text: str, *, is_drained: bool = True) -> None:
@@ -56,16 +70,14 @@ class Reporter:
         whenever one has been held back for `SLOW_STEP_TIME`.
         """
         entry = self.write(step, text)
-        if self._announcer is None:
+        if self.is_catch_up:  # nobody waits for its events
             return
-        self._announce = partial(
-            self._announcer.entry, self.record.id, self._agent.name, entry, is_drained=is_drained
-        )
-        if self._is_quiet and not step.is_final:
-            self._held.set_within(SLOW_STEP_TIME)
-        else:
-            self._held.cancel()
-            self._announce()
+        self._latest = _StepAnnouncement(entry, is_drained)
+        if self._delays_steps and not step.is_final:
+            self._delay.set_within(SLOW_STEP_TIME)
+            return
+        self._delay.cancel()
+        self._announce_latest()
 
     def install(self, *, is_complete: bool) -> None:
         """Store that the job is about to change this member, or has done so with success."""
@@ -81,7 +93,8 @@ class Reporter:
 
     def step_of(self, member: str) -> Step:
         """Return the last that this member has heard of another one's step."""
-        return (self._store.get(self.record.id) or self.record).parts.get(member, EXPECTED).step
+        entry = self._current_record().parts.get(member, EXPECTED)
+        return entry.step
 
     @property
     def rollback(self) -> Record | None:
@@ -91,7 +104,35 @@ class Reporter:
     @property
     def newer(self) -> Record | None:
         """The deploy that has succeeded since this one, and is the one to have; or None."""
-        store = self._store
-        record = store.get(self.record.id) or self.record
-        wanted = store.wanted(self.record.service)
-        return wanted if wanted and store.installs(record) and wanted.order > record.order else None
+        record = self._current_record()
+        wanted = self._store.wanted(self.record.service)
+        if wanted is None:
+            return None
+        if not self._store.installs(record):  # no version supersedes a rolling restart
+            return None
+        return wanted if wanted.order > record.order else None
+
+    def _current_record(self) -> Record:
+        """Return the deploy's record with all that was heard since, if the store still has it."""
+        return self._store.get(self.record.id) or self.record
+
+    def _store_entry(self, entry: Entry) -> None:
+        if self.is_catch_up:
+            self._store.note_catch_up(self.record.id, entry)
+        else:
+            self._store.note(self.record.id, self._agent.name, entry)
+
+    def _list_in_status(self, step: Step) -> None:
+        """Replace this member's step in the cluster's status; a final step only removes it."""
+        self._remove_from_status()
+        if step.is_final:
+            return
+        record = self.record
+        self._remove_from_status = self._agent.report_deploy(record.id, record.job, str(step))
+
+    def _announce_latest(self) -> None:
+        assert self._announcer is not None
+        assert self._latest is not None
+        self._announcer.entry(
+            self.record.id, self._agent.name, self._latest.entry, is_drained=self._latest.is_drained
+        )
