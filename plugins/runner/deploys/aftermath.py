@@ -1,4 +1,9 @@
-"""`Aftermath`: ends the problem of a failed deploy when `converge` has undone that deploy."""
+"""`Aftermath`: ends the problem of a failed deploy when `converge` has undone that deploy.
+
+Version 2 fails, and all members go back to version 1 by themselves. n1 still lists the failure as a
+problem. It asks the others for their versions, and ends the problem once all living members have
+version 1. Otherwise the problem would stay until the next deploy, with nothing left to repair.
+"""
 
 from collections.abc import Mapping
 

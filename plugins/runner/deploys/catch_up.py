@@ -3,6 +3,9 @@
 It should have the last deploy that has succeeded. A difference is a problem. With `converge`, the
 member also runs that deploy's job by itself: once, or with `converge_retry` until it succeeds.
 `peers.py` has the brakes on that.
+
+n3 is down while n1 and n2 get version 2. When it is back, it fetches the record of that deploy, and
+finds that it still has version 1. Without this comparison, it would serve version 1 unnoticed.
 """
 
 from collections.abc import Collection, Mapping

@@ -1,4 +1,9 @@
-"""Decides what a member does about the version that it has of a service. `catch_up.py` acts."""
+"""Decides what a member does about the version that it has of a service. `catch_up.py` acts.
+
+n3 starts with its service withdrawn, and learns that it has missed version 2. It keeps the service
+withdrawn while it catches up, provided that enough others serve. If they do not, it returns the
+service: otherwise the cluster might have no instance in use although n3's old one works.
+"""
 
 from dataclasses import dataclass
 from enum import Enum, auto

@@ -1,4 +1,9 @@
-"""`DeployStore`: the records of the last deploys, and which of them this member has installed."""
+"""`DeployStore`: the records of the last deploys, and which of them this member has installed.
+
+Version 2 is deployed, the clocks are set back by an hour, and version 3 is deployed. Each member
+dates the new record after all that it knows of the service. If it went by the clock alone, version
+2 would still count as the one to have.
+"""
 
 from collections.abc import Callable, Mapping
 from math import inf, nextafter

@@ -2,6 +2,10 @@
 
 Events keep the records of living members up to date. This is for a member that was stopped or cut
 off, or has lost an event. docs/spec/deploys.md has the messages.
+
+n3 is cut off while n1 and n2 deploy, so it hears none of their events. When it joins again, it asks
+n1 for the digests of its records, and fetches those that it lacks. Otherwise n3 would never learn
+that it has missed a deploy.
 """
 
 from collections.abc import Callable, Iterable, Sequence

@@ -3,6 +3,10 @@
 The service is withdrawn from the start of DRAINING to the start of RETURNING, even if its instances
 are replaced meanwhile. If the rollout fails after the job's program has started, the service stays
 withdrawn, unless it has already returned, and still passes its checks or will be rolled back.
+
+It is n1's turn. n1 drains the service, runs the job, and returns the service when it is healthy.
+Only then does it report that it is done, which lets n2 begin. If n1 reported at the end of the
+job's program, n2 would go on to install a version that may never pass its checks.
 """
 
 from collections.abc import Callable, Coroutine, Sequence

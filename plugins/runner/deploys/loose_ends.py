@@ -2,6 +2,10 @@
 
 The members of a deploy notice such a member while they wait for their turn. But nobody waits for
 the last one, and nobody may be left to wait.
+
+n3 is the last member of a deploy, and loses power while it runs the job. n1 has finished already,
+but sees that n3 has failed, and ends n3's entry for it. Otherwise the deploy would count as running
+for as long as n3 is away.
 """
 
 from collections.abc import Iterable

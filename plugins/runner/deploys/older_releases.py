@@ -1,4 +1,9 @@
-"""What deploys need only because members run, or have run, an older serfd."""
+"""What deploys need only because members run, or have run, an older serfd.
+
+n2 waits for n1, which runs 0.3.0 and cannot answer the status poll. So n2 sends it a request that
+no job accepts, and learns from the answer whether n1 has the job. If n1 lacks it, n2 goes on.
+Without that question, n2 would wait for a report that never comes.
+"""
 
 from collections.abc import Collection, Mapping
 from typing import Final

@@ -10,6 +10,10 @@ time, at least one sees the other's claim. While it has to wait, a member asks o
 in its way.
 
 A member that a deploy has left out with `-except` is in nobody's way, and its failures stop nobody.
+
+n1 and n2 both serve, and both must go back to version 1. They ask each other, and n2 waits until n1
+has finished. If each decided alone, each would see the other still serving, and both might drain at
+once.
 """
 
 from collections.abc import Callable, Collection, Mapping

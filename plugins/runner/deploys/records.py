@@ -2,6 +2,10 @@
 
 Merging gives the same result in any order and however often it is repeated, so members that have
 exchanged their records agree. docs/spec/deploys.md has the rules.
+
+n3 is cut off in the middle of its part. n1 notes that n3 has failed, while n3 finishes and notes
+that it is done. When they exchange their copies, both keep n3's entry, because a member's own end
+outranks what others conclude. If the copy that came last won, they could disagree for good.
 """
 
 from collections.abc import Mapping, Sized

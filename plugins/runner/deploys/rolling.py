@@ -1,4 +1,9 @@
-"""`Deploys`: chooses the members of a rolling deploy, and starts this member's own rollout."""
+"""`Deploys`: chooses the members of a rolling deploy, and starts this member's own rollout.
+
+n1 takes part in a deploy of version 2 when the request for version 3 comes. It refuses that
+request, and reports a failure, which stops the second deploy on the remaining members too.
+Otherwise two deploys would drain the same service, and leave its members with different versions.
+"""
 
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial

@@ -2,6 +2,10 @@
 
 No member coordinates a deploy. `Slots` orders the members by their reports, as for any job with
 `at_once`, and a `StatusPoll` makes up for the reports that will never come.
+
+n1 is first in a deploy, but n3 has missed the request. Before n1 drains, it asks all unfinished
+members whether they know of the deploy, and stops it if n3 does not within `REQUEST_TIME_MAX`.
+Otherwise n1 and n2 would install a version that n3 is not going to get.
 """
 
 from collections.abc import Collection, Sequence

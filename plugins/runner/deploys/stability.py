@@ -1,6 +1,10 @@
 """`Stability`: watches the instances that a deploy has finished, for a job with `stable_for`.
 
 The member whose turn it is does the watching, and the last one goes on for `stable_for`.
+
+Version 2 passes its checks on n1, and crashes there a minute later, during n2's turn. n2 sees that
+n1's instance is critical, and stops the deploy. Otherwise every member would get a version that
+works only for a minute.
 """
 
 from collections.abc import Callable, Iterable

@@ -2,6 +2,10 @@
 
 serfd stores each withdrawal with its run and its step, so no crash can leave an instance withdrawn
 without saying why.
+
+A deploy's job removes n2's only instance, and then fails. n2 keeps the service withdrawn, and sets
+a tag that says so. The others would otherwise see a member without the service, and not count n2
+among the members of the deploy that brings the fix.
 """
 
 import shlex
