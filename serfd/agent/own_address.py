@@ -46,7 +46,9 @@ class OwnAddress:
         if self.suits is None:
             raise UnavailableError(gone)
         allowed = parse_networks(config.cidrs_allowed, key="cidrs_allowed")
-        for ip in (each.address.ip for each in filter(self.suits, interfaces.candidates())):
+        for ip in (
+            candidate.address.ip for candidate in filter(self.suits, interfaces.candidates())
+        ):
             is_alike = ip.version == ip_address(self.host).version and not ip.is_loopback
             if is_alike and (not allowed or any(ip in network for network in allowed)):
                 return str(ip)
@@ -60,7 +62,7 @@ def bind_address(config: Config) -> OwnAddress:
     if name:
         first = interfaces.interface_address(name)
         if own.host == ANYWHERE:
-            return OwnAddress(first, own.port, lambda each: each.interface == name)
+            return OwnAddress(first, own.port, lambda candidate: candidate.interface == name)
         if own.host not in map(str, interfaces.addresses_of(name)):
             raise UnavailableError(f"interface {name!r} has no address {own.host!r} (bind)")
     return own
@@ -119,7 +121,9 @@ def _configured(key: str, text: str, default_port: int, interface: str = "") -> 
     return OwnAddress(
         interfaces.address_in(network, key=key, interface=interface),
         port,
-        lambda each: each.address.ip in network and interface in ("", each.interface),
+        lambda candidate: (
+            candidate.address.ip in network and interface in ("", candidate.interface)
+        ),
     )
 
 
@@ -127,7 +131,9 @@ def _private(port: int) -> OwnAddress:
     host = interfaces.private_address()
     if why := interfaces.reachability_warning(host):
         _log.warning("%s", why)
-    homes = [each for each in interfaces.candidates() if str(each.address.ip) == host]
+    homes = [
+        candidate for candidate in interfaces.candidates() if str(candidate.address.ip) == host
+    ]
 
     def suits(each: Candidate) -> bool:
         # Not just any private address: between two leases, a bridge of containers may be the best.

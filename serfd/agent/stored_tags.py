@@ -69,7 +69,7 @@ class StoredTags:
         return _changed(self._node.tags, self._all_waiting())
 
     def _all_waiting(self) -> _Change:
-        return {tag: value for each in self._waiting.values() for tag, value in each.items()}
+        return {tag: value for tags in self._waiting.values() for tag, value in tags.items()}
 
     def _as_stored(self) -> dict[str, str]:
         planned = self._planned()

@@ -123,7 +123,7 @@ class LongTopic(Generic[Q, A]):
 
         batch: list[str] = []
         while following := list(islice(remaining, BATCH_SIZE)):
-            await answered.until(lambda: all(each in answers for each in batch), BATCH_TIME)  # noqa: B023 - awaited here
+            await answered.until(lambda: all(name in answers for name in batch), BATCH_TIME)  # noqa: B023 - awaited here
             batch = following
             running += [Deferred.fromCoroutine(ask(member)) for member in batch]
         try:
@@ -218,5 +218,5 @@ class SharedSurvey(Generic[A]):
 def _without(keys: Collection[str], value: Any) -> Any:
     """Return built-in values without these keys, in whichever map they are."""
     if isinstance(value, dict):
-        return {key: _without(keys, each) for key, each in value.items() if key not in keys}
-    return [_without(keys, each) for each in value] if isinstance(value, list | tuple) else value
+        return {key: _without(keys, item) for key, item in value.items() if key not in keys}
+    return [_without(keys, item) for item in value] if isinstance(value, list | tuple) else value

@@ -299,6 +299,6 @@ class OneCaller:
         if (member := self._agent.member(name)) is None:
             return 0
         found = self._agent.catalog.instances([member])
-        healthy = sorted(it.service.id for it in found if it.is_healthy)
+        healthy = sorted(listed.service.id for listed in found if listed.is_healthy)
         state = instance in healthy if instance else (healthy, member.tags.get(HEALTH_TAG))
         return crc32(ascii(state).encode())

@@ -97,7 +97,12 @@ def decode(payload: bytes) -> Coordinate | None:
         if vec is not None and type(vec) is not list:
             raise WireError(f"coordinate: Vec is a {type(vec).__name__}, not a list")
         return Coordinate(
-            tuple([each if type(each) is float else _number(each, "Vec") for each in vec or ()]),
+            tuple(
+                [
+                    component if type(component) is float else _number(component, "Vec")
+                    for component in vec or ()
+                ]
+            ),
             _number(fields.get(b"Error"), "Error"),
             _number(fields.get(b"Adjustment"), "Adjustment"),
             _number(fields.get(b"Height"), "Height"),

@@ -73,8 +73,8 @@ class Handled:
         """Continue from a snapshot; if it has no digests, everything before `clock` is handled."""
         for encoded in encodings or [clock.to_bytes(_TIME_SIZE)]:
             self._add_all_before(min(_time(encoded), clock))
-            for one in _digests(encoded):
-                self.add(one, at=None)
+            for digest in _digests(encoded):
+                self.add(digest, at=None)
         self._is_restored = clock > 1
         self.unsaved = 0
 
@@ -87,13 +87,13 @@ class Handled:
             encoded = guess.to_bytes(_TIME_SIZE)
         if not self._is_restored:
             self._add_all_before(min(_time(encoded), clock))
-        for one in _digests(encoded):
-            if _time(one) < clock:
-                self.add(one, at=None)
+        for digest in _digests(encoded):
+            if _time(digest) < clock:
+                self.add(digest, at=None)
 
     def encoded(self, before: float = math.inf) -> bytes:
         """Return the digests, except those of messages that were delivered from this time on."""
-        digests = [one for one, at in self._digests.items() if at is None or at < before]
+        digests = [digest for digest, at in self._digests.items() if at is None or at < before]
         return self._complete_from.to_bytes(_TIME_SIZE) + b"".join(digests)
 
     def take_unsaved(self) -> bytes:

@@ -162,16 +162,16 @@ class Members:
 
     def is_failed_at(self, address: Address) -> bool:
         """Return whether a failed member has this address, and no living one has taken it over."""
-        if all(it.peer.address != address for it in self.failed.values()):
+        if all(record.peer.address != address for record in self.failed.values()):
             return False
-        living = (it for it in self if it.status in (Status.ALIVE, Status.LEAVING))
-        return all(it.peer.address != address for it in living)
+        living = (record for record in self if record.status in (Status.ALIVE, Status.LEAVING))
+        return all(record.peer.address != address for record in living)
 
     def status_counts(self) -> Counter[Status]:
         """Return the number of members in each status."""
         kinds: dict[Status, Sized]
         kinds = {Status.LEAVING: self._leaving, Status.LEFT: self.left, Status.FAILED: self.failed}
-        counts = Counter({status: len(each) for status, each in kinds.items()})
+        counts = Counter({status: len(records) for status, records in kinds.items()})
         return Counter({Status.ALIVE: len(self) - counts.total()}) + counts
 
     # What gossip reports.

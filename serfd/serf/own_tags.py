@@ -83,7 +83,7 @@ class OwnTags:
         self.meta = meta = full if fits else meta
         if encode_tags({}, protocol=self._protocol):  # protocol 2 has only a role
             room = META_SIZE_MAX - len(meta)
-            if trailer := next((each for each in self._trailers if len(each) <= room), b""):
+            if trailer := next((ending for ending in self._trailers if len(ending) <= room), b""):
                 self.meta += (trailer + READS_WHOLE)[:room]
         self.tags = dict(tags)
 
@@ -134,7 +134,7 @@ class OwnTags:
         kept = dict(tags)
         for prefix, values in _DISPLACEABLE:
             for tag in [
-                it for it in reversed(kept) if it.startswith(prefix) and kept[it] in values
+                name for name in reversed(kept) if name.startswith(prefix) and kept[name] in values
             ]:
                 if self._spare_beside(kept | announcement) >= 0:
                     return kept

@@ -81,17 +81,17 @@ def is_meant(
     invalid or must not be compiled; such a filter matches no node.
     """
     patterns_size = 0
-    for count, one in enumerate(filters):
+    for count, raw_filter in enumerate(filters):
         if count >= FILTERS_MAX:
             raise WireError(f"query: more than {FILTERS_MAX} filters")
-        if not one:
+        if not raw_filter:
             # It crashes real agents.
             raise WireError("query: an empty filter")
-        if one[0] == _BY_NODE:
-            if as_bytes(name) not in unpack_list(one[1:], "query: node filter"):
+        if raw_filter[0] == _BY_NODE:
+            if as_bytes(name) not in unpack_list(raw_filter[1:], "query: node filter"):
                 return False
-        elif one[0] == _BY_TAG:
-            fields = unpack(one[1:], "query: tag filter")
+        elif raw_filter[0] == _BY_TAG:
+            fields = unpack(raw_filter[1:], "query: tag filter")
             tag = string(fields, "query: tag filter", b"Tag")
             pattern = string(fields, "query: tag filter", b"Expr")
             encoded = as_bytes(pattern)
@@ -107,7 +107,7 @@ def is_meant(
             if not found(tags.get(tag, "")):
                 return False
         else:
-            raise WireError(f"query: unknown filter type {one[0]}")
+            raise WireError(f"query: unknown filter type {raw_filter[0]}")
     return True
 
 

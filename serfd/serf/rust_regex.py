@@ -77,7 +77,7 @@ def rewritten(pattern: bytes) -> tuple[str, float]:
             what = "invalid perl operator" if text == "(" else "missing ]"
             raise ValueError(f"{what}: {source[token.start() :]}")
         elif kind == "quoted":
-            text = "".join(_literal(ord(each)) for each in token[kind])
+            text = "".join(_literal(ord(character)) for character in token[kind])
             total, last = total + _WIDE * len(token[kind]), _WIDE if text else last
         else:
             text, last = _set(text, folds=folds) if kind == "set" else _atom(text, folds=folds)

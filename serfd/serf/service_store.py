@@ -40,7 +40,9 @@ class _Entry:
         Invalid instances take up positions there too."""
         self.unwell: dict[tuple[int, int], Service] = {}
         """Cached copies of instances that do not pass, by the instance's index and its health."""
-        strings = sum(len(it.tags) + 2 * len(it.meta) + len(it.checks) for it in services)
+        strings = sum(
+            len(service.tags) + 2 * len(service.meta) + len(service.checks) for service in services
+        )
         # Beside its encoding, a character can take four bytes.
         self.cost = 5 * len(data) + _INSTANCE_COST * (1 + len(services)) + _STRING_COST * strings
         self.cost += sum(map(len, self.older.values()))
@@ -72,7 +74,7 @@ class ServiceStore:
     @property
     def is_full(self) -> bool:
         """Whether the memory limit leaves no room for a further member's service definitions."""
-        return self._cost - sum(self._entries[each].cost for each in self._unused) >= MEMORY_MAX
+        return self._cost - sum(self._entries[digest].cost for digest in self._unused) >= MEMORY_MAX
 
     def has_room(self, *, is_change: bool) -> bool:
         """Whether more service definitions fit into memory, after dropping unused ones if needed.
@@ -122,9 +124,11 @@ class ServiceStore:
     def encoded(self, digests: Iterable[bytes]) -> dict[bytes, bytes]:
         """Return the encoded definitions for each of these digests that the store knows."""
         return {
-            each: self._entries[each].data if each in self else self._older[each][0].older[each]
-            for each in digests
-            if each in self or each in self._older
+            digest: self._entries[digest].data
+            if digest in self
+            else self._older[digest][0].older[digest]
+            for digest in digests
+            if digest in self or digest in self._older
         }
 
     def by_row(self, digest: bytes) -> dict[bytes, Service]:
@@ -136,7 +140,9 @@ class ServiceStore:
         if entry.faults:
             return {}
         rows = pieces_of(entry.data)[1:]
-        return {rows[at]: each for at, each in zip(entry.positions, entry.services, strict=True)}
+        return {
+            rows[at]: service for at, service in zip(entry.positions, entry.services, strict=True)
+        }
 
     def services(self, announced: Announcement) -> tuple[Service, ...]:
         """Return the stored instances for a member's announcement, with the health it announces."""

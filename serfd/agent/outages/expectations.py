@@ -93,8 +93,13 @@ class Expectations:
         records: Mapping[str, Record] = {}
         if self._outages.expected and (verdict := self._outages.verdict()) is not None:
             # Every member can see for itself that a service with a critical instance is down.
-            down = [it for it in vanished_services(verdict.outages) if not it.is_pending]
-            problems = [*(replace(it.problem, kind=UNMET) for it in down), *verdict.shortages]
+            down = [
+                outage for outage in vanished_services(verdict.outages) if not outage.is_pending
+            ]
+            problems = [
+                *(replace(outage.problem, kind=UNMET) for outage in down),
+                *verdict.shortages,
+            ]
             records = verdict.records
         if not self._is_stopped:
             self._file.update(self._outages.expected, records)

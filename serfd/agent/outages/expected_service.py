@@ -70,9 +70,9 @@ def judged(
     if down_at is None:
         down_at = max(now, census.restarts_until, starts_until)
     # Instances that are down have a grace of their own.
-    is_due = not all(each.is_pending for each in broken) if broken else now >= down_at
+    is_due = not all(outage.is_pending for outage in broken) if broken else now >= down_at
     if is_down := record.is_down or is_due:
-        last = _some({*last, *(each.member for each in broken)})
+        last = _some({*last, *(outage.member for outage in broken)})
     return Record(expected=expected, last=last, down_at=down_at, is_down=is_down)
 
 
@@ -86,7 +86,7 @@ def shortage(
     cause = f"{service} has {census.present} of {expected} expected instances"
     if withdrawn := census.withdrawn.total():
         cause += f", {withdrawn} of them in maintenance"
-    down = Counter(each.member for each in broken)
+    down = Counter(outage.member for outage in broken)
     if names := sorted(name for name in losers if name not in down):
         more = f" and {len(names) - NAMED_MAX} more" if names[NAMED_MAX:] else ""
         verb = "have lost instances" if names[1:] else "has lost an instance"

@@ -90,7 +90,7 @@ class MembersFile:
             changed = [new for old, new in pairs if _gist(catalog, old) != _gist(catalog, new)]
         else:
             changed = list(event.members)
-        if any(each.name != self._node.name for each in changed):
+        if any(member.name != self._node.name for member in changed):
             self._write_soon()
 
     def _write_soon(self) -> None:
@@ -114,8 +114,8 @@ class MembersFile:
 def _gist(catalog: Catalog, member: Member) -> object:
     """Return the facts about a member on which its outages would depend if it went missing."""
     instances = [
-        (each.id, each.name, each.port, each.address, each.health == "maint")
-        for each in catalog.services_of(member)
+        (service.id, service.name, service.port, service.address, service.health == "maint")
+        for service in catalog.services_of(member)
     ]
     maintenance = health_in(member.tags) == "maint", member.unattended
     return member.addr, maintenance, instances, held_by(member)

@@ -133,12 +133,17 @@ class Presence:
             self._attended.add(name)
         if down := set() if new is None else _left_down(new):
             self._left_down[name] = down
-        services = {each.key[1] for each in (*before, *after)} & self._services.keys()
+        services = {instance.key[1] for instance in (*before, *after)} & self._services.keys()
         for service in services:
-            had, has = ([it for it in each if it.key[1] == service] for each in (before, after))
+            had, has = (
+                [instance for instance in instances if instance.key[1] == service]
+                for instances in (before, after)
+            )
             _replace(self._services[service], name, now, had=had, has=has)
         if was_attended and not is_attended:  # its instances get time to come back
-            for gaps in (each.gaps for each in self._services.values() if name in each.gaps):
+            for gaps in (
+                counted.gaps for counted in self._services.values() if name in counted.gaps
+            ):
                 gaps[name] = replace(gaps[name], since=now)
         return bool(services) or is_attended is not was_attended or down != was_down
 
@@ -162,12 +167,12 @@ class Presence:
         counted = self._services[service]
         census = Census()
         drained = {name for name, share in counted.shares.items() if share.is_drained}
-        census.healthy.update({name: it.healthy for name, it in counted.shares.items()})
-        census.withdrawn.update({name: it.withdrawn for name, it in counted.shares.items()})
-        for each in away:
-            census.withdrawn[each.member.name] += 1
-            if each.service.health == "maint":
-                drained.add(each.member.name)
+        census.healthy.update({name: share.healthy for name, share in counted.shares.items()})
+        census.withdrawn.update({name: share.withdrawn for name, share in counted.shares.items()})
+        for instance in away:
+            census.withdrawn[instance.member.name] += 1
+            if instance.service.health == "maint":
+                drained.add(instance.member.name)
         census.healthy, census.withdrawn = +census.healthy, +census.withdrawn
         planned = census.withdrawn.copy()
         for name, gap in list(counted.gaps.items()):
@@ -205,13 +210,13 @@ def is_taken_out(member: Member) -> bool:
 def _replace(
     counted: _Counted, member: str, now: float, *, had: Sequence[Instance], has: Sequence[Instance]
 ) -> None:
-    healthy = sum(each.is_healthy for each in has)
-    withdrawn = [each for each in has if _is_present(each) and not each.is_healthy]
+    healthy = sum(instance.is_healthy for instance in has)
+    withdrawn = [instance for instance in has if _is_present(instance) and not instance.is_healthy]
     counted.shares.pop(member, None)
     if healthy or withdrawn:
-        is_drained = any(each.service.health == "maint" for each in withdrawn)
+        is_drained = any(instance.service.health == "maint" for instance in withdrawn)
         counted.shares[member] = _Share(healthy, len(withdrawn), is_drained)
-    if any(each.member.unattended and each.service.health != "maint" for each in has):
+    if any(instance.member.unattended and instance.service.health != "maint" for instance in has):
         counted.rebooted_at[member] = now
     elif has and not withdrawn:
         counted.rebooted_at.pop(member, None)
@@ -223,7 +228,7 @@ def _replace(
         del counted.gaps[member]
     was_present = list(filter(_is_present, had))
     if len(has) < len(was_present) and member not in counted.gaps:
-        was_withdrawn = not (healthy or any(each.is_healthy for each in was_present))
+        was_withdrawn = not (healthy or any(instance.is_healthy for instance in was_present))
         counted.gaps[member] = Gap(len(was_present), now, was_withdrawn)
     elif len(was_present) <= len(has) < len(had):
         _note_loss(counted, member, len(had))

@@ -43,7 +43,9 @@ class RecordsFile:
         is_starting = self._agent.reactor.seconds() < self._starts_until
         self._unclaimed = self._unclaimed.difference(expected) if is_starting else set()
         wanted = {*expected, *self._unclaimed}
-        records = {name: it for name, it in {**self.records, **judged}.items() if name in wanted}
+        records = {
+            name: record for name, record in {**self.records, **judged}.items() if name in wanted
+        }
         if records != self.records:
             self.records = records
             self._file.save_soon()
@@ -57,7 +59,7 @@ class RecordsFile:
         agent = self._agent
         now = self._agent.reactor.seconds()
         record = stored.shifted(now - agent.wall_clock())
-        gaps = {name: replace(it, since=min(it.since, now)) for name, it in record.gaps.items()}
+        gaps = {name: replace(gap, since=min(gap.since, now)) for name, gap in record.gaps.items()}
         # A service that has never been seen is still waiting for its cluster to start.
         down_at = record.down_at if record.last else None
         if down_at is not None:

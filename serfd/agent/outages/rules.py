@@ -113,21 +113,21 @@ class OutageRules:
         is_relevant = self._presence.replace(member.name, new, now, before=before, after=after)
         critical = []
         # Adding comes first, so that no count touches 0 for an instance that stays healthy.
-        for each in after:
-            if each.is_healthy:
-                is_relevant |= self._count(each, 1)
-            elif _is_down(each):
-                critical.append(each)
-        for each in before:
-            if each.is_healthy:
-                is_relevant |= self._count(each, -1)
+        for instance in after:
+            if instance.is_healthy:
+                is_relevant |= self._count(instance, 1)
+            elif _is_down(instance):
+                critical.append(instance)
+        for instance in before:
+            if instance.is_healthy:
+                is_relevant |= self._count(instance, -1)
         was_critical = self._critical.pop(member.name, {})
         if critical:
-            pending = dict.fromkeys((each.key for each in before), -inf)
-            pending |= {key: each.pending_until for key, each in was_critical.items()}
+            pending = dict.fromkeys((instance.key for instance in before), -inf)
+            pending |= {key: entry.pending_until for key, entry in was_critical.items()}
             self._critical[member.name] = {
-                each.key: _Critical(each, pending.get(each.key, now + self._grace))
-                for each in critical
+                instance.key: _Critical(instance, pending.get(instance.key, now + self._grace))
+                for instance in critical
             }
         return is_relevant or bool(critical or was_critical)
 
@@ -145,23 +145,23 @@ class OutageRules:
             for instance, pending_until in instances.values():
                 found.append(_of_living(instance, is_pending=now < pending_until))
                 deadlines.append(pending_until)
-        for each in missing:
-            down_at = each.at + _time_to_return(each.member, return_timeout)
-            pending_until = each.at + MEETING_TIME if each.is_presumed else -inf
+        for absentee in missing:
+            down_at = absentee.at + _time_to_return(absentee.member, return_timeout)
+            pending_until = absentee.at + MEETING_TIME if absentee.is_presumed else -inf
             deadlines += (down_at, pending_until)
             if now >= down_at:
-                found += self._of_missing(each, is_pending=now < pending_until)
+                found += self._of_missing(absentee, is_pending=now < pending_until)
         is_pending: dict[str, bool] = {}
         for outage in found:
             if outage.service and outage.service not in self._healthy:
                 is_pending[outage.service] = (
                     is_pending.get(outage.service, True) and outage.is_pending
                 )
-        services = {name: _of_service(name, is_pending=it) for name, it in is_pending.items()}
+        services = {name: _of_service(name, is_pending=waits) for name, waits in is_pending.items()}
         shortages = []
         is_starting = now < expected.due_at
         for name, census in self._censuses(expected.counts, missing, now, return_timeout):
-            broken = [each for each in found if each.service == name]
+            broken = [outage for outage in found if outage.service == name]
             was_short = self._records[name].is_short
             count = expected.counts[name]
             record = self._judged(name, census, broken, expected, now)
@@ -175,7 +175,7 @@ class OutageRules:
                 shortages.append(shortage(name, count, census, broken, record.lost))
             self._records[name] = replace(record, is_short=is_short)
         outages = tuple(sorted([*found, *services.values()], key=attrgetter("key")))
-        valid_until = min((each for each in deadlines if each > now), default=inf)
+        valid_until = min((deadline for deadline in deadlines if deadline > now), default=inf)
         return Verdict(outages, valid_until, tuple(shortages), dict(self._records))
 
     def _censuses(
@@ -185,12 +185,12 @@ class OutageRules:
         if not services:
             return
         away: dict[str, list[Instance]] = {}
-        for each in missing:
-            is_expected_back = now < each.at + _time_to_return(each.member, timeout)
-            for instance in self._catalog.instances([each.member]):
+        for absentee in missing:
+            is_expected_back = now < absentee.at + _time_to_return(absentee.member, timeout)
+            for instance in self._catalog.instances([absentee.member]):
                 if is_expected_back or instance.service.health == "maint":
                     away.setdefault(instance.key[1], []).append(instance)
-        members = {each.member.name: each.member for each in missing}
+        members = {absentee.member.name: absentee.member for absentee in missing}
         for name in services:
             yield name, self._presence.count(name, away.get(name, ()), members, now, timeout)
 
@@ -240,15 +240,17 @@ class OutageRules:
             is_overdue=is_overdue,
         )
         yield whole
-        for each in self._catalog.instances([member]):
-            if each.service.health != "maint":
+        for instance in self._catalog.instances([member]):
+            if instance.service.health != "maint":
                 yield replace(
                     whole,
                     kind="instance",
-                    service=each.key[1],
-                    instance=each.service.id,
-                    cause=printable(f"{each.service.id} is down, because {member.name} {state}"),
-                    address=each.address,
+                    service=instance.key[1],
+                    instance=instance.service.id,
+                    cause=printable(
+                        f"{instance.service.id} is down, because {member.name} {state}"
+                    ),
+                    address=instance.address,
                 )
 
 
@@ -263,8 +265,8 @@ def vanished(service: str, *, is_pending: bool = False) -> Outage:
 
 def vanished_services(outages: Collection[Outage]) -> list[Outage]:
     """Return the outages of those services that only an expectation shows to be down."""
-    seen = {each.service for each in outages if each.kind == "instance"}
-    return [each for each in outages if each.kind == "service" and each.service not in seen]
+    seen = {outage.service for outage in outages if outage.kind == "instance"}
+    return [outage for outage in outages if outage.kind == "service" and outage.service not in seen]
 
 
 def held_by(member: Member) -> list[str]:
@@ -274,7 +276,7 @@ def held_by(member: Member) -> list[str]:
     """
     tags = member.tags.items()
     return sorted(
-        tag.removeprefix(STICKY) for tag, it in tags if tag.startswith(STICKY) and it == "1"
+        tag.removeprefix(STICKY) for tag, value in tags if tag.startswith(STICKY) and value == "1"
     )
 
 

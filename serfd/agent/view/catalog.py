@@ -71,7 +71,11 @@ class Catalog:
         found = self._rules.services_of(member)
         if self._failing and member.status is Status.ALIVE:
             found = self._with_last_resorts(member, found)
-        return [each for each in found if each.name.lower() == name.lower()] if name else found
+        return (
+            [service for service in found if service.name.lower() == name.lower()]
+            if name
+            else found
+        )
 
     def as_served(self, member: Member, name: str = "") -> Member:
         """Return the member as a selection of healthy ones should see it.
@@ -82,8 +86,8 @@ class Catalog:
         if not self._failing or health_in(member.tags) != "critical":
             return member
         implied = () if name else self._rules.implied(member)
-        is_needed = any(each.is_last_resort for each in self.services_of(member, name))
-        if is_needed and all(each.name.lower() in self._failing for each in implied):
+        is_needed = any(service.is_last_resort for service in self.services_of(member, name))
+        if is_needed and all(service.name.lower() in self._failing for service in implied):
             return replace(member, tags={**member.tags, "health": "warning"})
         return member
 
@@ -93,21 +97,29 @@ class Catalog:
 
     def instances(self, members: Iterable[Member], name: str = "") -> list[Instance]:
         """Return the instances on these members, whatever their health."""
-        return [Instance(it, each) for it in members for each in self.services_of(it, name)]
+        return [
+            Instance(member, service)
+            for member in members
+            for service in self.services_of(member, name)
+        ]
 
     def _with_last_resorts(self, member: Member, found: Sequence[Service]) -> Sequence[Service]:
         node = member.tags.get("health")
-        if node == "maint" or not any(each.name.lower() in self._failing for each in found):
+        if node == "maint" or not any(service.name.lower() in self._failing for service in found):
             return found
         marked = []
-        for each in found:
-            if each.health != "maint" and not each.has_ended and each.name.lower() in self._failing:
-                marked.append(replace(each, is_last_resort=True))
-            elif each.health != "maint" and node == "critical":
+        for service in found:
+            if (
+                service.health != "maint"
+                and not service.has_ended
+                and service.name.lower() in self._failing
+            ):
+                marked.append(replace(service, is_last_resort=True))
+            elif service.health != "maint" and node == "critical":
                 # A file may select this member for the failing service, and list all of its own.
-                marked.append(replace(each, health="critical"))
+                marked.append(replace(service, health="critical"))
             else:
-                marked.append(each)
+                marked.append(service)
         return marked
 
 
@@ -126,14 +138,17 @@ class _Rules:
         implied = self.implied(member)
         if not (implied and member.services):
             return implied or member.services
-        taken = {each.name.lower() for each in member.services}
-        return (*member.services, *(it for it in implied if it.name.lower() not in taken))
+        taken = {service.name.lower() for service in member.services}
+        return (
+            *member.services,
+            *(service for service in implied if service.name.lower() not in taken),
+        )
 
     def names_of(self, member: Member) -> set[str]:
         for known, names in self._latest:
             if known is member:
                 return names.copy()
-        names = {each.name.lower() for each in self.services_of(member)}
+        names = {service.name.lower() for service in self.services_of(member)}
         self._latest = (member, names), *self._latest[:1]
         return names.copy()
 
@@ -148,7 +163,7 @@ class _Rules:
                 if tag.lower() == rule.name_tag.lower() and name.lower() not in taken:
                     taken.add(name.lower())
                     found.append((rule, name))
-        return tuple(each for rule, name in found for each in rule.services(name, tags))
+        return tuple(service for rule, name in found for service in rule.services(name, tags))
 
 
 _shared_rules = lru_cache(RULE_SETS_MAX)(_Rules)

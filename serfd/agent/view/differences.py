@@ -30,7 +30,9 @@ def differences(old: Member, new: Member) -> Iterator[Difference]:
     for tag in _changed(old.tags, new.tags):
         if tag != SERVICES_TAG:
             yield Difference(new.name, "tag", tag, old.tags.get(tag), new.tags.get(tag))
-    had, has = ({it.id: it for it in part} for part in _trimmed(old.services, new.services))
+    had, has = (
+        {service.id: service for service in part} for part in _trimmed(old.services, new.services)
+    )
     for instance in _changed(had, has):
         before = had[instance].health if instance in had else None
         after = has[instance].health if instance in has else None

@@ -16,7 +16,9 @@ class FailingServices:
 
     def __init__(self, rules: Sequence[ServiceRule], members: Iterable[Member]) -> None:
         self._catalog = Catalog(rules)
-        self._tables = [(it.name.lower(), Selection(tags=it.tags)) for it in rules if it.name]
+        self._tables = [
+            (rule.name.lower(), Selection(tags=rule.tags)) for rule in rules if rule.name
+        ]
         self._members: dict[str, set[str]] = {}
         """For each service, the living members that any plugin may list in it."""
         self._healthy: Counter[str] = Counter()
@@ -31,13 +33,15 @@ class FailingServices:
         for member, step in ((old, -1), (new, 1)):
             if member is not None and member.status is Status.ALIVE:
                 self._index(member, is_present=step > 0)
-                for each in self._catalog.instances([member]):
-                    if each.health != "maint" and not each.service.has_ended:
-                        self._count(each.service.name.lower(), step, is_healthy=each.is_healthy)
+                for instance in self._catalog.instances([member]):
+                    if instance.health != "maint" and not instance.service.has_ended:
+                        self._count(
+                            instance.service.name.lower(), step, is_healthy=instance.is_healthy
+                        )
 
     def members_with(self, services: Iterable[str]) -> list[str]:
         """Return the members that are served differently if these services begin or end to fail."""
-        return sorted({name for each in services for name in self._members.get(each, ())})
+        return sorted({name for service in services for name in self._members.get(service, ())})
 
     def _index(self, member: Member, *, is_present: bool) -> None:
         # Of several rules with one name, each plugin prefers its own.

@@ -13,7 +13,7 @@ NOT_WELL = ("health=critical", "health=maint")
 Dialect = Callable[[str], Callable[[str], bool]]
 """Compiles a pattern; Serf's RPC has its own."""
 _WHOLE = partial(matcher, whole=True)
-_STATUSES = {each.text: each for each in Status if each is not Status.NONE}
+_STATUSES = {status.text: status for status in Status if status is not Status.NONE}
 
 
 class Selection:
@@ -38,7 +38,8 @@ class Selection:
         self._name = _matcher(dialect, "name", name) if name else None
         self._statuses = frozenset(map(_status, statuses))
         self._tags = [
-            (tag, _matcher(dialect, f"tags: the pattern of {tag!r}", each)) for tag, each in pairs
+            (tag, _matcher(dialect, f"tags: the pattern of {tag!r}", pattern))
+            for tag, pattern in pairs
         ]
         self._exclude = frozenset(map(_excluded, exclude))
         self._key = name, self._statuses, pairs, self._exclude, dialect

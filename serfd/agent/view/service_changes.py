@@ -109,8 +109,8 @@ class ServiceChanges:
         if self._watch is not None:
             self._watch.stop()
         self._watch = None
-        for each in (self._reported, self._total, self._healthy, self._failed, self._unfetched):
-            each.clear()
+        for table in (self._reported, self._total, self._healthy, self._failed, self._unfetched):
+            table.clear()
 
     def _look(self) -> None:
         self._cancel_timer()
@@ -182,8 +182,8 @@ class ServiceChanges:
         if member is None:
             return {}
         bare = replace(member, services=())  # or each change would carry all the others
-        instances = (Instance(bare, each) for each in self._catalog.services_of(member))
-        return {each.key: each for each in instances}
+        instances = (Instance(bare, service) for service in self._catalog.services_of(member))
+        return {instance.key: instance for instance in instances}
 
     def _change(self, old: Instance | None, new: Instance | None, met: set[str]) -> ServiceChange:
         instance = new or old

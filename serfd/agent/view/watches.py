@@ -57,7 +57,7 @@ class Watches:
     def everybody(self) -> Mapping[str, Member]:
         """Return all members as of the last `update`; the watches share these values."""
         if self._everybody is None:
-            self._everybody = {each.name: each for each in self.source.members()}
+            self._everybody = {member.name: member for member in self.source.members()}
         return self._everybody
 
     def reloaded(self, rules: tuple[ServiceRule, ...]) -> None:
@@ -237,7 +237,7 @@ class Watch:
         if self._is_behind:
             self._is_behind = False
             selected = filter(self._selection, self._watches.everybody().values())
-            changed = dict.fromkeys(self._by_name) | {each.name: each for each in selected}
+            changed = dict.fromkeys(self._by_name) | {member.name: member for member in selected}
         version = self._version
         for name, member in changed.items():
             new = member if member is not None and self._selection(member) else None

@@ -146,7 +146,7 @@ class Monitor:
     def has_all_colleagues(self, evidence: Evidence) -> bool:
         """Whether this node is a watcher, and all of the member's other watchers answer it."""
         return bool(self.colleagues) and all(
-            each in evidence.respondents for each in self.colleagues
+            colleague in evidence.respondents for colleague in self.colleagues
         )
 
     def _has_stalled(self, now: float) -> bool:

@@ -197,7 +197,7 @@ class Voter:
         vote = self._answer(now, entry, member, ballot)
         entry.renewal = None
         if has_held and _is_undisputed(now, entry, ballot) and not (news and member == self._name):
-            ends = [it.until for it in entry.local.values() if it.until > now]
+            ends = [local.until for local in entry.local.values() if local.until > now]
             entry.renewal = _Renewal(member, ballot, vote, news, now, min(ends, default=math.inf))
         return vote, news
 
@@ -211,7 +211,7 @@ class Voter:
             return ballot
         name = self._name.encode("utf-8", "surrogateescape")
         alive = {(name, session) for session, local in entry.local.items() if local.until > now}
-        return replace(ballot, ended=tuple(each for each in ballot.ended if each[:2] not in alive))
+        return replace(ballot, ended=tuple(end for end in ballot.ended if end[:2] not in alive))
 
     def end_restart_waits(self, now: float, member: str) -> list[Vote]:
         """Stop waiting for the restart of a member that has left, or was forced to leave.
@@ -222,15 +222,18 @@ class Voter:
         news = []
         for entry in self._entries.values():
             waits = {
-                whose: it
-                for whose, it in entry.requests.items()
-                if whose[0] == member and it.restart_wait and it.until > now and not it.is_holding
+                whose: request
+                for whose, request in entry.requests.items()
+                if whose[0] == member
+                and request.restart_wait
+                and request.until > now
+                and not request.is_holding
             }
-            for whose, it in waits.items():
+            for whose, request in waits.items():
                 # With a higher number, its end also counts for voters that have missed the leave.
-                entry.requests[whose] = it._replace(
-                    number=min(it.number + 1, ANY_MARK),
-                    until=max(now, it.until - it.restart_wait),
+                entry.requests[whose] = request._replace(
+                    number=min(request.number + 1, ANY_MARK),
+                    until=max(now, request.until - request.restart_wait),
                     restart_wait=0.0,
                 )
             if waits:
@@ -271,9 +274,9 @@ class Voter:
         """
         stopped_at = now - downtime
         self._remembers_since = stopped_at - memory.seconds
-        for each in memory.keys:
-            entry = self._entries[each.key] = _Entry(knows_holder=each.knows_holder)
-            for request in each.requests:
+        for stored in memory.keys:
+            entry = self._entries[stored.key] = _Entry(knows_holder=stored.knows_holder)
+            for request in stored.requests:
                 member = request.member.decode("utf-8", "surrogateescape")
                 until = stopped_at + request.remaining
                 entry.requests[member, request.session] = _Request(
@@ -302,7 +305,7 @@ class Voter:
         """Return a session's last request for the lease; if it has none, make room for one."""
         requests = entry.requests
         if (member, session) not in requests and len(requests) >= REQUESTS_MAX:
-            first = min(requests, key=lambda each: requests[each].until)
+            first = min(requests, key=lambda whose: requests[whose].until)
             if requests[first].until > now:
                 raise TableFullError(f"its lease has {REQUESTS_MAX} requests already")
             del requests[first]
@@ -323,7 +326,7 @@ class Voter:
         )
         if last.member == self._name and (role := ballot.local_role) is not None:
             entry.local[ballot.session] = _Local(ballot, role, now + role.lasts)
-        news = [self._later(now, each, each.ballot, now - last.at) for each in last.news]
+        news = [self._later(now, vote, vote.ballot, now - last.at) for vote in last.news]
         return self._later(now, last.vote, ballot, now - last.at), news
 
     def _later(self, now: float, vote: Vote, ballot: Ballot, seconds: float) -> Vote:
@@ -424,7 +427,7 @@ class Voter:
             if name == member and session != ballot.session and request.until > now
         )
         roles = [local.local_role for local in entry.local.values() if local.until > now]
-        local_role = max(reversed(roles), key=lambda each: each.role, default=_NO_ROLE)
+        local_role = max(reversed(roles), key=lambda local: local.role, default=_NO_ROLE)
         news = NO_NEWS
         if member == self._name:
             news = self._local_news(now, entry, ballot.session, ahead, given_back_by)
@@ -465,9 +468,9 @@ class Voter:
             if request.is_question and name != self._name
         )
         arrivals = (
-            it.arrived_at
-            for (name, _), it in entry.requests.items()
-            if name in ahead and it.until > now
+            request.arrived_at
+            for (name, _), request in entry.requests.items()
+            if name in ahead and request.until > now
         )
         return LocalNews(
             remaining=max(ahead.values(), default=now) - now,
@@ -475,7 +478,9 @@ class Voter:
             given_back_by=given_back_by,
             questions=tuple(questions),
             chosen=_chosen(now, entry),
-            is_superseded=any(_is_in_charge(now, entry, it) for it in entry.local if it != session),
+            is_superseded=any(
+                _is_in_charge(now, entry, other) for other in entry.local if other != session
+            ),
         )
 
     def _ended(self, now: float, entry: _Entry, member: str, ballot: Ballot) -> tuple[Ended, ...]:
@@ -492,7 +497,7 @@ class Voter:
         )
         if member == self._name:
             return ended
-        return tuple(each for each in ended if each[0] == ballot.waits_for)[-RIVALS_MAX:]
+        return tuple(end for end in ended if end[0] == ballot.waits_for)[-RIVALS_MAX:]
 
 
 def _remembered(now: float, member: str, session: int, request: _Request) -> RememberedRequest:
@@ -518,8 +523,8 @@ def _is_undisputed(now: float, entry: _Entry, ballot: Ballot) -> bool:
     if not (ballot.is_holding and ballot.duration) or ballot.ended or entry.discarded:
         return False
     requests = entry.requests.values()
-    is_moved = any(it.chosen_until > now for it in requests)
-    return not is_moved and sum(it.until > now for it in requests) == 1
+    is_moved = any(request.chosen_until > now for request in requests)
+    return not is_moved and sum(request.until > now for request in requests) == 1
 
 
 def _repeats(now: float, member: str, ballot: Ballot, last: _Renewal) -> bool:

@@ -20,7 +20,7 @@ class Inheritances:
 
     def leave(self, plugin: str, key: str, inheritance: Inheritance, *, now: float) -> None:
         """Remember that a plugin lets go of a resource."""
-        self._left = {each: it for each, it in self._left.items() if it.until > now}
+        self._left = {slot: left for slot, left in self._left.items() if left.until > now}
         self._left[plugin, key] = inheritance
 
     def take(self, plugin: str, key: str, *, now: float) -> Inheritance | None:

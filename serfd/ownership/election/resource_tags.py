@@ -107,12 +107,14 @@ class ResourceTags:
         Tags that are neither needed nor set are left out.
         """
         tags = self._agent.tags
-        due = {UNFIT + key: is_booting or it.needs_unfit_tag for key, it in self._leases.items()}
+        due = {
+            UNFIT + key: is_booting or lease.needs_unfit_tag for key, lease in self._leases.items()
+        }
         fitting = self._elected.unfit_tags(is_booting=is_booting)
         due |= {UNFIT + key: UNFIT + key in fitting for key in self._elected.names}
         # Any failed candidate makes all leases want their tags, so these must not fill the room.
-        for tag in (UNFIT + key for key, it in self._leases.items() if it.wants_unfit_tag):
-            new = {it: DRAINED for it in due if (due[it] or it == tag) and it not in tags}
+        for tag in (UNFIT + key for key, lease in self._leases.items() if lease.wants_unfit_tag):
+            new = {name: DRAINED for name in due if (due[name] or name == tag) and name not in tags}
             due[tag] |= tag in tags or self._agent.tags_room(new) >= TAGS_SPARED
         return {tag: is_due for tag, is_due in due.items() if is_due or tags.get(tag) == DRAINED}
 

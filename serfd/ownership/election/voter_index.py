@@ -79,7 +79,9 @@ class VoterIndex:
         return self._matches_but_health(member) and (HEALTH in member.tags or has_tags(member))
 
     def _facts(self, name: str) -> object:
-        groups = [name in it for it in (self.hashes, self.candidates, self.unwell, self.failed)]
+        groups = [
+            name in group for group in (self.hashes, self.candidates, self.unwell, self.failed)
+        ]
         return groups, self._health.get(name), self.tagged.get(name), self.witnesses.get(name)
 
     def _forget(self, name: str) -> None:

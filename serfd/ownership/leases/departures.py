@@ -25,4 +25,6 @@ class Departures:
     def times(self) -> tuple[float, ...]:
         """Return when each former voter that has left was last a voter."""
         members = filter(None, map(self._member, self._former))
-        return tuple(self._former[each.name] for each in members if each.status is Status.LEFT)
+        return tuple(
+            self._former[member.name] for member in members if member.status is Status.LEFT
+        )

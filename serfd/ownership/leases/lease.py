@@ -265,7 +265,7 @@ class Lease:
     def strangers(self) -> list[str]:
         """The voters that say they lack this resource in their settings; empty unless holding."""
         heard = self.heard if self._state.phase is Phase.HOLDING else {}
-        return [name for name, it in heard.items() if it.vote.role is Role.STRANGER]
+        return [name for name, answer in heard.items() if answer.vote.role is Role.STRANGER]
 
     def await_restart(self) -> None:
         """Have the voters reserve the lease for `Terms.restart_wait` seconds, for a restart."""

@@ -50,7 +50,7 @@ def subject_of(agent: PluginAgent, name: str) -> str:
 def settings_digest(settings: Mapping[str, object]) -> bytes:
     """Return a few bytes from which another member can tell which settings differ from its own."""
     hashes = (sha256(ascii(settings[name]).encode()).digest() for name in SHARED_SETTINGS)
-    return b"".join(each[:_DIGEST_SIZE] for each in hashes)
+    return b"".join(digest[:_DIGEST_SIZE] for digest in hashes)
 
 
 class LeaseProblems:
@@ -149,7 +149,9 @@ class LeaseProblems:
             why = "does not answer"
             remedy = "start it, or check that UDP reaches it"
         cause = f"{self._agent.plugin} {self._name}: the witness {silent[0]} {why}"
-        due_to = due_to_any(it.name for it in self._agent.missing_members() if it.name == silent[0])
+        due_to = due_to_any(
+            member.name for member in self._agent.missing_members() if member.name == silent[0]
+        )
         self._set(self._witness, NodeProblem("quorum", cause, remedy, due_to=due_to))
         return math.inf
 
@@ -170,7 +172,7 @@ class LeaseProblems:
             f"{self._agent.plugin} {self._name} will stop if one more voter fails: its quorum is "
             f"{terms.quorum}, and only {names} answer"
         )
-        missing = [each.name for each in self._agent.missing_members()]
+        missing = [member.name for member in self._agent.missing_members()]
         if len(known.view.voters) >= terms.members:  # else one may have left for a reboot
             missing = [name for name in missing if name in known.view.voters]
         remedy = "bring another voter back, and until then stop or restart none of these"
@@ -220,7 +222,11 @@ class LeaseProblems:
         me = state.known.name
         answering = sorted(vote.voter for vote in state.known.answering)
         # Nobody is alerted to the absence of a member that is in maintenance.
-        down = {it.name for it in self._agent.missing_members() if health_in(it.tags) != "maint"}
+        down = {
+            member.name
+            for member in self._agent.missing_members()
+            if health_in(member.tags) != "maint"
+        }
         kind = "owner"
         at_fault = set()
         if self._is_held_by_stranger(state):

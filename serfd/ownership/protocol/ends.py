@@ -21,10 +21,10 @@ def missed_ends(known: Knowledge) -> tuple[Ended, ...]:
     if known.own is None or not named:
         return ()
     missed = {
-        each: None
+        end: None
         for vote in (votes | {known.name: known.own}).values()
-        for each in vote.ended
-        if each[0].decode("utf-8", "surrogateescape") in named.difference(vote.rivals)
+        for end in vote.ended
+        if end[0].decode("utf-8", "surrogateescape") in named.difference(vote.rivals)
     }
     return tuple(missed)[-RIVALS_MAX:]
 
@@ -35,7 +35,9 @@ def ends_of_leftovers(known: Knowledge) -> tuple[Ended, ...]:
     The daemon of n1 crashes during `gained`, so the voters keep its request for `timeout`. The next
     daemon holds at once, and later gives the lease back. n2 must not wait for the first request.
     """
-    last = dict(sorted(each for it in known.heard.values() for each in it.vote.leftovers))
+    last = dict(
+        sorted(leftover for heard in known.heard.values() for leftover in heard.vote.leftovers)
+    )
     name = known.name.encode("utf-8", "surrogateescape")
     return tuple((name, session, min(number + 1, ANY_MARK)) for session, number in last.items())
 

@@ -54,7 +54,7 @@ class Knowledge:
     def note_ballot(self) -> None:
         """Number a new ballot, and forget the members that no longer vote."""
         self.number, self.sent_at = self.number + 1, self.now
-        self.heard = {name: it for name, it in self.heard.items() if name in self.view.voters}
+        self.heard = {name: heard for name, heard in self.heard.items() if name in self.view.voters}
 
     def note_own_vote(self, vote: Vote) -> None:
         """Record what this node's own voter says, whether it was asked or not."""
@@ -79,7 +79,9 @@ class Knowledge:
     @property
     def answering(self) -> list[Vote]:
         """The votes of this round that are fresh, and count for the quorum."""
-        return [it for it in self.votes.values() if self.is_fresh(it.voter) and self._counts(it)]
+        return [
+            vote for vote in self.votes.values() if self.is_fresh(vote.voter) and self._counts(vote)
+        ]
 
     @property
     def left_ago(self) -> list[float]:

@@ -219,7 +219,9 @@ class Session:
     def _view(self, now: float) -> View:
         """Return what membership says, as the votes of unfit members and the overrides amend it."""
         view, known = self.members, self.state.known
-        untagged = {name for name, it in known.heard.items() if it.vote.is_unfit} - {known.name}
+        untagged = {name for name, heard in known.heard.items() if heard.vote.is_unfit} - {
+            known.name
+        }
         if untagged:
             unfit = untagged.union(name for name in view.voters if name in view.unfit)
             order = tuple(sorted(view.order, key=lambda name: name in unfit))

@@ -65,7 +65,9 @@ class Succession:
         if self._turns:
             view = self._known.view
             turns = self._turns
-            self._turns = {it: turns[it] or it in view.unfit for it in view.order if it in turns}
+            self._turns = {
+                name: turns[name] or name in view.unfit for name in view.order if name in turns
+            }
 
     def note_collision(self, rival: str) -> None:
         """A rival's request has defeated this member's bid."""

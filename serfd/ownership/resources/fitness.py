@@ -178,17 +178,19 @@ class Fitness:
         if self._agent.tags.get(HEALTH) != Health.CRITICAL.text:
             return ""
         able = self._able(view, strangers)
-        return next((it.name for it in able if it.tags.get(HEALTH) not in AILING), "")
+        return next((member.name for member in able if member.tags.get(HEALTH) not in AILING), "")
 
     def _passing(self, view: View, strangers: Collection[str]) -> str:
         """Return a candidate that could take over, and that has not even a warning."""
         able = self._able(view, strangers)
-        return next((it.name for it in able if health_in(it.tags) == Health.PASSING), "")
+        return next(
+            (member.name for member in able if health_in(member.tags) == Health.PASSING), ""
+        )
 
     def _able(self, view: View, strangers: Collection[str]) -> Iterator[Member]:
         """Return the other candidates that could take over."""
         able = (name for name in view.order if name not in view.unfit and name not in strangers)
-        return filter(None, (self._agent.member(it) for it in able if it != self._agent.name))
+        return filter(None, (self._agent.member(name) for name in able if name != self._agent.name))
 
     def _follow_checks(self) -> None:
         unfollow = self._agent.registry.follow_checks(self._checks_changed)

@@ -35,7 +35,7 @@ class Groups(Generic[R]):
         chain = [resource]
         while chain[-1].follows:
             if (found := self._find(chain[-1])) in chain:
-                names = " follows ".join(each.name for each in (*chain, found))
+                names = " follows ".join(part.name for part in (*chain, found))
                 raise NoLeaderError(f"{names}, which is a circle")
             chain.append(found)
         return chain[1]
@@ -55,13 +55,15 @@ class Groups(Generic[R]):
 
     def _find(self, follower: R) -> R:
         wanted = follower.follows
-        found = [each for each in self.resources if wanted in _spellings(each)]
+        found = [resource for resource in self.resources if wanted in _spellings(resource)]
         if len(found) == 1:
             return found[0]
         if found:
-            names = " or ".join(repr(f"{each.plugin}:{each.name}") for each in found)
+            names = " or ".join(repr(f"{resource.plugin}:{resource.name}") for resource in found)
             raise NoLeaderError(f"{wanted!r} is ambiguous: write {names}")
-        near = nearest(wanted, [each.name for each in self.resources if each is not follower])
+        near = nearest(
+            wanted, [resource.name for resource in self.resources if resource is not follower]
+        )
         hint = f"; did you mean {near!r}?" if near else ", or its plugin has its own process"
         raise NoLeaderError(f"this node has no resource {wanted!r}{hint}")
 

@@ -256,7 +256,7 @@ class OwnedResource:
         return is_own or self._has_running_follower()
 
     def _has_running_follower(self) -> bool:
-        return any(each._is_running() for each in self._followers)
+        return any(follower._is_running() for follower in self._followers)
 
     def _awaits_followers(self) -> bool:
         is_in_time = self._agent.reactor.seconds() < self._waits_until()
@@ -273,7 +273,7 @@ class OwnedResource:
         return self.granted_until + (self._lease.terms.allowance - self._stop_time) / 2
 
     def _parts(self) -> "list[OwnedResource]":
-        return [self, *(part for each in self._followers for part in each._parts())]
+        return [self, *(part for follower in self._followers for part in follower._parts())]
 
     # Inputs.
 
@@ -297,8 +297,8 @@ class OwnedResource:
         else:
             self._update()
             return
-        for each in (self, *(other for other in resources if other.follows)):
-            each._update()
+        for resource in (self, *(other for other in resources if other.follows)):
+            resource._update()
 
     def _abandoned(self) -> None:
         """Stop the resource without waiting for its followers, because the plugin is ending.
@@ -410,9 +410,9 @@ class OwnedResource:
             self._splits = Splits(self._agent.reactor.seconds(), self._lease.view.voters)
             self._look_for_split(self._splits)
         waiting, self._waiting = self._waiting, []
-        for each in waiting:
-            if not each.called:  # the hook that waited was cancelled
-                each.callback(None)
+        for waiter in waiting:
+            if not waiter.called:  # the hook that waited was cancelled
+                waiter.callback(None)
 
     def _use_lease(self) -> None:
         """Keep the lease in use while this resource is about to start, or a follower may run.
@@ -442,7 +442,9 @@ class OwnedResource:
         fitness = self._fitness
         lease = self._lease
         parts = self._parts()
-        has_failed_start = any(it.has_failed_start for part in parts for it in part._holders)
+        has_failed_start = any(
+            holder.has_failed_start for part in parts for holder in part._holders
+        )
         fitness.note_start(
             is_held=lease.is_held,
             has_started=all(part._has_started() and part._is_working() for part in parts),

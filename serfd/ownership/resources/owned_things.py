@@ -34,7 +34,7 @@ class OwnedThings(dict[str, T], Generic[S, T]):
     @checked
     def __init__(self, make: Callable[[str, S], T], settings: Mapping[str, S]) -> None:
         """Create each resource with `make(name, settings)`; it then starts and stops itself."""
-        super().__init__({name: make(name, each) for name, each in settings.items()})
+        super().__init__({name: make(name, table) for name, table in settings.items()})
         self._make = make
 
     def first_tags(self) -> Mapping[str, str]:
@@ -50,13 +50,13 @@ class OwnedThings(dict[str, T], Generic[S, T]):
 
     async def reload(self, settings: Mapping[str, S]) -> None:
         """Release the resources whose settings have changed, and take them with the new ones."""
-        old = {name: each for name, each in self.items() if settings.get(name) != each.settings}
-        reserved = {name: each.owners.reserve() for name, each in old.items() if name in settings}
+        old = {name: thing for name, thing in self.items() if settings.get(name) != thing.settings}
+        reserved = {name: thing.owners.reserve() for name, thing in old.items() if name in settings}
         try:
             await _release(list(old.values()))
         finally:  # even if a program takes longer than the hook may
-            for name, each in old.items():
-                each.owners.close()
+            for name, thing in old.items():
+                thing.owners.close()
                 del self[name]
             for name in settings.keys() - self.keys():
                 self[name] = self._make(name, settings[name])

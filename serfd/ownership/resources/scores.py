@@ -159,7 +159,9 @@ class Scores:
         view = self._lease.view
         heard = self._lease.heard
         fit = [name for name in view.order if name not in view.unfit]
-        is_any_willing = any(it not in heard or heard[it].vote.role is not Role.VOTER for it in fit)
+        is_any_willing = any(
+            name not in heard or heard[name].vote.role is not Role.VOTER for name in fit
+        )
         return fit if is_any_willing else list(view.order)
 
     def _unanswered(self, comparison: _Comparison) -> list[str]:
@@ -174,7 +176,9 @@ class Scores:
     def _better(self, comparison: _Comparison) -> list[str]:
         """Log the scores, and return the candidates whose score is higher than this node's."""
         found = {name: comparison.scores.get(name) for name in self._candidates()}
-        shown = (f"{name} {'none' if it is None else it}" for name, it in sorted(found.items()))
+        shown = (
+            f"{name} {'none' if score is None else score}" for name, score in sorted(found.items())
+        )
         text = f"{self._name}: scores: {', '.join(shown)}"
         self._agent.logger.info("%s", text)
         self._agent.record("owner", text)

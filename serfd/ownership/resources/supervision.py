@@ -164,7 +164,9 @@ class Supervision:
 
     def _begin_round(self) -> None:
         # Not in the timer's call, which would be cut off at `hook_timeout`.
-        _ = self._agent.as_task(self._round()).addErrback(lambda it: it.trap(CancelledError))
+        _ = self._agent.as_task(self._round()).addErrback(
+            lambda failure: failure.trap(CancelledError)
+        )
 
     async def _round(self) -> None:
         self._testing = self._agent.as_task(self._test())

@@ -47,7 +47,7 @@ class UnitBus(Protocol):
 
     def follow(self, reader: object, unit: str) -> UnitRuns:
         """Follow a unit in place of the reader's previous one, and return its runs."""
-        label = re.sub(r"^\d|[^A-Za-z0-9]", lambda it: f"_{ord(it[0]):02x}", unit)
+        label = re.sub(r"^\d|[^A-Za-z0-9]", lambda match: f"_{ord(match[0]):02x}", unit)
         path = f"{_ROOT}/unit/{label}"
         before = self._followed.get(reader)
         if before is None or before[0] != path:
@@ -112,7 +112,9 @@ class UnitBus(Protocol):
         elif HeaderFields.destination not in fields:
             for path, runs in self._followed.values():
                 if path == fields.get(HeaderFields.path):
-                    runs.properties_changed({key: it for key, (_, it) in message.body[1].items()})
+                    runs.properties_changed(
+                        {key: value for key, (_, value) in message.body[1].items()}
+                    )
 
     def _fail(self, reason: str) -> None:
         if not self.is_closed:
