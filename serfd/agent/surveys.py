@@ -101,7 +101,8 @@ class LongTopic(Generic[Q, A]):
         timeout = ANSWER_TIME
         interval = asking.INTERVAL
         if insist:
-            timeout, interval = REACH_TIME, interval / asking.QUICK_REPEATS
+            timeout = REACH_TIME
+            interval = interval / asking.QUICK_REPEATS
         while True:
             sent = replace(question, serial=serial, offset=len(content))
             part = await self._ask_part(member, sent, timeout, interval)
@@ -114,7 +115,8 @@ class LongTopic(Generic[Q, A]):
     async def survey(self, members: Iterable[str], question: Q) -> dict[str, A | NoAnswer]:
         """Return the answer of each member. Silent ones do not hold up the others."""
         answers: dict[str, A | NoAnswer] = {}
-        answered, remaining = Wakeup(self._agent.reactor), iter(members)
+        answered = Wakeup(self._agent.reactor)
+        remaining = iter(members)
         running: list[Deferred[None]] = []
 
         async def ask(member: str) -> None:

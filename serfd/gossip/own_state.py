@@ -38,7 +38,8 @@ class OwnState:
         """Return the body of a push/pull; `user_state` is the layer above's part."""
         if self._version != self._table.version:
             entries = [encode_node_state(state) for state in self._table.states()]
-            self._entries, self._count = b"".join(entries), len(entries)
+            self._entries = b"".join(entries)
+            self._count = len(entries)
             self._version = self._table.version
         return join_push_pull(self._count, self._entries, user_state, join=join)
 

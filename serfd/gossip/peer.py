@@ -38,7 +38,8 @@ class State(IntEnum):
 
 
 # Every rumour needs these, and Python 3.11 is slow to look up the members of an enum.
-_ALIVE, _SUSPECT = State.ALIVE, State.SUSPECT
+_ALIVE = State.ALIVE
+_SUSPECT = State.SUSPECT
 
 
 class Peer:

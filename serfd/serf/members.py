@@ -77,7 +77,8 @@ class Record:
         """Return the member as it is now, or as it was when `old` was its peer."""
         peer = old or self.peer
         if self._meta is not peer.meta:
-            self._meta, self._tags = peer.meta, tags_of(peer.meta)
+            self._tags = tags_of(peer.meta)
+            self._meta = peer.meta
         return Member(
             peer.name,
             peer.addr,

@@ -62,13 +62,15 @@ def rewritten(pattern: bytes) -> tuple[str, float]:
                 raise ValueError(f"no argument for repetition operator: {text}")
             if copies > REPEAT_MAX:
                 raise ValueError(f"invalid repetition size: {text}")
-            total, last = total + copies * (last + _SIMPLE) - last, 0.0
+            total = total + copies * (last + _SIMPLE) - last
+            last = 0.0
         elif kind in ("flags", "open") or text == "|":
             text = "(?:" if kind == "open" else text.replace("(?)", "")
             folds |= "i" in text
             if text.endswith(":"):
                 groups.append(total)
-            total, last = total + _SIMPLE, 0.0
+            total = total + _SIMPLE
+            last = 0.0
         elif text == ")":
             if not groups:
                 raise ValueError(f"unexpected ): {source}")
@@ -78,7 +80,8 @@ def rewritten(pattern: bytes) -> tuple[str, float]:
             raise ValueError(f"{what}: {source[token.start() :]}")
         elif kind == "quoted":
             text = "".join(_literal(ord(character)) for character in token[kind])
-            total, last = total + _WIDE * len(token[kind]), _WIDE if text else last
+            total = total + _WIDE * len(token[kind])
+            last = _WIDE if text else last
         else:
             text, last = _set(text, folds=folds) if kind == "set" else _atom(text, folds=folds)
             total += last

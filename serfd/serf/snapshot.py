@@ -30,7 +30,8 @@ UNKNOWN_MAX = 1024
 
 _LINE_SHOWN_MAX = 200
 _INCARNATION = "#incarnation"
-_LOST, _FOUND = "#lost", "#found"
+_LOST = "#lost"
+_FOUND = "#found"
 _CLOCKS = {
     "clock": "clock time",
     "event-clock": "event clock time",
@@ -319,7 +320,9 @@ class _Digests:
     def add(self, text: str) -> None:
         try:
             word, time, base64 = text.split(" ")
-            self._times[word], encoded = int(time), b64decode(base64, validate=True)
+            ltime = int(time)
+            encoded = b64decode(base64, validate=True)
+            self._times[word] = ltime
         except ValueError:
             self._is_damaged = True
             return

@@ -173,7 +173,8 @@ class Presence:
             census.withdrawn[instance.member.name] += 1
             if instance.service.health == "maint":
                 drained.add(instance.member.name)
-        census.healthy, census.withdrawn = +census.healthy, +census.withdrawn
+        census.healthy = +census.healthy
+        census.withdrawn = +census.withdrawn
         planned = census.withdrawn.copy()
         for name, gap in list(counted.gaps.items()):
             until = gap.since + (return_timeout if gap.was_withdrawn else RESTART_TIME)

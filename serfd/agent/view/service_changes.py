@@ -121,7 +121,8 @@ class ServiceChanges:
         is_first, self._has_looked = not self._has_looked, True
         names = set(changed)
         if self._rules != self._watches.rules:
-            self._rules, self._catalog = self._watches.rules, Catalog(self._watches.rules)
+            self._catalog = Catalog(self._watches.rules)
+            self._rules = self._watches.rules
             names |= members.keys()
         met = self._unfetched | {
             name

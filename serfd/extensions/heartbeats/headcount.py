@@ -46,7 +46,9 @@ class Headcount:
             return
         self._pings.close_all()
         asked = self._table.choose_alive(COUNTED_MAX, self._context.rng)
-        self._began_at, self._asked, self.answered = now, len(asked), []
+        self._began_at = now
+        self._asked = len(asked)
+        self.answered = []
         for peer in asked:
             self._prober.ping(self._pings.open(peer), peer.name, peer.address)
 

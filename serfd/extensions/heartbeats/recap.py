@@ -56,7 +56,8 @@ class Recap:
 
     def _due(self) -> None:
         """Repeat the verdicts that still stand."""
-        own, since = self._table.local.name, self._context.time.now - AGE_MAX
+        own = self._table.local.name
+        since = self._context.time.now - AGE_MAX
         verdicts = [
             encode(Dead(peer.incarnation, peer.name, own))
             for peer in self._failed

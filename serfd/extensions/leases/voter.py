@@ -171,7 +171,8 @@ class Voter:
         self._note_mark(now, entry, ballot)
         is_given_back = has_held and not ballot.duration
         if ballot.is_holding:
-            entry.knows_holder, entry.given_back_at = True, -math.inf
+            entry.knows_holder = True
+            entry.given_back_at = -math.inf
         news = []
         if member == self._name:
             was_in_charge = _is_in_charge(now, entry, ballot.session)
@@ -387,11 +388,14 @@ class Voter:
         if (old := entry.discarded) is not None and ballot.mark_max < ANY_MARK:
             mark_max_then = ballot.mark_max - (now - old.at)
             if entry.mark < old.mark <= mark_max_then:
-                entry.mark, entry.mark_since, entry.discarded = old.mark, old.mark_since, None
+                entry.mark = old.mark
+                entry.mark_since = old.mark_since
+                entry.discarded = None
         if entry.mark > ballot.mark_max:
             entry.discarded = _Discarded(entry.mark, entry.mark_since, now, ballot.mark_max)
         if not ballot.mark <= entry.mark <= ballot.mark_max:
-            entry.mark, entry.mark_since = ballot.mark, min(ballot.mark_since, ballot.mark)
+            entry.mark = ballot.mark
+            entry.mark_since = min(ballot.mark_since, ballot.mark)
 
     def _note_local_role(self, now: float, entry: _Entry, ballot: Ballot) -> None:
         if (local_role := ballot.local_role) is not None:
@@ -513,7 +517,8 @@ def _remembered(now: float, member: str, session: int, request: _Request) -> Rem
     remaining = max(0.0, request.until - now)
     wait = min(request.restart_wait, DURATION_MAX) if remaining else 0.0
     if wait and request.is_holding:
-        number, remaining = max(0, number - 1), remaining + wait
+        number = max(0, number - 1)
+        remaining = remaining + wait
     name = member.encode("utf-8", "surrogateescape")
     return RememberedRequest(name, session, number, min(remaining, DURATION_MAX), wait)
 

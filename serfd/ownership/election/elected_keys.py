@@ -86,7 +86,8 @@ class ElectedKeys:
 
     def unfit_tags(self, *, is_booting: bool = False) -> dict[str, str]:
         """Return the tags of a drained or booting node, as far as there is room; own keys first."""
-        agent, tags = self._agent, dict[str, str]()
+        agent = self._agent
+        tags: dict[str, str] = {}
         names = sorted(self._keys, key=lambda name: self._keys[name].owner != agent.name)
         for tag in (UNFIT + name for name in names if self._is_drained or is_booting):
             if tag in agent.tags or agent.tags_room({**tags, tag: DRAINED}) >= TAGS_SPARED:

@@ -207,7 +207,8 @@ class Owners:
         keys exist. If that function is given those `Owners`, each reservation ends as soon as they
         hold the key or do not want it.
         """
-        agent, user = self._agent, object()
+        agent = self._agent
+        user = object()
         held = {key: lease for key, lease in self._leases.items() if lease.is_held}
 
         def use(*, is_running: bool) -> None:

@@ -23,7 +23,8 @@ def rank(key: str | bytes, prefer: Sequence[str], hashes: Mapping[str, int]) -> 
 
     `hashes` has the result of `hash_of` for each name.
     """
-    number, places = hash_of(key), {name: -place for place, name in enumerate(prefer)}
+    number = hash_of(key)
+    places = {name: -place for place, name in enumerate(prefer)}
     return lambda name: (places.get(name, -math.inf), (hashes[name] ^ number) * _MIX % 2**64)
 
 

@@ -31,7 +31,8 @@ class Lateness:
         """Take in a vote that has arrived."""
         known = self._state.known
         if vote.ballot.number > self._number and vote.voter != known.name:
-            self._number, term = vote.ballot.number, known.terms.term
+            self._number = vote.ballot.number
+            term = known.terms.term
             sent = self._state.grants.sent.get(self._number)
             self._round_trip = term if sent is None else now - sent.at
             self._until = now + term if self._round_trip > known.terms.step else -math.inf

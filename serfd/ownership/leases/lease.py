@@ -55,7 +55,8 @@ class Lease:
         key = sha256(ascii((agent.plugin, name, scope)).encode()).digest()[:8]
         number = agent.random.getrandbits(48)
         self._session = Session(agent.name, key, number, terms, witnesses)
-        self._state, self._known = self._session.state, self._session.state.known
+        self._state = self._session.state
+        self._known = self._session.state.known
         self._status = LeaseStatus(agent, name, key, self._session)
         self._driver = LeaseDriver(
             agent,

@@ -85,7 +85,8 @@ class LeaseDriver:
         self._must_step = True
         if self._is_stepping or not self._is_enabled:
             return
-        self._is_stepping, began = True, self._now()
+        began = self._now()
+        self._is_stepping = True
         try:
             if is_timed:
                 self._must_step = False

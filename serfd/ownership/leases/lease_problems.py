@@ -120,7 +120,8 @@ class LeaseProblems:
 
         A node that returns from a partition lacks only their votes to learn that one of them holds.
         """
-        view, terms = state.known.view, state.known.terms
+        view = state.known.view
+        terms = state.known.terms
         if sum(name not in view.failed for name in view.voters) < terms.quorum:
             self._reunited_at = math.inf
             return -math.inf
@@ -330,7 +331,8 @@ def _is_handing_over(state: LeaseState) -> bool:
 
 def _unwilling(state: LeaseState, *, is_drained: bool) -> list[str]:
     """Return the candidates, if all of them say that they only vote."""
-    votes, names = state.known.votes, state.known.view.order
+    votes = state.known.votes
+    names = state.known.view.order
     if any(name not in votes or votes[name].role is not Role.VOTER for name in names):
         return []
     return sorted({*names, state.known.name} if is_drained else names)

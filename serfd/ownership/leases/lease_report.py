@@ -22,7 +22,9 @@ class LeaseReport:
         self._name = name
         self._key = key
         self._resources = agent.resources
-        self._session, self._state, self._overrides = session, session.state, session.overrides
+        self._session = session
+        self._state = session.state
+        self._overrides = session.overrides
         self._known = session.state.known
         self._facts = facts
         self._number = 0
@@ -35,7 +37,8 @@ class LeaseReport:
     def open(self, number: int, ordered: Callable[[Order], None]) -> None:
         """Subscribe to the operator's orders for a session, beginning with the one that stands."""
         if self._unsubscribe is None:
-            self._number, self._unsubscribe = number, self._resources.follow(number, ordered)
+            self._unsubscribe = self._resources.follow(number, ordered)
+            self._number = number
             ordered(Order(self._resources.is_drained))
 
     def close(self) -> None:
@@ -96,7 +99,8 @@ class LeaseReport:
         if holder != self._holder:
             # The first holder that this member hears of may have held for long.
             is_seen = self._has_known_holder or holder == self._known.name
-            self._holder, self._since = holder, now if is_seen else None
+            self._holder = holder
+            self._since = now if is_seen else None
             self._has_known_holder = True
 
     def _own_state(self, error: str) -> str:
@@ -108,7 +112,8 @@ class LeaseReport:
 
     def _answering(self) -> tuple[str, ...]:
         """Return the voters that have answered the last ballots, however rare those are."""
-        heard, voters = self._known.heard, self._known.view.voters
+        heard = self._known.heard
+        voters = self._known.view.voters
         recent = self._facts.asked_at - self._known.terms.term / 2
         return tuple(name for name in voters if name in heard and heard[name].asked_at >= recent)
 

@@ -154,7 +154,8 @@ class HolderState:
     def step_failed(self, error: str) -> float:
         """Record a failure, and return the seconds to wait before the next attempt."""
         pause = self._backoff.pause(self._failures + 1)
-        self.error, self.has_failed_start = error, self.is_taking
+        self.error = error
+        self.has_failed_start = self.is_taking
         self._failures = self._failures + 1 if self.is_step_wanted else 0
         return pause
 

@@ -24,7 +24,9 @@ class Knowledge:
     """
 
     def __init__(self, name: str, terms: Terms) -> None:
-        self.name, self.terms, self.view = name, terms, View()
+        self.name = name
+        self.terms = terms
+        self.view = View()
         self.now = -math.inf
         self.since = -math.inf
         """When the round began."""
@@ -49,16 +51,19 @@ class Knowledge:
         n3 names no rival when n1 merely asks, and then grants the request of n2. n1 must not take
         that earlier vote for a grant of its own bid (leases.md §3).
         """
-        self.since, self.first = self.now, self.number + 1
+        self.since = self.now
+        self.first = self.number + 1
 
     def note_ballot(self) -> None:
         """Number a new ballot, and forget the members that no longer vote."""
-        self.number, self.sent_at = self.number + 1, self.now
+        self.number = self.number + 1
+        self.sent_at = self.now
         self.heard = {name: heard for name, heard in self.heard.items() if name in self.view.voters}
 
     def note_own_vote(self, vote: Vote) -> None:
         """Record what this node's own voter says, whether it was asked or not."""
-        self.own, self.own_until = vote, self.now + vote.local.remaining
+        self.own = vote
+        self.own_until = self.now + vote.local.remaining
         self.overdue_at = self.now - vote.local.silence + self.terms.memory
 
     def is_overtaken(self, vote: Vote) -> bool:

@@ -67,7 +67,8 @@ class OlderReleases:
             since = self._known.now
             answered_at = self._known.heard[member].asked_at
             if self._is_unleased and self.unleased is not None:
-                since, answered_at = self.unleased.since, max(answered_at, self.unleased.until)
+                since = self.unleased.since
+                answered_at = max(answered_at, self.unleased.until)
             self.unleased = Unleased(member, since, answered_at)
         self._is_unleased = bool(member)
 

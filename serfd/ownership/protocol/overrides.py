@@ -43,8 +43,10 @@ class Overrides:
         """Whether this node holds the lease because it was chosen."""
         self._inherits_until = -math.inf
         """Until when this lease is an heir, unless it holds earlier."""
-        self._chosen, self._chosen_until = "", -math.inf
-        """The chosen member, according to this node's own voter, and when that news expires."""
+        self._chosen = ""
+        """The chosen member, according to this node's own voter."""
+        self._chosen_until = -math.inf
+        """When that news expires."""
 
     @property
     def is_drained(self) -> bool:
@@ -100,11 +102,13 @@ class Overrides:
             return
         self._inherits_until = -math.inf
         if now < self._wanted_until:
-            self._holds_by_choice, self._wanted_until = True, -math.inf
+            self._holds_by_choice = True
+            self._wanted_until = -math.inf
 
     def note_chosen(self, now: float, chosen: str) -> None:
         """Record which member is chosen according to this node's own voter, if any."""
-        self._chosen, self._chosen_until = chosen, now + self._state.known.terms.term
+        self._chosen = chosen
+        self._chosen_until = now + self._state.known.terms.term
 
     def chosen(self, now: float) -> str:
         """Return the member that a move puts first; empty if there is none."""
@@ -120,7 +124,9 @@ class Overrides:
         """
         if self.has_leader:
             return view
-        state, order, chosen = self._state, view.order, self.chosen(now)
+        state = self._state
+        order = view.order
+        chosen = self.chosen(now)
         is_holder = state.phase is Phase.HOLDING or self.is_heir(now)
         if self.is_drained and (not is_holder or self._has_successor(view)):
             order = tuple(name for name in order if name != state.known.name)

@@ -99,7 +99,8 @@ class Session:
 
     def set_acted(self, user: object, *, has_acted: bool) -> bool:
         """Record whether a user has ever started or stopped the resource with success."""
-        self._has_acted[user], before = has_acted, self.state.knows_resource
+        before = self.state.knows_resource
+        self._has_acted[user] = has_acted
         self.state.knows_resource = all(self._has_acted.values())
         return self.state.knows_resource is not before
 
@@ -180,7 +181,8 @@ class Session:
         # A failed stop no longer counts once a later session on this node has acted. n1 is
         # reloaded, `lost` fails, and the new session starts and stops the resource: n2 may start.
         if vote.local.is_superseded and state.known.view.is_closed:
-            self._is_superseded, state.stuck_until = True, -math.inf
+            self._is_superseded = True
+            state.stuck_until = -math.inf
 
     # A step.
 
@@ -218,7 +220,8 @@ class Session:
 
     def _view(self, now: float) -> View:
         """Return what membership says, as the votes of unfit members and the overrides amend it."""
-        view, known = self.members, self.state.known
+        view = self.members
+        known = self.state.known
         untagged = {name for name, heard in known.heard.items() if heard.vote.is_unfit} - {
             known.name
         }

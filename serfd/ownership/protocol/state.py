@@ -352,7 +352,8 @@ class LeaseState:
             self._succession.note_collision(min(rivals))
         self.phase = phase
         if phase is Phase.HOLDING:  # the round goes on: the votes on the bid are the first grants
-            self._has_held, self._no_quorum.woke_at = True, -math.inf
+            self._has_held = True
+            self._no_quorum.woke_at = -math.inf
             self._succession.note_won()
             return
         self.watermark.withdraw_announcement()

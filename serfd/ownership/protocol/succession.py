@@ -50,14 +50,16 @@ class Succession:
 
     def note_given_back(self, holder: str) -> None:
         """A holder has stopped, and has ended its request."""
-        self.last_holder, self.given_back_at = holder, self._known.now
+        self.last_holder = holder
+        self.given_back_at = self._known.now
 
     def note_holder_in(self, vote: Vote) -> None:
         """Remember the holder that a vote names, unless it is known to have stopped since."""
         if vote.holder and (vote.voter == self._known.name or not self._is_outdated(vote)):
             if vote.holder != self.last_holder and self._known.view.has_given_up:
                 self._turns[vote.holder] = False
-            self.last_holder, self.given_back_at = vote.holder, -math.inf
+            self.last_holder = vote.holder
+            self.given_back_at = -math.inf
             self._collisions = 0
 
     def note_unfit(self) -> None:
@@ -71,11 +73,14 @@ class Succession:
 
     def note_collision(self, rival: str) -> None:
         """A rival's request has defeated this member's bid."""
-        self._collisions, self._collided_with = min(self._collisions + 1, STEPS), rival
+        self._collisions = min(self._collisions + 1, STEPS)
+        self._collided_with = rival
 
     def note_won(self) -> None:
         """This member has begun to hold."""
-        self.last_holder, self.given_back_at, self._collisions = "", -math.inf, 0
+        self.last_holder = ""
+        self.given_back_at = -math.inf
+        self._collisions = 0
         self._turns = {}
 
     # Handovers.
@@ -157,7 +162,8 @@ class Succession:
         comes first. The wait ends, because a fit candidate may be alive and still reach no quorum.
         One that answers this member nearly always does, so it gets the time to repeat a failed bid.
         """
-        known, rivals = self._known, self.fit_rivals() or self._due_for_turn()
+        known = self._known
+        rivals = self.fit_rivals() or self._due_for_turn()
         if not rivals or known.view.is_reserved:
             return 0.0
         is_heard = any(name in known.heard and known.is_fresh(name) for name in rivals)
@@ -217,7 +223,8 @@ class Succession:
 
     def _hears_better_candidate(self) -> bool:
         """Whether one of the better candidates answers, and has started the resource's plugin."""
-        known, votes = self._known, self._known.votes
+        known = self._known
+        votes = self._known.votes
         return any(
             name in votes and votes[name].role is Role.CANDIDATE and known.is_fresh(name)
             for name in self._better()

@@ -26,14 +26,16 @@ class Watermark:
     def note_vote(self, vote: Vote) -> None:
         """Take over a voter's watermark if it is higher, and can be right."""
         if self.mark < vote.mark <= self.limit:
-            self.mark, self.since = vote.mark, min(vote.mark_since, vote.mark)
+            self.mark = vote.mark
+            self.since = min(vote.mark_since, vote.mark)
 
     def raise_to(self, mark: int, *, limit: int, since: int) -> None:
         """Raise the watermark, discarding any above `limit`. The first one begins at `since`."""
         if mark > limit:
             self._rejected = mark, since
         if not 0 < self.mark <= limit:
-            self.mark, self.since = 0, since if mark <= limit else 0
+            self.mark = 0
+            self.since = since if mark <= limit else 0
             self.withdraw_announcement()
         self.mark = max(self.mark, mark if mark <= limit else 0)
         self.limit = limit

@@ -48,15 +48,18 @@ class GivingUp:
         """Record how the holder's work on this node is going; return whether a rest begins now."""
         if not self.after:
             return False
-        now, was_resting = self._agent.reactor.seconds(), self.is_resting
+        now = self._agent.reactor.seconds()
+        was_resting = self.is_resting
         if not is_trying:
             self.turn = self._next_turn
         self._trying_since = min(self._trying_since, now) if is_trying else math.inf
         give_up_at = self._trying_since + self.turn if has_failed else math.inf
         if has_succeeded:
-            self.has_given_up, self._rests_until = False, -math.inf
+            self.has_given_up = False
+            self._rests_until = -math.inf
         elif now >= give_up_at:
-            self.has_given_up, self._rests_until = True, now + REST
+            self.has_given_up = True
+            self._rests_until = now + REST
         coming = (at for at in (give_up_at, self._rests_until) if at > now)
         self._timer.set_at(min(coming, default=math.inf))
         return self.is_resting and not was_resting

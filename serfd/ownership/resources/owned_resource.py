@@ -68,7 +68,9 @@ class OwnedResource:
         self._agent = agent
         self._settings = settings
         self._changed = changed
-        self.plugin, self.name, self.follows = agent.plugin, name, settings.follows
+        self.plugin = agent.plugin
+        self.name = name
+        self.follows = settings.follows
         self._stop_time = stop_time + linger
         common = common_resource_settings(settings)
         if not settings.follows:

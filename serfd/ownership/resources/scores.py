@@ -134,7 +134,8 @@ class Scores:
         if comparison is None:
             return
         if comparison.better is None and (now >= comparison.until or self._has_all(comparison)):
-            comparison.better, comparison.until = self._better(comparison), now + OFFER
+            comparison.better = self._better(comparison)
+            comparison.until = now + OFFER
         elif comparison.better and now >= comparison.until:
             late = comparison.better.pop(0)
             comparison.until = now + OFFER

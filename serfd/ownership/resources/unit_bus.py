@@ -39,7 +39,9 @@ class UnitBus(Protocol):
         """Begin to connect. `failed` gets the reason for any end that is not due to `close`."""
         self.is_closed = False
         self._failed = failed
-        self._login, self._parser, self._serials = Authenticator(), Parser(), count(1)
+        self._login = Authenticator()
+        self._parser = Parser()
+        self._serials = count(1)
         self._followed: dict[object, tuple[str, UnitRuns]] = {}
         """For each reader, the object path and the runs of its unit."""
         self._connecting = ClientCreator(reactor, lambda: self).connectUNIX(SOCKET)
