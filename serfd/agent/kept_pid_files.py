@@ -37,7 +37,8 @@ class KeptPidFiles(PidFiles):
 
     def last(self, file: str) -> Program | None:
         """Return the last program that was started with a file. Raises OSError."""
-        if (path := Path(file)) not in self._programs:
+        path = Path(file)
+        if path not in self._programs:
             self._programs[path] = program = super().last(file)
             if program is not None and program.is_running:
                 self._orphans[path] = program
@@ -67,6 +68,9 @@ class KeptPidFiles(PidFiles):
 
     def _adopt(self, file: str) -> None:
         program = self._orphans.pop(Path(file), None)
-        if program is not None and (left := program.deadline - time.monotonic()) < float("inf"):
+        if program is None:
+            return
+        left = program.deadline - time.monotonic()
+        if left < float("inf"):
             self._clock.callLater(max(0.0, left), program.end)
             self._clock.callLater(max(0.0, left) + KILL_AFTER, program.kill)

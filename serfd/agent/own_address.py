@@ -46,9 +46,8 @@ class OwnAddress:
         if self.suits is None:
             raise UnavailableError(gone)
         allowed = parse_networks(config.cidrs_allowed, key="cidrs_allowed")
-        for ip in (
-            candidate.address.ip for candidate in filter(self.suits, interfaces.candidates())
-        ):
+        for candidate in filter(self.suits, interfaces.candidates()):
+            ip = candidate.address.ip
             is_alike = ip.version == ip_address(self.host).version and not ip.is_loopback
             if is_alike and (not allowed or any(ip in network for network in allowed)):
                 return str(ip)

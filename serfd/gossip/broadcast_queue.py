@@ -125,8 +125,10 @@ class BroadcastQueue:
             if handle is not None:
                 self.finished.append((handle, False))
             return
-        if name is not None and (old := self._named.get(name)) is not None:
-            self._remove(old, was_sent=True)
+        if name is not None:
+            old = self._named.get(name)
+            if old is not None:
+                self._remove(old, was_sent=True)
         self._count += 1
         place = len(message) << _NUMBER_BITS | self._count
         broadcast = Broadcast(message, place, name, handle)

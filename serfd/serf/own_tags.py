@@ -70,7 +70,8 @@ class OwnTags:
     def replace(self, tags: Mapping[str, str]) -> None:
         """Replace all of this node's tags. Raises CommandError if too long or named as a secret."""
         meta = self._encode(tags)
-        if len(longer := with_mark(meta, self._mark)) <= META_SIZE_MAX:
+        longer = with_mark(meta, self._mark)
+        if len(longer) <= META_SIZE_MAX:
             meta = longer
         if self._signs:
             signed = {**self._own(tags), SIGNS_TAG: self._signs}
@@ -92,7 +93,8 @@ class OwnTags:
         if not encode_tags({SERVICES_TAG: value}, protocol=self._protocol):
             raise CommandError(f"services need tags, which protocol {self._protocol} lacks")
         announcement = {SERVICES_TAG: value}
-        if (room := self._room_beside(self._with_room(self.tags, announcement) | announcement)) < 0:
+        room = self._room_beside(self._with_room(self.tags, announcement) | announcement)
+        if room < 0:
             raise CommandError(
                 f"this node's tags leave no room to announce its services: shorten them by {-room} "
                 "bytes"

@@ -138,14 +138,16 @@ def _test(pattern: bytes, *, whole: bool) -> Callable[[str], bool]:
 
 def _instalments(pattern: bytes) -> Iterator[float]:
     """Yield the seconds to pay for a pattern. Work over `PRICE_MAX` is not done, so it is free."""
-    if (first := price(pattern)) > PRICE_MAX:
+    first = price(pattern)
+    if first > PRICE_MAX:
         return
     yield first
     if not _is_word(pattern.decode("utf-8", "replace")) and _re2() is None:
         from serfd.serf.rust_regex import rewritten
 
         with suppress(ValueError):
-            if first < (total := rewritten(pattern)[1]) <= PRICE_MAX:
+            total = rewritten(pattern)[1]
+            if first < total <= PRICE_MAX:
                 yield total - first
 
 

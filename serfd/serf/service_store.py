@@ -154,7 +154,8 @@ class ServiceStore:
         while healths:
             position = (healths.bit_length() - 1) // 2
             health, healths = divmod(healths, 1 << 2 * position)
-            if (index := entry.positions.find(position)) >= 0:
+            index = entry.positions.find(position)
+            if index >= 0:
                 services[index] = entry.with_health(index, health)
         return tuple(services)
 

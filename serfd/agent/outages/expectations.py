@@ -91,7 +91,8 @@ class Expectations:
     def _report(self) -> None:
         problems = []
         records: Mapping[str, Record] = {}
-        if self._outages.expected and (verdict := self._outages.verdict()) is not None:
+        verdict = self._outages.verdict() if self._outages.expected else None
+        if verdict is not None:
             # Every member can see for itself that a service with a critical instance is down.
             down = [
                 outage for outage in vanished_services(verdict.outages) if not outage.is_pending

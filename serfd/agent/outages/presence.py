@@ -135,16 +135,13 @@ class Presence:
             self._left_down[name] = down
         services = {instance.key[1] for instance in (*before, *after)} & self._services.keys()
         for service in services:
-            had, has = (
-                [instance for instance in instances if instance.key[1] == service]
-                for instances in (before, after)
-            )
+            had = [instance for instance in before if instance.key[1] == service]
+            has = [instance for instance in after if instance.key[1] == service]
             _replace(self._services[service], name, now, had=had, has=has)
         if was_attended and not is_attended:  # its instances get time to come back
-            for gaps in (
-                counted.gaps for counted in self._services.values() if name in counted.gaps
-            ):
-                gaps[name] = replace(gaps[name], since=now)
+            for counted in self._services.values():
+                if name in counted.gaps:
+                    counted.gaps[name] = replace(counted.gaps[name], since=now)
         return bool(services) or is_attended is not was_attended or down != was_down
 
     def count(

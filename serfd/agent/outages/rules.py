@@ -157,7 +157,7 @@ class OutageRules:
                 is_pending[outage.service] = (
                     is_pending.get(outage.service, True) and outage.is_pending
                 )
-        services = {name: _of_service(name, is_pending=waits) for name, waits in is_pending.items()}
+        services = {name: _of_service(name, is_pending=is_pending[name]) for name in is_pending}
         shortages = []
         is_starting = now < expected.due_at
         for name, census in self._censuses(expected.counts, missing, now, return_timeout):

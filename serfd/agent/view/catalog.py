@@ -71,11 +71,9 @@ class Catalog:
         found = self._rules.services_of(member)
         if self._failing and member.status is Status.ALIVE:
             found = self._with_last_resorts(member, found)
-        return (
-            [service for service in found if service.name.lower() == name.lower()]
-            if name
-            else found
-        )
+        if not name:
+            return found
+        return [service for service in found if service.name.lower() == name.lower()]
 
     def as_served(self, member: Member, name: str = "") -> Member:
         """Return the member as a selection of healthy ones should see it.

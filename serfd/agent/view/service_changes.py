@@ -139,7 +139,9 @@ class ServiceChanges:
             (self._listeners, _is_change),
             (self._update_listeners, _is_update),
         ):
-            if listeners and (chosen := [pair for pair in pairs if counts(*pair)]):
+            if not listeners:
+                continue
+            if chosen := [pair for pair in pairs if counts(*pair)]:
                 event = ServiceEvent(tuple(self._change(*pair, met) for pair in chosen))
                 listeners.call(event)
 

@@ -241,7 +241,8 @@ class Watch:
         version = self._version
         for name, member in changed.items():
             new = member if member is not None and self._selection(member) else None
-            if (old := self._by_name.get(name)) != new:
+            old = self._by_name.get(name)
+            if old != new:
                 self._replace(name, old, new)
         if self._version != version:
             self.report_change()

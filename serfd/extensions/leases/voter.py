@@ -163,7 +163,8 @@ class Voter:
         before = self._last_request(now, entry, member, ballot.session)
         if ballot.number < before.number:
             return None, []
-        if (last := entry.renewal) and _repeats(now, member, ballot, last) and before.until > now:
+        last = entry.renewal
+        if last and _repeats(now, member, ballot, last) and before.until > now:
             return self._renew(now, entry, ballot, last)
         has_held = before.has_held and before.until > now
         self._catch_up(now, entry, ballot)
@@ -208,7 +209,10 @@ class Voter:
         For example, n1 is reloaded. The new lease has started the resource, but the old one keeps
         its request for a program that has not ended. Only n1's own voter is sure to hear from both.
         """
-        if not ballot.ended or (entry := self._entries.get(ballot.key)) is None:
+        if not ballot.ended:
+            return ballot
+        entry = self._entries.get(ballot.key)
+        if entry is None:
             return ballot
         name = self._name.encode("utf-8", "surrogateescape")
         alive = {(name, session) for session, local in entry.local.items() if local.until > now}
@@ -325,14 +329,16 @@ class Voter:
             announced=ballot.announced,
             restart_wait=ballot.restart_wait,
         )
-        if last.member == self._name and (role := ballot.local_role) is not None:
+        role = ballot.local_role if last.member == self._name else None
+        if role is not None:
             entry.local[ballot.session] = _Local(ballot, role, now + role.lasts)
         news = [self._later(now, vote, vote.ballot, now - last.at) for vote in last.news]
         return self._later(now, last.vote, ballot, now - last.at), news
 
     def _later(self, now: float, vote: Vote, ballot: Ballot, seconds: float) -> Vote:
         """Return a copy of a cached vote for `ballot`, with its ages advanced by `seconds`."""
-        if (local := vote.local).questions:
+        local = vote.local
+        if local.questions:
             questions = [(name, age + seconds) for name, age in local.questions]
             local = replace(local, questions=tuple(questions))
         uptime = now - self._started
@@ -385,7 +391,8 @@ class Voter:
         corrected, a ballot shows that it was 3:00 after all, and the watermark counts again. It
         does not if n1's clock merely goes on until 3:00: then the job is due.
         """
-        if (old := entry.discarded) is not None and ballot.mark_max < ANY_MARK:
+        old = entry.discarded
+        if old is not None and ballot.mark_max < ANY_MARK:
             mark_max_then = ballot.mark_max - (now - old.at)
             if entry.mark < old.mark <= mark_max_then:
                 entry.mark = old.mark

@@ -131,7 +131,9 @@ class Owners:
         self._note_sticky(key_text(key))
         if (lease := self._leases.get(key_text(key))) is not None:
             for name in lease.holder, lease.first_candidate:
-                if name not in besides and (member := self._candidates.member(name)):
+                if name in besides:
+                    continue
+                if member := self._candidates.member(name):
                     return member
             if self._rules.follows:
                 return None
@@ -379,7 +381,9 @@ class Owners:
     def _take_inheritance(self, key: str, lease: Lease) -> None:
         plugin = self._agent.plugin
         now = self._agent.reactor.seconds()
-        if not self.is_released and (left := self._inheritances.take(plugin, key, now=now)):
+        if self.is_released:
+            return
+        if left := self._inheritances.take(plugin, key, now=now):
             lease.inherit(is_chosen=left.is_chosen)
 
     def _update_members(self, key: str, lease: Lease, own: Position) -> None:
@@ -432,7 +436,8 @@ class Owners:
             self._subscriptions.pop()()
 
     def _withdrawals_changed(self) -> None:
-        if self._is_booting != (is_booting := self._agent.registry.is_booting):
+        is_booting = self._agent.registry.is_booting
+        if self._is_booting != is_booting:
             self._is_booting = is_booting
             self._plan(0)
 
@@ -458,8 +463,10 @@ class Owners:
 
     async def _owners_changed(self) -> None:
         due = self._candidates.next_settled()
-        if self._agent.awaits_others and (wait := self._rules.alone_after - self._agent.uptime) > 0:
-            due = min(due, self._agent.reactor.seconds() + wait)
+        if self._agent.awaits_others:
+            wait = self._rules.alone_after - self._agent.uptime
+            if wait > 0:
+                due = min(due, self._agent.reactor.seconds() + wait)
         if due < self._timer.due and not self._is_stopped:
             self._timer.set_at(due)
         # A lease reports that itself, for as long as it lasts.

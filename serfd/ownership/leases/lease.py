@@ -400,7 +400,8 @@ class Lease:
             # When `fail_after` shortens the term, the next ballot shortens the earlier requests.
             latest = self._now() + self.terms.term
             self.granted_until = min(max(self.granted_until, self._state.expiry), latest)
-        if (holder := self.holder) not in ("", self._known.name):
+        holder = self.holder
+        if holder not in ("", self._known.name):
             self.last_holder = holder
         reported = (holder, self.chosen, self.needs_unfit_tag, self.wants_unfit_tag, self.strangers)
         if reported != self._reported_holder:

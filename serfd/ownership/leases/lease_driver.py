@@ -127,7 +127,8 @@ class LeaseDriver:
         # already cover the start. Otherwise that ballot would shorten the request, and if n1 were
         # then cut off, n2 could begin while n1 is still starting (leases.md §2).
         self._advanced()
-        ballots = session.ballots(now := self._now())
+        now = self._now()
+        ballots = session.ballots(now)
         if len(ballots) > 1:
             self._status.note_asked(now)
         self._send(ballots)
@@ -178,7 +179,8 @@ class LeaseDriver:
         now = self._now()
         is_same_term = (self._agent.fail_after or math.inf) == self._fail_after
         self._set_patience(now)
-        if not is_same_term or (ballots := self._routine.ballots(now)) is None:
+        ballots = self._routine.ballots(now) if is_same_term else None
+        if ballots is None:
             self._step_once()
             return
         if len(ballots) > 1:

@@ -138,7 +138,8 @@ class LeaseProblems:
             self._set(self._witness, None)
             return math.inf
         self._unwitnessed_since = min(self._unwitnessed_since, now)
-        if now < (due := self._unwitnessed_since + state.known.terms.term + GRACE):
+        due = self._unwitnessed_since + state.known.terms.term + GRACE
+        if now < due:
             return due
         if silent[0] not in state.known.view.voters:
             why = "is no member"
@@ -161,12 +162,14 @@ class LeaseProblems:
         known = state.known
         terms = state.known.terms
         is_judged = state.phase is Phase.HOLDING and 1 < terms.quorum < terms.members
-        if not is_judged or self._facts.leader or len(answering := known.answering) != terms.quorum:
+        answering = known.answering if is_judged and not self._facts.leader else None
+        if answering is None or len(answering) != terms.quorum:
             self._scarce_since = math.inf
             self._set(self._spare, None)
             return math.inf
         self._scarce_since = min(self._scarce_since, now)
-        if now < (due := self._scarce_since + terms.term + GRACE):
+        due = self._scarce_since + terms.term + GRACE
+        if now < due:
             return due
         names = ", ".join(sorted(vote.voter for vote in answering))
         cause = (
@@ -193,7 +196,8 @@ class LeaseProblems:
             for name in view.voters
             if name in view.unwell and name not in view.failed and name in known.heard
         ]
-        if (size := view.population + len(known.counted(unwell))) < 2 * quorum:
+        size = view.population + len(known.counted(unwell))
+        if size < 2 * quorum:
             return None
         cause = (
             f"{self._agent.plugin} {self._name}: quorum: {quorum} is no majority of {size} voters, "

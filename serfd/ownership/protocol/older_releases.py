@@ -92,7 +92,8 @@ class OlderReleases:
         """
         known = self._known
         view = self._known.view
-        if view.elected != known.name and (release := self.release_of(view.elected)) is not None:
+        release = None if view.elected == known.name else self.release_of(view.elected)
+        if release is not None:
             asked_at = self._older_questions.get(view.elected, -math.inf)
             if release is Release.V0_2 or asked_at >= known.now - known.terms.term / 2:
                 return view.elected

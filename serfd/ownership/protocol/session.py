@@ -190,7 +190,8 @@ class Session:
         """Make the transitions that are due."""
         state = self.state
         known = self.state.known
-        if (term := min(self.term, FAIL_AFTER_SHARE * fail_after)) != known.terms.term:
+        term = min(self.term, FAIL_AFTER_SHARE * fail_after)
+        if term != known.terms.term:
             known.terms = known.terms._replace(term=term)
         known.view = self._view(now)
         state.advance(now)
@@ -222,9 +223,8 @@ class Session:
         """Return what membership says, as the votes of unfit members and the overrides amend it."""
         view = self.members
         known = self.state.known
-        untagged = {name for name, heard in known.heard.items() if heard.vote.is_unfit} - {
-            known.name
-        }
+        untagged = {name for name, heard in known.heard.items() if heard.vote.is_unfit}
+        untagged.discard(known.name)
         if untagged:
             unfit = untagged.union(name for name in view.voters if name in view.unfit)
             order = tuple(sorted(view.order, key=lambda name: name in unfit))

@@ -184,7 +184,9 @@ class LeaseState:
         if known.own is not None and known.own_rivals():
             return known.own.holder
         for name, vote in known.votes.items():
-            if known.is_fresh(name) and (rivals := known.rivals_in(vote)):
+            if not known.is_fresh(name):
+                continue
+            if rivals := known.rivals_in(vote):
                 return holder_in(vote, rivals[0])
         return ""
 
@@ -348,8 +350,10 @@ class LeaseState:
         return None
 
     def _enter(self, phase: Phase) -> None:
-        if self.phase is Phase.BIDDING and (rivals := self.rivals):
-            self._succession.note_collision(min(rivals))
+        if self.phase is Phase.BIDDING:
+            rivals = self.rivals
+            if rivals:
+                self._succession.note_collision(min(rivals))
         self.phase = phase
         if phase is Phase.HOLDING:  # the round goes on: the votes on the bid are the first grants
             self._has_held = True

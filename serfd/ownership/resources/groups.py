@@ -34,7 +34,8 @@ class Groups(Generic[R]):
         """Return what a resource follows. Raises NoLeaderError unless a leader is at the end."""
         chain = [resource]
         while chain[-1].follows:
-            if (found := self._find(chain[-1])) in chain:
+            found = self._find(chain[-1])
+            if found in chain:
                 names = " follows ".join(part.name for part in (*chain, found))
                 raise NoLeaderError(f"{names}, which is a circle")
             chain.append(found)

@@ -178,7 +178,8 @@ class OwnedResource:
     async def settled(self) -> None:
         """Wait until this resource is neither starting, stopping, nor waiting for its followers."""
         if self._reported and not self._may_run():
-            self._waiting.append(stopping := Deferred[None]())
+            stopping = Deferred[None]()
+            self._waiting.append(stopping)
             await stopping
         for holder in self._holders:
             await holder.settled()
@@ -391,7 +392,12 @@ class OwnedResource:
             holder = leader._lease.holder
             view = leader._lease.view._replace(elected=leader.owners.elected(self.name))
             may_hold = self._is_next() and not self.owners.is_released
-            candidate = me if may_hold else ("" if holder == me else holder)
+            if may_hold:
+                candidate = me
+            elif holder == me:
+                candidate = ""
+            else:
+                candidate = holder
         return view._replace(
             order=(candidate,) if candidate else (),
             unfit=(),

@@ -150,7 +150,9 @@ class Scores:
             for member in self._unanswered(comparison):
                 if member not in comparison.questions:
                     self._ask_for_score(comparison, member)
-        elif (offered_for := min(comparison.until - now, OFFER) - OFFER_MARGIN) > 0:
+            return
+        offered_for = min(comparison.until - now, OFFER) - OFFER_MARGIN
+        if offered_for > 0:
             # Each offer is sent once, because it says for how long it stands.
             offer = _Ask(comparison.number, offered_for)
             _ = self._ask(comparison.better[0], offer, timeout=ASK_INTERVAL)
@@ -249,7 +251,8 @@ class Scores:
     async def _run(self, run: _Run) -> None:
         try:
             output = await command_output(self._agent, self._name, self._program, self._timeout)
-            if not _is_score(score := output.strip()):
+            score = output.strip()
+            if not _is_score(score):
                 shown = score[:SCORE_MAX].decode(errors="replace")
                 raise HolderError(f"it has printed {shown!r}, expected a number")
         except HolderError as error:

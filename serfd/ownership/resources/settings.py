@@ -146,7 +146,8 @@ class ResourceSettings(OwnedSettings, frozen=True, kw_only=True):
             raise ValueError("requires has an empty name, expected those of checks or services")
         if common.give_up_after < 0:
             raise ValueError("give_up_after must not be negative")
-        if not 0 <= (wait := common.wait_for_restart) <= RESTART_WAIT_MAX:
+        wait = common.wait_for_restart
+        if not 0 <= wait <= RESTART_WAIT_MAX:
             raise ValueError(
                 f"wait_for_restart is {wait:g} s, expected 0 to {RESTART_WAIT_MAX:g} seconds"
             )

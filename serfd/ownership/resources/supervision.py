@@ -218,7 +218,12 @@ class Supervision:
         if self.fault is not None and self.fault != before:
             self._agent.logger.warning("%s", self.fault.cause)
         works = not error if self._check else self._unit.state is UnitState.UP
-        self.condition = FAILS if self.fault is not None else WORKS if works else UNTESTED
+        if self.fault is not None:
+            self.condition = FAILS
+        elif works:
+            self.condition = WORKS
+        else:
+            self.condition = UNTESTED
 
     def _fault(self, error: str) -> NodeProblem | None:
         subject = subject_of(self._agent, self._name)
