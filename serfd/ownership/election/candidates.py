@@ -1,4 +1,9 @@
-"""`Candidates`: what membership says about who votes on a resource, and who should hold it."""
+"""`Candidates`: what membership says about who votes on a resource, and who should hold it.
+
+Say twenty members have a resource's tags, and the quorum is 3. Each of them sorts the twenty by the
+resource's key, and so picks the same five voters, and the same candidate to go first. If n1 and n2
+picked different voters, each could get a quorum of its own.
+"""
 
 import math
 from collections.abc import Callable, Collection

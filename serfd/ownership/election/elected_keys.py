@@ -1,4 +1,9 @@
-"""`ElectedKeys`: keeps the daemon informed about keys without a lease, which membership assigns."""
+"""`ElectedKeys`: keeps the daemon informed about keys without a lease, which membership assigns.
+
+Say n1 owns such a key, and is drained. It sets the tag `unfit-KEY`, so all members elect n2
+instead. No votes could tell them that n1 wants to give the key up. If the tag has no room, or there
+is no other candidate, n1 reports why it keeps the key.
+"""
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple

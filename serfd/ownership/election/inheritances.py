@@ -1,4 +1,9 @@
-"""`Inheritances`: what a lease that holds leaves to the one that replaces it in a reload."""
+"""`Inheritances`: what a lease that holds leaves to the one that replaces it in a reload.
+
+Say n1 is drained, but still holds because no other member can take over. A reload replaces its
+lease. The new lease inherits the old one's place, so n1 takes the resource again. Otherwise the
+drain would keep n1 from taking it, and the resource would run nowhere.
+"""
 
 from typing import NamedTuple
 

@@ -5,6 +5,10 @@ builds it from the member list, so it is much the same on all members. But that 
 whether this node can trust it, is booting, or has given up starting the resource. `lease_view` adds
 these facts. They decide whether and when this node asks for the lease, and never change the voters
 (leases.md §1).
+
+Say n1 comes first in the order, but has given up starting the resource, and n2 runs it. When n1 is
+fit again, the member list alone would let it ask for a handover, and it would keep taking a working
+resource away. So n1 counts itself as unsettled, and does not ask.
 """
 
 from typing import NamedTuple

@@ -2,6 +2,10 @@
 
 A member that has been there for so long has *settled*. Until then, its better place in the order
 is no reason to move a resource, so a member that keeps restarting does not disturb the holder.
+
+Say n2 holds, and n1, which comes first in the order, crashes a few seconds after each start. n1
+never settles, so n2 keeps the resource. Otherwise each start of n1 would move the resource, and
+each crash would cause a failover.
 """
 
 import math

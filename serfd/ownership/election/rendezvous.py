@@ -3,6 +3,10 @@
 Each member sorts all members in an order that depends on the resource (rendezvous hashing: Thaler
 and Ravishankar, 1998). Resources are spread evenly that way, and when a member leaves, only its
 resources move, to different members.
+
+Say the order is n1, n2, n3 for one key, and n3, n1, n2 for another. When n1 leaves, every member
+finds that the first key goes to n2, and that the second stays on n3. With the hash of the key
+modulo the number of members, both keys could move.
 """
 
 import math

@@ -1,4 +1,9 @@
-"""`ResourceTags`: sets this node's tags `own-KEY` and `unfit-KEY`, as far as there is room."""
+"""`ResourceTags`: sets this node's tags `own-KEY` and `unfit-KEY`, as far as there is room.
+
+Say n1 comes first for a key without a lease, but cannot serve it. n1 sets `unfit-KEY`, so all
+members elect n2. Without the tag, they would go on electing n1. With `sticky`, n2 then sets
+`own-KEY`, so that the key does not move back when n1 has recovered.
+"""
 
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress

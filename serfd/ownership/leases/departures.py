@@ -1,4 +1,11 @@
-"""`Departures`: since when the voters of a lease that have left the cluster have been gone."""
+"""`Departures`: since when the voters of a lease that have left the cluster have been gone.
+
+Say the quorum is 2 of 3. n2 restarts after a crash, and then n1 leaves. n2 may have forgotten a
+request, so a new holder would normally need the votes of all three. But n1 stopped before it left,
+and n2 and n3 remember all that has happened since, so their votes suffice
+(`grants.would_know_holder`). Otherwise nobody could begin until all that n2 may have forgotten has
+expired.
+"""
 
 from collections.abc import Callable, Collection
 

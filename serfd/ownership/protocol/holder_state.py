@@ -1,5 +1,9 @@
 """`HolderState`: whether a `Holder` must start or stop its resource, and what may be running.
 
+Say n1 is still running `gained` when it must let go. It finishes that step, runs `lost`, and only
+then gives the lease back. If it gave the lease back first, n2 could start while `gained` is still
+bringing the resource up on n1.
+
 The *goal* is to have the resource or to be rid of it. A *step* is one attempt to reach the goal: it
 takes the resource, as by running `gained`, or releases it. A new goal never interrupts a step.
 After `want` has set the goal, the holder calls:

@@ -1,4 +1,9 @@
-"""`Knowledge`: the votes that a member has heard about one resource; it draws no conclusions."""
+"""`Knowledge`: the votes that a member has heard about one resource; it draws no conclusions.
+
+Say n1 merely asks who holds, and n3 names no rival. Then n3 grants the request of n2. When n1 bids,
+it begins a new *round*, in which only votes on its later ballots count. Otherwise n1 would take the
+old vote of n3 for a grant, and both could hold.
+"""
 
 import math
 from collections.abc import Iterable, Sequence

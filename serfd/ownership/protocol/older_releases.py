@@ -2,6 +2,10 @@
 
 Both take a resource when membership elects them. One of 0.3.0 bids for the lease first; one of
 0.2.0 knows no leases. A mistake here shows only during an upgrade.
+
+Say membership elects n1, which runs 0.2.0, and n2 runs this release. n1 starts the resource without
+a request, so all voters would grant the lease to n2, and both would run it. n2 sees the release in
+the vote of n1, and leaves the resource to it (`left_to`).
 """
 
 import math

@@ -1,4 +1,9 @@
-"""`Schedule`: when a member repeats its ballot, and which voters get it."""
+"""`Schedule`: when a member repeats its ballot, and which voters get it.
+
+Say n1 has stopped the resource and ends its request, but that ballot is lost on the way to n3. n1
+repeats it until n3 confirms it, or until the request has expired. Otherwise n3 would keep the
+request, and go on refusing the next holder.
+"""
 
 import math
 

@@ -1,5 +1,9 @@
 """`LeaseState`: the phases of one member's lease, and the ballots that it sends in each.
 
+Say the quorum is 2 of 3, n1 holds, and n2 is in STANDBY. n1 is cut off, so after a term it goes
+from HOLDING to STOPPING. Its request expires later, and n2 then goes through LOOKING and BIDDING to
+HOLDING. If n1 went on holding without grants, both would run the resource.
+
 `TRANSITIONS`, at the end of the file, lists every change of phase. Its conditions ask the other
 parts of this package; `grants` has the argument that only one member holds.
 

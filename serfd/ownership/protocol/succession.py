@@ -1,5 +1,9 @@
 """`Succession`: who bids for a free lease and when, and who may ask a holder for it.
 
+Say the quorum is 2 of 3, the order is n1, n2, n3, and n1 fails while it holds. n2 and n3 see at
+about the same time that the lease is free. n2 bids first, and n3 waits a step longer. If both bid
+at once, each could get only its own vote, and they would have to try again.
+
 A mistake here makes a failover slow. It cannot make two members hold.
 """
 

@@ -1,5 +1,9 @@
 """`Watermark`: how far the holders of a job have got (docs/spec/leases.md, "The watermark").
 
+Say n1 holds a job, and runs the occurrence of 12:00. It raises the watermark to 12:00, and its
+ballots tell the voters. n1 fails. n2 takes over, reads the watermark in the votes, and goes on with
+the next occurrence. Without it, n2 could not tell whether the one of 12:00 has run.
+
 A mistake here loses or repeats an occurrence.
 """
 

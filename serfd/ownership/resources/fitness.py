@@ -1,4 +1,9 @@
-"""`Fitness`: whether this node would serve a resource, judged by its checks and its starts."""
+"""`Fitness`: whether this node would serve a resource, judged by its checks and its starts.
+
+Say n1 holds, but its `gained` keeps failing. After `give_up_after`, n1 counts as unfit for `REST`,
+so n2, which is fit, takes over. Otherwise n1 would keep the lease, because it is alive and answers,
+and the resource would run nowhere.
+"""
 
 import math
 from collections.abc import Callable, Collection, Iterator, Sequence

@@ -3,6 +3,10 @@
 A group is a *leader* and the resources that follow it, directly or through others. Each has a lease
 of its own, so a member that knows nothing of the group is still excluded from each part. A follower
 has the leader's voters, and its only candidate is the member on which what it follows has started.
+
+Say an address follows a database, and n1 hands both to n2. n1 removes the address, and then stops
+the database. n2 starts the database, and only then becomes the candidate for the address. As two
+unrelated resources, they could end up on different members.
 """
 
 import math

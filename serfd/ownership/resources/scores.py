@@ -3,6 +3,10 @@
 The member that wins the lease starts nothing yet. It has all candidates run the program, and passes
 the lease to the best one by a move. Only the lease proves that the last holder has stopped, so only
 its winner can ask for scores that the last holder no longer changes. See docs/spec/leases.md.
+
+Say the program prints how far a replica has got, and the primary n1 fails. n2 wins the lease, but
+n3 has the higher score, so n2 passes the lease to n3. By the order alone, n2 would start, and the
+writes that only n3 has received would be lost.
 """
 
 import re
