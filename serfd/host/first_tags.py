@@ -32,7 +32,9 @@ class FirstTags:
         too long. A plugin of `drop_in_dir` is passed over instead, and keeps its last result.
         """
         # A bundled plugin that has run keeps its tags up to date by itself.
-        asked = [it for it in plugins if not (it.is_bundled and it.name in self._results)]
+        asked = [
+            plugin for plugin in plugins if not (plugin.is_bundled and plugin.name in self._results)
+        ]
         results: dict[str, Mapping[str, str]] = {plugin.name: {} for plugin in asked}
         tags: dict[str, str] = {}
         for plugin in in_call_order(asked, FIRST_TAGS):

@@ -167,7 +167,8 @@ class Bridge:
         if isinstance(result, Deferred) and kind != _TELL:
             return self._follow(call_id, result)
         if isinstance(result, Retraction) or (
-            callable(result) and any(type(each) is Remote for each in (*args, *kwargs.values()))
+            callable(result)
+            and any(type(argument) is Remote for argument in (*args, *kwargs.values()))
         ):
             key = object()
             self._subscriptions[key] = result

@@ -85,7 +85,7 @@ class ChildProcess:
             fcntl.fcntl(lifeline, fcntl.F_SETFL, os.O_ASYNC | os.O_NONBLOCK)
             self._files = ours.pop_all()
         self._ports.settimeout(0)
-        self._up, self._down = (_Channel(reactor, each, self) for each in (up, down))
+        self._up, self._down = (_Channel(reactor, end, self) for end in (up, down))
         self.bridge = Bridge(root, self._send)
         self._messages = self.bridge.codec.unpacker()
         reactor.addReader(self._up)

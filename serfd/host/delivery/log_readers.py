@@ -10,10 +10,10 @@ def is_read(logger: logging.Logger, level: int) -> bool:
 
     `isEnabledFor` cannot tell, because the daemon's `LogRing` keeps the lines of every level.
     """
-    each: logging.Logger | None = logger if logger.isEnabledFor(level) else None
-    while each is not None:
-        for handler in each.handlers:
+    current: logging.Logger | None = logger if logger.isEnabledFor(level) else None
+    while current is not None:
+        for handler in current.handlers:
             if handler.is_heard(level) if isinstance(handler, LogRing) else handler.level <= level:
                 return True
-        each = each.parent if each.propagate else None
+        current = current.parent if current.propagate else None
     return False

@@ -84,11 +84,13 @@ class Authors:
         if not (authors := plugin_code.of_module(module).authors):
             return None
         homes = {author: home for author, (daemon, home) in authors.items() if daemon is self}
-        return max(reversed(homes), key=lambda it: _shared(homes[it], module), default=None)
+        return max(reversed(homes), key=lambda author: _shared(homes[author], module), default=None)
 
     def on_stack(self, frame: FrameType | None) -> list[tuple[FrameType, Author]]:
         """Return the calls of plugins' code that led to a frame, the innermost first."""
-        return [(each, author) for each in callers(frame) if (author := self.of(each)) is not None]
+        return [
+            (caller, author) for caller in callers(frame) if (author := self.of(caller)) is not None
+        ]
 
 
 def _shared(one: str, other: str) -> int:

@@ -100,7 +100,11 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
 
     def withdraw(self, task: "asyncio.Task[Any]") -> Context:
         """Do not start one of the `unstarted_tasks`; return its context."""
-        first = next(it for it in self._due if getattr(it.function, "__self__", None) is task)
+        first = next(
+            callback
+            for callback in self._due
+            if getattr(callback.function, "__self__", None) is task
+        )
         self._due.remove(first)
         return first.context
 

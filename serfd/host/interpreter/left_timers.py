@@ -127,7 +127,9 @@ class LeftTimers:
         for call in list(self._reactor.getDelayedCalls()):
             if call.active() and (callee := self._callee(call.func)):
                 yield call.func if isinstance(call.func, LoopingCall) else call, callee
-        for thread in (each for each in threading.enumerate() if isinstance(each, threading.Timer)):
+        for thread in (
+            thread for thread in threading.enumerate() if isinstance(thread, threading.Timer)
+        ):
             if _is_pending(thread) and (callee := self._callee(thread.function)):
                 yield thread, callee
 
@@ -135,12 +137,14 @@ class LeftTimers:
         """Return what a function calls of a stopped plugin; None if it leads to no such plugin."""
         reached = [function]
         places = list[object]()
-        for each in reached:
-            plugin = next((name for name, it in self._instances.items() if it is each), "")
-            match each:
+        for target in reached:
+            plugin = next(
+                (name for name, instance in self._instances.items() if instance is target), ""
+            )
+            match target:
                 case FunctionType():
-                    places.append(each.__code__)
-                    plugin = self._owner(getattr(inspect.unwrap(each), "__globals__", {}))
+                    places.append(target.__code__)
+                    plugin = self._owner(getattr(inspect.unwrap(target), "__globals__", {}))
                 case (
                     CoroutineType(cr_frame=FrameType() as at)
                     | GeneratorType(gi_frame=FrameType() as at)
@@ -148,8 +152,8 @@ class LeftTimers:
                     places.append((at.f_code, at.f_lasti))
                     plugin = self._owner(at.f_globals)
                 case _:
-                    if isinstance(each, _WRAPPERS):
-                        reached += gc.get_referents(each)[: _REFERENCES_MAX - len(reached)]
+                    if isinstance(target, _WRAPPERS):
+                        reached += gc.get_referents(target)[: _REFERENCES_MAX - len(reached)]
             if plugin:
                 return _Callee(plugin, tuple(places))
         return None

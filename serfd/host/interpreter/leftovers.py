@@ -110,7 +110,9 @@ class Leftovers:
 
         Each `threading.Timer` is a thread, for which the exit would wait in vain.
         """
-        for timer in (each for each in threading.enumerate() if isinstance(each, threading.Timer)):
+        for timer in (
+            thread for thread in threading.enumerate() if isinstance(thread, threading.Timer)
+        ):
             if (plugin := self._stopped_owner(timer)) and (due := origins.due_in(timer)) > wait:
                 timer.cancel()
                 text = "plugin %s: cancelling the timer %r of a stopped version, due in %.0f s"
@@ -132,10 +134,10 @@ class Leftovers:
 
     def _remaining(self) -> dict[str, list[str]]:
         """Forget the leftovers that have ended; return the others' descriptions by plugin."""
-        self._found = {key: each for key, each in self._found.items() if each.runs()}
+        self._found = {key: leftover for key, leftover in self._found.items() if leftover.runs()}
         by_plugin: dict[str, list[str]] = {}
-        for each in self._found.values():
-            by_plugin.setdefault(each.plugin, []).append(each.what)
+        for leftover in self._found.values():
+            by_plugin.setdefault(leftover.plugin, []).append(leftover.what)
         return by_plugin
 
     def _stopped_owner(self, thread: threading.Thread) -> str:
@@ -154,7 +156,7 @@ def _stack_of(thread: threading.Thread) -> list[FrameType]:
 def _work_of(thread: threading.Thread) -> FrameType | None:
     """Return the call that a thread was started or asked to make; None if it waits for one."""
     frames = reversed(_stack_of(thread))
-    return next((each for each in frames if not _IDLE.fullmatch(module_of(each))), None)
+    return next((frame for frame in frames if not _IDLE.fullmatch(module_of(frame))), None)
 
 
 def _is_working(thread: threading.Thread, work: FrameType) -> bool:

@@ -55,11 +55,13 @@ def _take_all(guest: Guest, own: asyncio.AbstractEventLoop) -> None:
 def _take_awaited(guest: Guest, own: asyncio.AbstractEventLoop, future: Any) -> None:
     """Move what `future` waits for. Other tasks of the hook stay, and run when it awaits."""
     unstarted = set(guest.unstarted_tasks())
-    for each in dict.fromkeys(_futures_in(future, _DEPTH_MAX) if unstarted else ()):
-        if each in unstarted:
-            move_task(each, guest, own)
-        elif (children := _children(each)) and all(it.get_loop() is own for it in children):
-            move_future(each, own)
+    for awaited in dict.fromkeys(_futures_in(future, _DEPTH_MAX) if unstarted else ()):
+        if awaited in unstarted:
+            move_task(awaited, guest, own)
+        elif (children := _children(awaited)) and all(
+            child.get_loop() is own for child in children
+        ):
+            move_future(awaited, own)
     if type(future) is asyncio.Future and future.get_loop() is guest and not future.done():
         move_future(future, own)
         _take_all(guest, own)  # any of them may be the one that sets its result

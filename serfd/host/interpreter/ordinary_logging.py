@@ -43,7 +43,7 @@ class OwnMessages(logging.Handler):
 
     def _is_called_by_plugin(self) -> bool:
         modules = map(module_of, callers(sys._getframe()))
-        caller = next((it for it in modules if it not in ("logging", __name__)), "")
+        caller = next((module for module in modules if module not in ("logging", __name__)), "")
         return bool(users_module_of(caller))
 
 

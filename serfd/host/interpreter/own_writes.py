@@ -39,7 +39,7 @@ listeners: list[Callable[[str], None]] = []
 def watch(roots: Iterable[str]) -> None:
     """Record writes to these files and below these folders, whose paths contain no links."""
     is_first = not _roots
-    _roots.update(f"{each}/" for each in roots)
+    _roots.update(f"{root}/" for root in roots)
     if is_first and _roots:
         sys.addaudithook(_audit)
 
@@ -47,7 +47,9 @@ def watch(roots: Iterable[str]) -> None:
 def record(path: str) -> None:
     """Note that a plugin writes the file with this path, which contains no links."""
     if len(_written) >= WRITTEN_MAX:
-        kept = [each for each in list(_written) if os.path.lexists(each)][-WRITTEN_MAX // 2 :]
+        kept = [written for written in list(_written) if os.path.lexists(written)][
+            -WRITTEN_MAX // 2 :
+        ]
         _written.clear()
         _written.update(dict.fromkeys(kept))
     _written[path] = None

@@ -59,7 +59,7 @@ def enter(module: str) -> PluginCode:
 def users_module_of(module: str) -> str:
     """Return the nearest module of a user's plugin that is or contains a module; "" if none."""
     known = of_module(module).users_modules
-    return max((it for it in known if f"{module}.".startswith(f"{it}.")), key=len, default="")
+    return max((name for name in known if f"{module}.".startswith(f"{name}.")), key=len, default="")
 
 
 def forget_imports_but(live: Container[Origin | None]) -> dict[str, str]:

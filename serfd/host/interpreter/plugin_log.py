@@ -40,7 +40,7 @@ def adopt_logger(module: str, plugin: str) -> None:
         return
     logger = logging.getLogger(module)
     logger.parent = logging.getLogger(f"serfd.plugins.{plugin}")
-    others = [each for each in logger.handlers if not isinstance(each, _Renaming)]
+    others = [handler for handler in logger.handlers if not isinstance(handler, _Renaming)]
     logger.handlers = [*others, _Renaming(logger.parent.name)]
     logger.setLevel(logger.level)  # which drops the cached levels
     if not isinstance(warnings.showwarning, _Warnings):  # `catch_warnings` puts the old one back

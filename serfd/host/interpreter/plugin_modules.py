@@ -55,7 +55,7 @@ def offer_to_workers(name: str, source: Source) -> None:
     """Let workers that start from now on import the module of this name."""
     _arrive({name: source})
     # A plugin's own process has inherited the entry as a plain string.
-    sys.path[:] = [*(each for each in sys.path if each != _ENTRY), _ENTRY]
+    sys.path[:] = [*(entry for entry in sys.path if entry != _ENTRY), _ENTRY]
 
 
 def forget_module(name: str) -> None:
@@ -63,8 +63,10 @@ def forget_module(name: str) -> None:
     _sources.pop(name, None)
     plugin_code.enter(name).users_modules = frozenset()
     for known in (sys.modules, logging.root.manager.loggerDict):
-        for each in [each for each in known if each == name or each.startswith(f"{name}.")]:
-            del known[each]
+        for dotted in [
+            dotted for dotted in known if dotted == name or dotted.startswith(f"{name}.")
+        ]:
+            del known[dotted]
 
 
 class _Entry(str):

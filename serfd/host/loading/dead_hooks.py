@@ -38,7 +38,7 @@ def classes_with_hooks(module: ModuleType) -> Iterator[tuple[type, list[str]]]:
     """Yield each class of a plugin's module that has marked methods, with the names of those."""
     for value in vars(module).values():
         if isinstance(value, type) and _is_from(value, module):
-            marked = [name for name, it in vars(value).items() if _is_marked(it)]
+            marked = [name for name, attribute in vars(value).items() if _is_marked(attribute)]
             if marked:
                 yield value, marked
 
@@ -107,10 +107,14 @@ def _defined_twice(scope: ast.Module | ast.ClassDef) -> Iterator[str]:
                     f"{node.name} is defined twice, in lines {line} and {node.lineno}; the first "
                     "one is never called"
                 )
-            marks = {each for each in map(ast.unparse, node.decorator_list) if "hookimpl" in each}
+            marks = {
+                decorator
+                for decorator in map(ast.unparse, node.decorator_list)
+                if "hookimpl" in decorator
+            }
             if marks:
                 marked_at[node.name] = node.lineno
-            if len(marks) > 1 and any("specname" in each for each in marks):
+            if len(marks) > 1 and any("specname" in decorator for decorator in marks):
                 yield (
                     f"{node.name} in line {node.lineno} has several @hookimpl, but only the top "
                     "one counts; write a function for each hook"
@@ -138,14 +142,16 @@ def _misnamed(tree: ast.Module, content: bytes) -> Iterator[str]:
 def _passes_self(tree: ast.Module) -> bool:
     """Whether a file uses `self` other than in `self.name`, so that a library may get it."""
     nodes = list(ast.walk(tree))
-    dotted = {each.value for each in nodes if isinstance(each, ast.Attribute)}
-    return any(isinstance(it, ast.Name) and it.id == "self" and it not in dotted for it in nodes)
+    dotted = {node.value for node in nodes if isinstance(node, ast.Attribute)}
+    return any(
+        isinstance(node, ast.Name) and node.id == "self" and node not in dotted for node in nodes
+    )
 
 
 def _sources_of_classes(definition: Definition, module: ModuleType) -> Iterator[str]:
     """Yield the code of the other modules in a plugin's folder that define its class or a base."""
-    bases = (each for each in getattr(definition, "__mro__", ()) if _is_from(each, module))
-    for name in sorted({each.__module__ for each in bases} - {module.__name__}):
+    bases = (base for base in getattr(definition, "__mro__", ()) if _is_from(base, module))
+    for name in sorted({base.__module__ for base in bases} - {module.__name__}):
         with suppress(OSError):  # there is only bytecode
             yield inspect.getsource(sys.modules[name])
 

@@ -29,8 +29,8 @@ def offered_plugins() -> "list[EntryPoint]":
 
 def may_have_entry_points(group: str) -> bool:
     """Return False only if no installed package has an entry point in this group."""
-    finders = (each for each in sys.meta_path if each is not PathFinder)
-    if any(hasattr(each, "find_distributions") for each in finders):
+    finders = (finder for finder in sys.meta_path if finder is not PathFinder)
+    if any(hasattr(finder, "find_distributions") for finder in finders):
         return True
     return any(_may_have(place or ".", group.encode()) for place in sys.path)
 
@@ -61,7 +61,7 @@ def _may_have(place: str, group: bytes) -> bool:
     except OSError:
         return os.path.isfile(place)  # an archive
     folders = (name for name in names if name.lower().endswith(("dist-info", "egg-info")))
-    return any(group in _entry_points_in(os.path.join(place, each)) for each in folders)
+    return any(group in _entry_points_in(os.path.join(place, folder)) for folder in folders)
 
 
 def _entry_points_in(folder: str) -> bytes:

@@ -98,7 +98,8 @@ def hash_of(files: Mapping[str, Stamp]) -> int:
     """Return a number that changes with these files, and returns if their content does."""
     return hash(
         frozenset(
-            (path, it.status if it.content is None else it.content) for path, it in files.items()
+            (path, stamp.status if stamp.content is None else stamp.content)
+            for path, stamp in files.items()
         )
     )
 
@@ -169,7 +170,7 @@ def _walk(folder: Path, ignored: list[Path]) -> Iterator[Path]:
 
 def _absolute_imports(files: set[str]) -> Iterator[str]:
     """Yield the modules from these files, except those that a new version of a plugin replaces."""
-    names = {os.path.basename(each) for each in files}
+    names = {os.path.basename(file) for file in files}
     for name, module in list(sys.modules.items()):
         file = str(getattr(module, "__dict__", {}).get("__file__"))
         is_absolute = not name.startswith("serfd_plugin_")

@@ -29,7 +29,7 @@ class Outlook:
         now = self._now()
         date = self._agent.wall_clock()
         self._stored = list(stored)
-        for event in (each for each in self._stored if isinstance(each, MemberEvent)):
+        for event in (event for event in self._stored if isinstance(event, MemberEvent)):
             for member in event.members:
                 age = max(0.0, date - (member.since or 0.0))
                 self._sightings.add(event.kind, member, now - age)
@@ -39,7 +39,7 @@ class Outlook:
 
     def others(self) -> set[str]:
         """Return the names of the other living members."""
-        living = {it.name for it in self._agent.members() if it.status in _LIVING}
+        living = {member.name for member in self._agent.members() if member.status in _LIVING}
         return living - {self._agent.name}
 
     def is_living(self, name: str) -> bool:
@@ -48,8 +48,10 @@ class Outlook:
 
     def not_left(self) -> list[str]:
         """Return the names of the other members that have not left, the latest change first."""
-        members = sorted(self._agent.members(), key=lambda it: it.since or 0.0, reverse=True)
-        names = (it.name for it in members if it.status is not Status.LEFT)
+        members = sorted(
+            self._agent.members(), key=lambda member: member.since or 0.0, reverse=True
+        )
+        names = (member.name for member in members if member.status is not Status.LEFT)
         return [name for name in names if name != self._agent.name]
 
     def news_in(self, event: MemberEvent) -> MemberEvent:
@@ -74,7 +76,7 @@ class Outlook:
         if self._stored and (has_lasted or self.others() or not any(map(claims, self._stored))):
             self._stored = []
         if self._agent.trust is Trust.LEFT:  # it could never take back a false report
-            return any(it.is_doubtful for it in poll.open_items)
+            return any(item.is_doubtful for item in poll.open_items)
         if has_lasted:
             return False
         doubt = may_act.doubt_about_outages(self._agent.outages.situation())
@@ -82,10 +84,10 @@ class Outlook:
 
     def _without_own_update(self, event: MemberEvent) -> MemberEvent:
         """Leave out this starting node, which builds up its tags in steps that no other sees."""
-        others = {it.name: it for it in event.members}
+        others = {member.name: member for member in event.members}
         if (own := others.pop(self._agent.name, None)) is not None:
             self._sightings.found(own, self._now())
-        before = {it.name: it for it in event.before}
+        before = {member.name: member for member in event.before}
         return MemberEvent.merged(event.kind, list(others.values()), before)
 
 
@@ -95,5 +97,5 @@ def part_of(event: MemberEvent | UserEvent, items: Sequence[Item]) -> MemberEven
 
 
 def _members_of(event: MemberEvent, items: Sequence[Item]) -> MemberEvent:
-    members = [it.member for it in items if it.member is not None]
-    return MemberEvent.merged(event.kind, members, {it.name: it for it in event.before})
+    members = [item.member for item in items if item.member is not None]
+    return MemberEvent.merged(event.kind, members, {member.name: member for member in event.before})

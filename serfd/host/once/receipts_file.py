@@ -59,9 +59,16 @@ class ReceiptsFile:
         self._timer.set(0.0)
         # If the clock has gone back, as it does after a leave, a receipt could fit a new event.
         ledger.restore(
-            Item(it.digest, it.digest, call=it.call, caller=it.caller, ltime=it.ltime, name=it.name)
-            for it in stored.receipts
-            if self._has_receipts and it.ltime is not None and it.ltime < intake.next_ltime
+            Item(
+                row.digest,
+                row.digest,
+                call=row.call,
+                caller=row.caller,
+                ltime=row.ltime,
+                name=row.name,
+            )
+            for row in stored.receipts
+            if self._has_receipts and row.ltime is not None and row.ltime < intake.next_ltime
         )
 
     def save_soon(self) -> None:
@@ -86,5 +93,8 @@ class ReceiptsFile:
 
     def _stored(self) -> Stored:
         receipts = self._ledger.replacements.receipts() if self._has_receipts else ()
-        rows = [Row(it.digest, it.ltime, it.name, it.call, it.caller) for it in receipts]
+        rows = [
+            Row(receipt.digest, receipt.ltime, receipt.name, receipt.call, receipt.caller)
+            for receipt in receipts
+        ]
         return Stored(rows, self._is_complete)

@@ -42,7 +42,11 @@ class RollCall:
         return was_due
 
     def _absent(self) -> tuple[Member, ...]:
-        return tuple(it for it in self._agent.outages.absentees() if it.name not in self._reported)
+        return tuple(
+            member
+            for member in self._agent.outages.absentees()
+            if member.name not in self._reported
+        )
 
     def _look(self) -> None:
         if not (absent := self._absent()):
@@ -58,4 +62,4 @@ class RollCall:
             _ = Deferred.fromCoroutine(self._poller.check_briefly(event)).addCallback(self._asked)
 
     def _asked(self, poll: Poll) -> None:
-        self._reported = {it.member.name for it in poll.items if it.member and it.call}
+        self._reported = {item.member.name for item in poll.items if item.member and item.call}

@@ -34,4 +34,4 @@ def older_than(
 
 def is_among(asked: ItemQuestion, waiting: Iterable[UserEvent]) -> bool:
     """Return whether a user event is one of those that wait."""
-    return any(it.ltime == asked.ltime and digest_of(it) == asked.digest for it in waiting)
+    return any(event.ltime == asked.ltime and digest_of(event) == asked.digest for event in waiting)

@@ -133,7 +133,7 @@ class Record:
 
     def find(self, member: Member) -> State | None:
         """Return the recorded state in which a member is, or None."""
-        return next((each for each in self.states(place_of(member)) if each.fits(member)), None)
+        return next((state for state in self.states(place_of(member)) if state.fits(member)), None)
 
     def member(self, name: str) -> Member:
         """Return a recorded member as it was last seen."""
@@ -150,18 +150,18 @@ class Record:
         """
         is_lacking = False
         self.additions += 1
-        for each in members:
-            states = self._list_at(place := place_of(each))
+        for member in members:
+            states = self._list_at(place := place_of(member))
             if not states and self._forgotten.pop(place, None) is None:
                 self._unwritten.add(place)
-            if state := next((it for it in states if it.fits(each)), None):
+            if state := next((known for known in states if known.fits(member)), None):
                 if state is not states[-1]:  # the file has the order of the states too
                     self._write_later()
                 states.remove(state)
             else:
-                state = State(each, _row_of(each))
+                state = State(member, _row_of(member))
                 self._write_later()
-            state.member, state.has_services = each, self.follows_updates
+            state.member, state.has_services = member, self.follows_updates
             state.addition = self.additions
             if not self.follows_updates:
                 states.clear()
@@ -191,7 +191,7 @@ class Record:
             if not by_place:
                 del self._states[name]
             if len(places := self._by_address.pop(address)) > 1:
-                self._by_address[address] = tuple(each for each in places if each != place)
+                self._by_address[address] = tuple(other for other in places if other != place)
             self._write_later()
 
     # The file.
@@ -227,7 +227,9 @@ class Record:
 
     def _stored(self) -> Stored:
         lists = (states for by_place in self._states.values() for states in by_place.values())
-        return Stored([*self._forgotten.values(), *(it.row for each in lists for it in each)])
+        return Stored(
+            [*self._forgotten.values(), *(state.row for states in lists for state in states)]
+        )
 
 
 def _row_of(member: Member) -> Row:

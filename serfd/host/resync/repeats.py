@@ -79,7 +79,7 @@ class Repeats:
 
     def next_call(self, members: Mapping[Hashable, Member], now: float) -> Sequence[Member]:
         """Return those of `members` that a call may be about now, in the order of `rank`."""
-        if new := [each for key, each in members.items() if key not in self._failures]:
+        if new := [member for key, member in members.items() if key not in self._failures]:
             return new[:TOGETHER_MAX]
         if not members or now < self.due_at:
             return ()
