@@ -82,7 +82,8 @@ class FirstTags:
 
         A first value of `health` means "not checked yet", which is not true of a running node.
         """
-        if (last := self._results.get(plugin)) is None:
+        last = self._results.get(plugin)
+        if last is None:
             return result
         return {k: value for k, value in result.items() if k != HEALTH_TAG and last.get(k) != value}
 

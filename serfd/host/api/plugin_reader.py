@@ -62,7 +62,8 @@ class PluginReader:
     def _asked(self, job: int, member: str, request: Apply | None) -> None:
         """Begin a job; without a request, nobody waits for it any longer."""
         if request is None:
-            if (running := self._running.pop(job, None)) is not None:
+            running = self._running.pop(job, None)
+            if running is not None:
                 running.cancel()
             return
         change = MaintenanceChange(
@@ -79,7 +80,8 @@ class PluginReader:
         has_failed = False
         while True:
             try:
-                if isawaitable(result := self._apply(change)):
+                result = self._apply(change)
+                if isawaitable(result):
                     await result
                 break
             except CancelledError:

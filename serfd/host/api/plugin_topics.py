@@ -119,7 +119,8 @@ class _Replies:
         async def send_later(reply: Awaitable[object]) -> None:
             send(await reply)
 
-        if isawaitable(reply := self._reply(copies[0].member, question)):
+        reply = self._reply(copies[0].member, question)
+        if isawaitable(reply):
             return send_later(reply)
         send(reply)
         return None

@@ -43,7 +43,8 @@ class Retries:
         def attempt() -> object:
             self._timer.cancel()
             try:
-                if isawaitable(result := function()):
+                result = function()
+                if isawaitable(result):
                     return self.awaited(result)
                 self._succeeded()
             except BaseException as error:

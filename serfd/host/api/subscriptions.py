@@ -81,7 +81,8 @@ class Subscriptions:
         @wraps(listener)
         async def deliver() -> None:
             try:
-                if (result := listener([lines.popleft() for _ in range(len(lines))])) is not None:
+                result = listener([lines.popleft() for _ in range(len(lines))])
+                if result is not None:
                     await result
             except BaseException:
                 end()  # otherwise it would get the log lines of its own error, and fail again
@@ -118,8 +119,10 @@ class Failures:
         """Take the outcome of a call."""
         self.count = count = self.count + 1 if has_failed and not self._has_ended else 0
         is_failing = count >= FAILURES_MAX or count * self._interval >= FAILING_TIME_MAX
-        before, self._told = self._told, self._owner.caller if is_failing else None
-        if (caller := self._told or before) is not None:
+        before = self._told
+        self._told = self._owner.caller if is_failing else None
+        caller = self._told or before
+        if caller is not None:
             caller.judge_function(id(self), is_failing=self._told is not None)
 
     def end(self) -> None:

@@ -86,10 +86,12 @@ class Bridge:
         kind, call_id, *fields = message
         if kind == _SETTLE:
             outcome, value = fields
-            if (result := self._awaited.pop(call_id, None)) is not None:
+            result = self._awaited.pop(call_id, None)
+            if result is not None:
                 result.callback(value if outcome == _VALUE else Failure(value))
         elif kind == _CANCEL:
-            if (work := self._working.pop(call_id, None)) is not None:
+            work = self._working.pop(call_id, None)
+            if work is not None:
                 work.cancel()
         elif kind == _RELEASE:
             lent, times = self._lent.pop(call_id)

@@ -142,7 +142,9 @@ class ChildProcess:
         try:
             self._messages.feed(data)
             for message in self._messages:
-                if self._ended is not None and (reply := self.bridge.receive(message)):
+                if self._ended is None:
+                    continue
+                if reply := self.bridge.receive(message):
                     self._up.write(reply)
         except Exception as error:  # noqa: BLE001 - a child must not take the daemon down
             self._why = f"was killed: it sent an invalid message ({type(error).__name__})"
@@ -175,9 +177,11 @@ class _Channel:
             self._process.kill("did not read what the daemon sent")
         elif self.unsent:
             self.unsent += message
-        elif (sent := self._send(message)) < len(message):
-            self.unsent += message[sent:]
-            self._reactor.addWriter(self)
+        else:
+            sent = self._send(message)
+            if sent < len(message):
+                self.unsent += message[sent:]
+                self._reactor.addWriter(self)
 
     def stop(self) -> None:
         self._reactor.removeReader(self)

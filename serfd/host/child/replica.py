@@ -36,7 +36,8 @@ class MemberFeed(Watch):
         self._trust_watch = Watch(agent.watches, lambda _: False, trusted=True)
 
         def changed() -> Deferred[object]:
-            self._unfetched.append(fetched := Deferred[object]())
+            fetched = Deferred[object]()
+            self._unfetched.append(fetched)
             notify()
             return fetched
 
@@ -88,7 +89,8 @@ class Replica:
         """The watches of this process."""
         if self._watches is None:
             self._watches = Watches(self, lambda: self.current().trust)
-            self._watches.rules, self._reloads = self.current().rules, self.current().reloads
+            self._watches.rules = self.current().rules
+            self._reloads = self.current().reloads
             if self.current().serves_when_all_fail:
                 self._watches.serves_when_all_fail = True
                 self._watches.update()
@@ -129,7 +131,8 @@ class Replica:
     def _changed(self) -> None:
         self.is_stale = True
         if self._watches is not None:
-            if (update := self.current()).reloads != self._reloads:
+            update = self.current()
+            if update.reloads != self._reloads:
                 self._reloads = update.reloads
                 self._watches.serves_when_all_fail = update.serves_when_all_fail
                 self._watches.reloaded(update.rules)

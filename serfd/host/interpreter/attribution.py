@@ -81,21 +81,26 @@ class Authors:
         Of the plugins in one package it is the nearest, and of those in one module the newest.
         """
         module = module_of(frame)
-        if not (authors := plugin_code.of_module(module).authors):
+        authors = plugin_code.of_module(module).authors
+        if not authors:
             return None
         homes = {author: home for author, (daemon, home) in authors.items() if daemon is self}
         return max(reversed(homes), key=lambda author: _shared(homes[author], module), default=None)
 
     def on_stack(self, frame: FrameType | None) -> list[tuple[FrameType, Author]]:
         """Return the calls of plugins' code that led to a frame, the innermost first."""
-        return [
-            (caller, author) for caller in callers(frame) if (author := self.of(caller)) is not None
-        ]
+        calls = []
+        for caller in callers(frame):
+            author = self.of(caller)
+            if author is not None:
+                calls.append((caller, author))
+        return calls
 
 
 def _shared(one: str, other: str) -> int:
     """Return the number of equal names at the beginning of two dotted paths."""
-    ours, theirs = one.split("."), other.split(".")
+    ours = one.split(".")
+    theirs = other.split(".")
     return max(length for length in range(len(ours) + 1) if ours[:length] == theirs[:length])
 
 

@@ -82,21 +82,26 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
         Twisted, or where a library has made an empty context.
         """
         context = copy_context() if context is None else context
-        if context.get(OWNER) is None and (owner := self._find_owner()) is not None:
+        if context.get(OWNER) is not None:
+            return context
+        owner = self._find_owner()
+        if owner is not None:
             with suppress(RuntimeError):  # it is in use; the watchdog still finds what blocks
                 owner.take_over(context)
         return context
 
     def unstarted_tasks(self) -> "list[asyncio.Task[Any]]":
         """Return the tasks that the running call has made, and whose first step is still due."""
-        return [
-            task
-            for callback in self._due
-            if callback.context.get(OWNER) is self._owner
-            and isinstance(task := getattr(callback.function, "__self__", None), StockTask)
-            and isinstance(steps := task.get_coro(), Steps)
-            and not steps.has_started
-        ]
+        unstarted: list[asyncio.Task[Any]] = []
+        for callback in self._due:
+            if callback.context.get(OWNER) is not self._owner:
+                continue
+            task = getattr(callback.function, "__self__", None)
+            if isinstance(task, StockTask):
+                steps = task.get_coro()
+                if isinstance(steps, Steps) and not steps.has_started:
+                    unstarted.append(task)
+        return unstarted
 
     def withdraw(self, task: "asyncio.Task[Any]") -> Context:
         """Do not start one of the `unstarted_tasks`; return its context."""
@@ -119,7 +124,8 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
     def call_soon(  # type: ignore[override]
         self, callback: Any, *args: Any, context: Context | None = None
     ) -> asyncio.Handle:
-        if args and (own := moved_to(args[0])) is not None:  # a callback of that future
+        own = moved_to(args[0]) if args else None
+        if own is not None:  # a callback of that future
             return own.call_soon(callback, *args, context=context)
         due = self._callback(callback, args, context)
         self._schedule(due)
@@ -168,7 +174,8 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
         """Do not warn: the only descriptor closes itself."""
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        if (timer := self._timers.pop(id(handle), None)) is not None and timer.active():
+        timer = self._timers.pop(id(handle), None)
+        if timer is not None and timer.active():
             timer.cancel()
 
     def _add_callback(self, handle: Any) -> None:

@@ -122,16 +122,18 @@ class LeftTimers:
         """Yield each timer that would call a stopped plugin, with its callee."""
         # Each timer is examined when its turn comes, since cancelling one may have ended another.
         for loop in list(origins.looping_calls):
-            if loop.running and (callee := self._callee(loop)):
+            callee = self._callee(loop) if loop.running else None
+            if callee:
                 yield loop, callee
         for call in list(self._reactor.getDelayedCalls()):
-            if call.active() and (callee := self._callee(call.func)):
+            callee = self._callee(call.func) if call.active() else None
+            if callee:
                 yield call.func if isinstance(call.func, LoopingCall) else call, callee
-        for thread in (
-            thread for thread in threading.enumerate() if isinstance(thread, threading.Timer)
-        ):
-            if _is_pending(thread) and (callee := self._callee(thread.function)):
-                yield thread, callee
+        for thread in threading.enumerate():
+            if isinstance(thread, threading.Timer) and _is_pending(thread):
+                callee = self._callee(thread.function)
+                if callee:
+                    yield thread, callee
 
     def _callee(self, function: object) -> _Callee | None:
         """Return what a function calls of a stopped plugin; None if it leads to no such plugin."""

@@ -77,12 +77,16 @@ class Leftovers:
         self._timers = LeftTimers(self._reactor, instances, forget_imports_but(self._live))
         origins.of_pools = {pool_of(name): built for name, (_, built) in running.items() if built}
         for thread in threading.enumerate():
-            if (plugin := self._stopped_owner(thread)) and (work := _work_of(thread)):
+            plugin = self._stopped_owner(thread)
+            if not plugin:
+                continue
+            if work := _work_of(thread):
                 code = work.f_code
                 what = f"the thread {thread.name!r}, in {code.co_name}() of {code.co_filename}"
                 self._found[work] = _Leftover(plugin, what, partial(_is_working, thread, work))
         for loop in origins.looping_calls:
-            if (origin := origin_of(loop)) and origin not in self._live:
+            origin = origin_of(loop)
+            if origin and origin not in self._live:
                 what = f"a LoopingCall of {getattr(loop.f, '__qualname__', 'a function')}"
                 self._found[loop] = _Leftover(origin.plugin, what, partial(_is_looping, loop))
 
@@ -110,10 +114,14 @@ class Leftovers:
 
         Each `threading.Timer` is a thread, for which the exit would wait in vain.
         """
-        for timer in (
-            thread for thread in threading.enumerate() if isinstance(thread, threading.Timer)
-        ):
-            if (plugin := self._stopped_owner(timer)) and (due := origins.due_in(timer)) > wait:
+        for timer in threading.enumerate():
+            if not isinstance(timer, threading.Timer):
+                continue
+            plugin = self._stopped_owner(timer)
+            if not plugin:
+                continue
+            due = origins.due_in(timer)
+            if due > wait:
                 timer.cancel()
                 text = "plugin %s: cancelling the timer %r of a stopped version, due in %.0f s"
                 log.warning(text, plugin, timer.name, due)

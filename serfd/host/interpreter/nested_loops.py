@@ -58,9 +58,9 @@ def _take_awaited(guest: Guest, own: asyncio.AbstractEventLoop, future: Any) -> 
     for awaited in dict.fromkeys(_futures_in(future, _DEPTH_MAX) if unstarted else ()):
         if awaited in unstarted:
             move_task(awaited, guest, own)
-        elif (children := _children(awaited)) and all(
-            child.get_loop() is own for child in children
-        ):
+            continue
+        children = _children(awaited)
+        if children and all(child.get_loop() is own for child in children):
             move_future(awaited, own)
     if type(future) is asyncio.Future and future.get_loop() is guest and not future.done():
         move_future(future, own)

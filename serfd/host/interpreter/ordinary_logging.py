@@ -92,7 +92,8 @@ def _taking_level(configure: Callable[..., None]) -> Callable[..., None]:
                 "addHandler(logging.FileHandler(PATH)) on your logger",
                 *_log.findCaller(stacklevel=2)[:2],
             )
-        if (level := options.get("level")) is not None:
+        level = options.get("level")
+        if level is not None:
             try:
                 _OWN.wanted = min(_OWN.wanted, logging.NullHandler(level).level)  # it may be a name
             except (TypeError, ValueError):

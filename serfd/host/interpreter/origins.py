@@ -97,7 +97,9 @@ def _thread_raised(show: Callable[[threading.Thread], None], thread: threading.T
     """
     if threading.excepthook is not threading.__excepthook__ or logging.getLogger("serfd").propagate:
         show(thread)
-    elif not isinstance(error := sys.exception(), SystemExit):
+        return
+    error = sys.exception()
+    if not isinstance(error, SystemExit):
         origin = origin_of(thread)
         log = logging.getLogger(f"serfd.plugins.{origin.plugin}" if origin else "serfd.plugins")
         log.error("Exception in thread %s", thread.name, exc_info=error)
@@ -129,7 +131,8 @@ def _log_unhandled_end(loop: LoopingCall, ended: Any, plugin: str) -> None:
 def _recording(original: Callable[..., object]) -> Callable[..., object]:
     @wraps(original)
     def start(self: Any, *args: object, **kwargs: object) -> object:
-        setattr(self, _ATTRIBUTE, origin := _current())
+        origin = _current()
+        setattr(self, _ATTRIBUTE, origin)
         setattr(self, _STARTED_AT, time.monotonic())
         if origin is not None and isinstance(self, LoopingCall):
             looping_calls.add(self)

@@ -47,9 +47,7 @@ def watch(roots: Iterable[str]) -> None:
 def record(path: str) -> None:
     """Note that a plugin writes the file with this path, which contains no links."""
     if len(_written) >= WRITTEN_MAX:
-        kept = [written for written in list(_written) if os.path.lexists(written)][
-            -WRITTEN_MAX // 2 :
-        ]
+        kept = [file for file in list(_written) if os.path.lexists(file)][-WRITTEN_MAX // 2 :]
         _written.clear()
         _written.update(dict.fromkeys(kept))
     _written[path] = None

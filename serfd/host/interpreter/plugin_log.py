@@ -93,7 +93,8 @@ def _logger_of(file: str) -> logging.Logger | None:
     """Return the adopted logger of the module that was read from a file, if there is one."""
     for name, module in reversed(list(sys.modules.items())):
         is_its_file = getattr(module, "__dict__", {}).get("__file__") == file
-        if is_its_file and (adopted := users_module_of(name)):
+        adopted = users_module_of(name) if is_its_file else ""
+        if adopted:
             return logging.getLogger(adopted)
     return None
 

@@ -40,7 +40,8 @@ class Source(NamedTuple):
     def _locate(self, module: ModuleType) -> None:
         module.__file__ = self.file
         if self.folder:
-            module.__package__, module.__path__ = module.__name__, [self.folder]
+            module.__package__ = module.__name__
+            module.__path__ = [self.folder]
             # For `importlib.resources`, and for relative imports from Python 3.15 on.
             module.__spec__ = spec_from_file_location(
                 module.__name__, self.file, submodule_search_locations=module.__path__
@@ -63,10 +64,9 @@ def forget_module(name: str) -> None:
     _sources.pop(name, None)
     plugin_code.enter(name).users_modules = frozenset()
     for known in (sys.modules, logging.root.manager.loggerDict):
-        for dotted in [
-            dotted for dotted in known if dotted == name or dotted.startswith(f"{name}.")
-        ]:
-            del known[dotted]
+        for module in list(known):
+            if module == name or module.startswith(f"{name}."):
+                del known[module]
 
 
 class _Entry(str):

@@ -48,6 +48,7 @@ class SignalTimer:
 
 
 def _handle_signal(number: int, frame: FrameType | None) -> None:
-    if (timer := SignalTimer._latest) is not None:
+    timer = SignalTimer._latest
+    if timer is not None:
         timer._delay = math.inf
         timer._ring(frame)

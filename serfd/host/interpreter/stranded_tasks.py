@@ -45,7 +45,8 @@ def watch(clock: IReactorTime, log: LimitedLog) -> None:
     """Warn of each noted task that has not started `START_TIME` seconds from now."""
     while _noted:
         reference, place = _noted.pop()
-        if (task := reference()) is not None and _is_stranded(task):
+        task = reference()
+        if task is not None and _is_stranded(task):
             clock.callLater(START_TIME, _warn, task, place, clock, log)
 
 

@@ -268,7 +268,8 @@ class Watchdog:
     def _note_stall(self, step: Step, took: float, frame: FrameType | None) -> None:
         """Keep the place of a step that stalls, feed systemd, and log the step if that is due."""
         if not step.place:
-            step.place, step.next_report = place_of(frame), self._stuck_after
+            step.place = place_of(frame)
+            step.next_report = self._stuck_after
         if step is self._step:
             self._feeder.feed_from_handler(step, took)
         if took >= step.next_report:
@@ -284,7 +285,8 @@ class Watchdog:
 
     def _interrupt_if_safe(self, step: Step, took: float, frame: FrameType | None) -> None:
         """Raise an exception, which appears in the code at `frame`; return if that is not safe."""
-        if (catcher := safe_catcher(frame, self._authors)) is None:
+        catcher = safe_catcher(frame, self._authors)
+        if catcher is None:
             return
         # Twisted copes with both errors, so a callback that has swallowed one gets the stronger.
         is_repeated = catcher is Catcher.TWISTED and bool(step.last_place)

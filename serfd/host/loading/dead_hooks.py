@@ -25,7 +25,8 @@ def dead_hooks(definition: Definition, module: ModuleType | None, content: bytes
     warnings = [*hidden.values(), *_unmarked(definition, HOOKS.keys() - hidden.keys())]
     if module is not None and content:
         warnings += _outside(definition, module)
-        warnings += _defined_twice(tree := ast.parse(content))
+        tree = ast.parse(content)
+        warnings += _defined_twice(tree)
         # In a folder, any other module may call the function.
         if not hasattr(module, "__path__") and not _LOOKS_UP_NAMES.search(content):
             warnings += _misnamed(tree, content)
@@ -62,7 +63,8 @@ def _encloses_hook(function: FunctionType, name: str, depth: int = 4) -> bool:
     """Whether a function wraps a marked one of this name, through at most `depth` decorators."""
     for cell in function.__closure__ or ():
         with suppress(ValueError):  # the variable has no value
-            if type(inner := cell.cell_contents) is FunctionType and (
+            inner = cell.cell_contents
+            if type(inner) is FunctionType and (
                 (_is_marked(inner) and inner.__name__ == name)
                 or (depth > 1 and _encloses_hook(inner, name, depth - 1))
             ):

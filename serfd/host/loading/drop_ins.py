@@ -112,11 +112,10 @@ def files_without_table(config: Config, config_paths: Sequence[str]) -> Iterator
     """
     seen = {os.path.realpath(config.drop_in_dir)} if config.drop_in_dir else set()
     used = _files_in_use(config.plugins) | ({"script"} if config.event_handlers else set())
-    for text in (
-        *config.plugin_dirs,
-        *(os.path.join(config_path, "plugins.d") for config_path in config_paths),
-    ):
-        if (real := os.path.realpath(text)) in seen:
+    beside_config = [os.path.join(config_path, "plugins.d") for config_path in config_paths]
+    for text in (*config.plugin_dirs, *beside_config):
+        real = os.path.realpath(text)
+        if real in seen:
             continue
         seen.add(real)
         for file in plugins_in(Path(text)):

@@ -50,7 +50,8 @@ class _Search:
                 *above, real = _passed(links.pop())
                 yield from map(self._on_the_way, above)
                 targets.append(str(real))
-            if (target := targets.pop()) in seen:
+            target = targets.pop()
+            if target in seen:
                 continue
             seen.add(target)
             try:
@@ -64,8 +65,8 @@ class _Search:
                     for entry in entries:
                         if not entry.is_symlink():
                             targets.append(entry.path)
-                        elif (link := Path(entry.path)).exists():
-                            links.append(link)
+                        elif Path(entry.path).exists():
+                            links.append(Path(entry.path))
 
     def _on_the_way(self, path: Path) -> str:
         if path in self._passed:
@@ -80,7 +81,8 @@ class _Search:
         # In a service of systemd, ProtectSystem= makes every mount read-only for the service alone.
         if not why or "INVOCATION_ID" in os.environ:
             return why
-        if (mount := self._mounts.of(Path(path))) is None:
+        mount = self._mounts.of(Path(path))
+        if mount is None:
             return why
         is_volume = mount.point != Path("/")
         if not mount.is_read_only:
@@ -143,10 +145,11 @@ def _passed(path: Path) -> Iterator[Path]:
         entry = Path(os.path.normpath(place / parts.pop(0)))
         if not entry.is_symlink():
             place = entry
-        elif (links := links + 1) > _LINKS_MAX:
+            continue
+        links += 1
+        if links > _LINKS_MAX:
             raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), str(path))
-        else:
-            parts[:0] = entry.readlink().parts
+        parts[:0] = entry.readlink().parts
         if parts:
             yield entry
     yield place

@@ -29,7 +29,9 @@ class Outlook:
         now = self._now()
         date = self._agent.wall_clock()
         self._stored = list(stored)
-        for event in (event for event in self._stored if isinstance(event, MemberEvent)):
+        for event in self._stored:
+            if not isinstance(event, MemberEvent):
+                continue
             for member in event.members:
                 age = max(0.0, date - (member.since or 0.0))
                 self._sightings.add(event.kind, member, now - age)
@@ -44,7 +46,8 @@ class Outlook:
 
     def is_living(self, name: str) -> bool:
         """Return whether a member lives, as far as this node knows."""
-        return (member := self._agent.member(name)) is not None and member.status in _LIVING
+        member = self._agent.member(name)
+        return member is not None and member.status in _LIVING
 
     def not_left(self) -> list[str]:
         """Return the names of the other members that have not left, the latest change first."""
@@ -85,7 +88,8 @@ class Outlook:
     def _without_own_update(self, event: MemberEvent) -> MemberEvent:
         """Leave out this starting node, which builds up its tags in steps that no other sees."""
         others = {member.name: member for member in event.members}
-        if (own := others.pop(self._agent.name, None)) is not None:
+        own = others.pop(self._agent.name, None)
+        if own is not None:
             self._sightings.found(own, self._now())
         before = {member.name: member for member in event.before}
         return MemberEvent.merged(event.kind, list(others.values()), before)

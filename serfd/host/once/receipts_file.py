@@ -46,7 +46,8 @@ class ReceiptsFile:
 
     def __init__(self, agent: Agent, plugin: str, state_dir: Path | None, ledger: Ledger) -> None:
         """Give the ledger what an earlier daemon has stored."""
-        self._ledger, intake = ledger, agent.event_intake
+        self._ledger = ledger
+        intake = agent.event_intake
         self._has_receipts = intake.outlasts_restart
         path = None if state_dir is None else state_dir / FOLDER / f"{plugin}.json"
         self._file = StateFile(path, self._stored, agent.in_thread, agent.reactor)

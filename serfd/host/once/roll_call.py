@@ -42,14 +42,12 @@ class RollCall:
         return was_due
 
     def _absent(self) -> tuple[Member, ...]:
-        return tuple(
-            member
-            for member in self._agent.outages.absentees()
-            if member.name not in self._reported
-        )
+        absentees = self._agent.outages.absentees()
+        return tuple(member for member in absentees if member.name not in self._reported)
 
     def _look(self) -> None:
-        if not (absent := self._absent()):
+        absent = self._absent()
+        if not absent:
             return
         event = MemberEvent(MemberEventKind.FAILED, absent)
         can_tell = not self._agent.outages.doubt

@@ -26,7 +26,8 @@ def older_than(
 ) -> Iterator[bytes]:
     """Yield the digests of the waiting events that come before a claimed one, unless `settled`."""
     for event in waiting:
-        if (digest := digest_of(event)) not in settled:
+        digest = digest_of(event)
+        if digest not in settled:
             if asked.ltime is None or event.ltime >= asked.ltime:
                 return
             yield digest

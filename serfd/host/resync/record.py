@@ -109,7 +109,8 @@ class Record:
         """The rows that stay in the file only until the next delayed write."""
         self._unwritten: set[Place] = set()
         for row in (self._file.read(Stored) or Stored()).members:
-            if self.find(member := _member_in(row)) is None:
+            member = _member_in(row)
+            if self.find(member) is None:
                 self._list_at(place_of(member)).append(State(member, row))
 
     # The states that the plugin may hold.
@@ -151,7 +152,8 @@ class Record:
         is_lacking = False
         self.additions += 1
         for member in members:
-            states = self._list_at(place := place_of(member))
+            place = place_of(member)
+            states = self._list_at(place)
             if not states and self._forgotten.pop(place, None) is None:
                 self._unwritten.add(place)
             if state := next((known for known in states if known.fits(member)), None):
@@ -161,7 +163,8 @@ class Record:
             else:
                 state = State(member, _row_of(member))
                 self._write_later()
-            state.member, state.has_services = member, self.follows_updates
+            state.member = member
+            state.has_services = self.follows_updates
             state.addition = self.additions
             if not self.follows_updates:
                 states.clear()
@@ -173,24 +176,29 @@ class Record:
 
     def remove(self, state: State) -> bool:
         """Remove a state unless it is the last at its place; return whether it was removed."""
-        if has_others := len(states := self.states(place_of(state.member))) > 1:
+        states = self.states(place_of(state.member))
+        has_others = len(states) > 1
+        if has_others:
             states.remove(state)
             self._write_later()
         return has_others
 
     def remove_unless_added(self, member: Member, *, since: int) -> None:
         """`remove` a member's state, unless it was added again after `additions` was `since`."""
-        if (state := self.find(member)) and state.addition <= since:
+        state = self.find(member)
+        if state and state.addition <= since:
             self.remove(state)
 
     def forget(self, place: Place) -> None:
         """Remove a place with all its states, if it is recorded."""
         name, address = place
-        if place in (by_place := self._states.get(name, {})):
+        by_place = self._states.get(name, {})
+        if place in by_place:
             self._forgotten[place] = by_place.pop(place)[-1].row
             if not by_place:
                 del self._states[name]
-            if len(places := self._by_address.pop(address)) > 1:
+            places = self._by_address.pop(address)
+            if len(places) > 1:
                 self._by_address[address] = tuple(other for other in places if other != place)
             self._write_later()
 
@@ -211,7 +219,8 @@ class Record:
     def _list_at(self, place: Place) -> list[State]:
         """Return the list of the states at a place. The caller must fill it if it is new."""
         name, address = place
-        if place not in (by_place := self._states.setdefault(name, {})):
+        by_place = self._states.setdefault(name, {})
+        if place not in by_place:
             by_place[place] = []
             self._by_address[address] = (*self._by_address.get(address, ()), place)
         return by_place[place]
@@ -227,9 +236,8 @@ class Record:
 
     def _stored(self) -> Stored:
         lists = (states for by_place in self._states.values() for states in by_place.values())
-        return Stored(
-            [*self._forgotten.values(), *(state.row for states in lists for state in states)]
-        )
+        rows = [state.row for states in lists for state in states]
+        return Stored([*self._forgotten.values(), *rows])
 
 
 def _row_of(member: Member) -> Row:
