@@ -1,4 +1,9 @@
-"""`Outlook`: what this node sees of the members for `once`, and whether it may believe that."""
+"""`Outlook`: what this node sees of the members for `once`, and whether it may believe that.
+
+The cable of n1 is pulled, and n1 sees n2 and n3 fail. It has nobody left to ask, so it would report
+two healthy members as failed. It therefore waits while it is in doubt. But it may really be the
+only one left, so it acts when no member has come or gone for `ALONE_TIME`.
+"""
 
 from collections.abc import Callable, Iterable, Sequence
 

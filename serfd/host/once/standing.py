@@ -1,4 +1,9 @@
-"""`Standing`: what follows for this member from the failures of its own hook. It has no I/O."""
+"""`Standing`: what follows for this member from the failures of its own hook. It has no I/O.
+
+The hook of n1 hangs until its timeout, while that of n2 works. If n1 kept winning the claims, each
+event would wait for that timeout. So after a failure, n1 lets the others go first. If n2 keeps
+succeeding with the events that have failed on n1, the fault is on n1, whose status then says so.
+"""
 
 from math import inf
 

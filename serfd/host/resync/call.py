@@ -1,4 +1,9 @@
-"""`Call`: one delivery of a change of members, with the scripts that it has queued."""
+"""`Call`: one delivery of a change of members, with the scripts that it has queued.
+
+The hook of the plugin `script` queues two scripts for the join of n2, and returns at once. Later,
+one of them fails. If the call had ended with the hook, the join would count as handled, and would
+never be repeated.
+"""
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
 

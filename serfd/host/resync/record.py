@@ -1,4 +1,9 @@
-"""`Record`: every state of the members that one plugin may hold, in a file if there may be one."""
+"""`Record`: every state of the members that one plugin may hold, in a file if there may be one.
+
+A plugin on n1 adds n2 to a load balancer. Then n1 is down for an hour, and n2 leaves meanwhile. No
+event will ever tell n1 of that. But its record still has n2, so the plugin gets an end for it.
+Without the file, n2 would stay in the load balancer for ever.
+"""
 
 from collections.abc import Collection, Iterable
 from math import inf

@@ -1,5 +1,9 @@
 """`Repeats`: decides when a failed call about members is repeated, and together with which others.
 
+A join of n2, n3, n4 and n5 fails, because the hook cannot cope with n5. The next calls are about
+two members, and then about one. If the same call were repeated, n5 would keep the other three off
+the plugin's list for ever.
+
 A pure class; all times are monotonic seconds.
 """
 
