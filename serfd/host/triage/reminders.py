@@ -11,6 +11,7 @@ from serfd.events import UserEvent
 from serfd.host.delivery.deliveries import Deliveries
 from serfd.host.delivery.hold_up import HOLD_UP_MAX
 from serfd.host.delivery.logbook import SUPERSEDED, Logged, Occasion, identity_of
+from serfd.host.delivery.logbook_entries import arrival_time
 from serfd.host.delivery.runner import PluginRunner
 from serfd.host.hook_calls import hook_of
 from serfd.host.triage.triage import Triage
@@ -49,6 +50,6 @@ def _keeps_event_waiting(deliveries: Deliveries, now: float) -> bool:
     book = deliveries.logbook
     for key, event in islice(deliveries.queued.items(), 1, None):
         if not deliveries.has_no_handler(event):
-            arrived_at = book.arrived_at(key) or book.mailbox_opened_at
+            arrived_at = arrival_time(book.arrivals, key) or book.mailbox_opened_at
             return now - arrived_at > HOLD_UP_MAX
     return False
