@@ -1,15 +1,94 @@
 """The entries of a `Logbook`. Times are in seconds since 1970.
 
-A running daemon of 0.14.0 may import today's `host/triage/` beside its own logbook, which lacks
-these names. So they have a module of their own.
+A running daemon of 0.14.0 may import today's `host/triage/` and `host/once/` beside its own
+logbook, which holds plain tuples with the same fields. So those folders unpack or rebuild each
+named tuple that they read, and import `Occasion` and `Failure` from `logbook.py`, where that daemon
+has its own classes.
 """
 
 from bisect import bisect_right
 from collections.abc import Sequence
 from math import inf
+from typing import Literal, NamedTuple, TypeAlias
+
+import msgspec
+
+from serfd.agent.mailbox import Pending
+
+
+class Occasion(msgspec.Struct, frozen=True):
+    """The reason for a script's run or a webhook's post that is in no mailbox, such as a query.
+
+    `id_of` hashes the names of this class and its fields, so renaming one changes stored ids.
+    """
+
+    event: str
+    name: str
+    time: float
+
+
+Logged: TypeAlias = Pending | Occasion
+Ending: TypeAlias = Literal["handled", "skipped", "replaced"]
+
+
+class Failure(msgspec.Struct):
+    """An event that this member has given up. This is also its form in `deliveries.d`."""
+
+    event: str
+    """The event as JSON. That keeps the names that are not UTF-8, which msgspec refuses."""
+    time: float
+    attempts: int = 0
+    error: str = ""
+    outdated: str = ""
+    """Why a retry could undo something newer; empty if nothing says so."""
+    is_guarded: bool = False
+    """Whether the event waits for a retry that was asked for without `-force`."""
+
+
+class FailedCalls(NamedTuple):
+    """This member's calls that have failed for one event."""
+
+    attempts: int
+    last_error: str
+
+
+NO_FAILED_CALLS = FailedCalls(0, "")
+
+
+class FailedEvent(NamedTuple):
+    """An event that this member has given up."""
+
+    event: Logged
+    failure: Failure
+
+
+class EndedEvent(NamedTuple):
+    """An event that needs no further call."""
+
+    event: Logged
+    ending: Ending
+    time: float
+    failed_calls: FailedCalls
+
+
+class SilentExit(NamedTuple):
+    """A run of a script that has failed without error output."""
+
+    event: Logged
+    time: float
+    error: str
+
+
+class MailboxArrival(NamedTuple):
+    """The first event that has entered the mailbox in some second."""
+
+    key: int
+    time: float
 
 
 def arrival_time(arrivals: Sequence[tuple[int, float]], key: int) -> float | None:
     """Return when the event with this key arrived; None if that was before a restart."""
     place = bisect_right(arrivals, (key, inf))
-    return arrivals[place - 1][1] if place else None
+    if place == 0:
+        return None
+    return MailboxArrival(*arrivals[place - 1]).time

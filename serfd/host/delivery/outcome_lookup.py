@@ -70,7 +70,7 @@ class _Lookup:
             if not deliveries.is_in_call:
                 awaited = deliveries.awaited or "its turn"
                 return self._outcome(OutcomeState.WAITING, f"for {awaited}")
-            failures, _ = deliveries.logbook.failed_calls(event, key)
+            failures = deliveries.logbook.failed_calls(event, key).attempts
             return self._outcome(OutcomeState.RUNNING, f"attempt {failures + 1}")
         return None
 
@@ -89,7 +89,7 @@ class _Lookup:
 
     def _full_error(self, event: UserEvent) -> str:
         book = self._deliveries.logbook
-        errors = [error for failed, _, error in book.silent_exits if self._is_meant(failed)]
+        errors = [run.error for run in book.silent_exits if self._is_meant(run.event)]
         failure = book.failure_of(event)
         return "; ".join([failure.error, *errors] if failure else errors)
 

@@ -23,7 +23,8 @@ def reminders_of(runner: PluginRunner, triage: Triage) -> Iterator[Reminder]:
     advice = f"see serfctl deliveries {plugin.name}"
     # With `once`, the other members may yet succeed with an event that has failed here.
     passed_on = set(map(identity_of, triage.shared))
-    given_up = [event for event in triage.failed if identity_of(event) not in passed_on]
+    failed = [entry.event for entry in triage.failed]
+    given_up = [event for event in failed if identity_of(event) not in passed_on]
     count = sum(_is_worth_a_retry(event, runner, triage) for event in given_up)
     if count:
         text = f"plugin {plugin.name} has {count} failed event(s) to retry or skip; {advice}"
