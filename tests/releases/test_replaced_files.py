@@ -15,7 +15,7 @@ import pytest
 
 from tests.releases import lazy_imports
 from tests.releases.sources import LAST, ROOT, code_of
-from tests.system.processes import agents, free_port, toml, until
+from tests.system.processes import agents, free_port, toml, until, until_is
 
 __all__ = ["agents"]
 
@@ -160,6 +160,24 @@ def test_the_last_release_reloads_and_runs_every_bundled_plugin(agents, tmp_path
         assert client.call("deliveries", {"Plugin": ""})
     assert upgrade.failing_imports(everything) == []
     assert upgrade.mismatches() == []
+
+
+def test_the_last_release_lists_its_running_and_waiting_events(agents, tmp_path):
+    held = f"user=while [ ! -e {tmp_path}/go ]; do sleep 0.1; done"
+    upgrade = Upgrade(
+        agents, tmp_path, LAST, {"plugins": {"script": {"handlers": [held], "wait": True}}}
+    )
+    upgrade.install_todays_files()
+
+    def states():
+        rows = client.call("deliveries", {"Plugin": "script"})["Deliveries"]
+        return [row["state"] for row in rows if row["event"] == "user"]
+
+    with upgrade.agent.client() as client:
+        for name in ("first", "second"):
+            client.call("event", {"Name": name, "Payload": b"", "Coalesce": False})
+        until_is("the list", states, ["running", "waiting"])
+    (tmp_path / "go").touch()
 
 
 def test_a_daemon_of_0_13_reloads_and_runs_its_handlers(agents, tmp_path):
