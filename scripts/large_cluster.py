@@ -12,7 +12,7 @@ from typing import Any
 
 from serfd.config.settings import Config
 from serfd.gossip.peer import Peer, State
-from serfd.serf.members import Record
+from serfd.serf.members import MemberRecord
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import Process
 
@@ -62,7 +62,7 @@ class _Entries:
 
     def __init__(self, peers: list[Peer], rng: Random) -> None:
         self.peers = {peer.name: peer for peer in peers}
-        self._records = {peer.name: Record(peer, None) for peer in peers}
+        self._records = {peer.name: MemberRecord(peer, None) for peer in peers}
         self._orders = [rng.sample(peers, len(peers)) for _ in range(ORDERS)]
 
     def share_with(self, process: Process, rng: Random) -> None:
@@ -88,7 +88,7 @@ def _add_copies(process: Process, peers: list[Peer], rng: Random) -> None:
         if known.name != process.name:
             peer = Peer(known.name, known.addr, known.port, known.meta, known.versions)
             peer.incarnation, peer.state = known.incarnation, known.state
-            own_peers[peer.name], own_records[peer.name] = peer, Record(peer, None)
+            own_peers[peer.name], own_records[peer.name] = peer, MemberRecord(peer, None)
             order.append(peer)
             place = int(rng.random() * len(order))
             order[place], order[-1] = peer, order[place]

@@ -6,7 +6,7 @@ import pytest
 
 from serfd import installation
 from serfd.ctl.commands.packages import change_packages
-from serfd.ctl.invocation import Failure
+from serfd.ctl.invocation import CommandFailure
 
 
 @pytest.mark.parametrize(
@@ -32,20 +32,22 @@ def test_the_command(tmp_path, monkeypatch, file, text, has_pip, command):
 
 @pytest.mark.parametrize("package", ["serfd[template]", "serfd-client", "Serfd_Client>=0.9"])
 def test_serfctl_advises_no_name_of_this_project(package):
-    with pytest.raises(Failure, match="not on PyPI"):
+    with pytest.raises(CommandFailure, match="not on PyPI"):
         change_packages("install", ["httpx", package])
 
 
 def test_a_plugins_file_is_not_looked_up_as_a_package(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "hello.py").touch()
-    with pytest.raises(Failure, match=r"^hello\.py is a file, not a package\. .* drop_in_dir"):
+    with pytest.raises(
+        CommandFailure, match=r"^hello\.py is a file, not a package\. .* drop_in_dir"
+    ):
         change_packages("install", ["httpx", "hello.py"])
-    with pytest.raises(Failure, match=r"install web\.py$"):
+    with pytest.raises(CommandFailure, match=r"install web\.py$"):
         change_packages("install", ["web.py"])
 
 
 @pytest.mark.parametrize("package", ["serfd-casualties", "./serfd", "serfd[tls] @ file:///serfd"])
 def test_other_packages_and_sources_get_their_command(package):
-    with pytest.raises(Failure, match="In this installation, use"):
+    with pytest.raises(CommandFailure, match="In this installation, use"):
         change_packages("install", [package])

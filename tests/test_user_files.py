@@ -10,7 +10,7 @@ import pytest
 
 from serfd.config import files, toml
 from serfd.config.load import load
-from serfd.ctl.invocation import Failure, read_secret, variable
+from serfd.ctl.invocation import CommandFailure, read_secret, variable
 from serfd.daemon.setup import warn_of_settings
 from serfd.errors import ConfigError, UnavailableError
 from serfd.host.loading.finding import Places
@@ -50,7 +50,7 @@ def test_marks_and_line_ends_change_nothing(tmp_path, name):
 )
 def test_the_cause_is_named(tmp_path, name, content, cause):
     (tmp_path / name).write_bytes(content)
-    with pytest.raises((ConfigError, Failure), match=f"{name}.*{cause}"):
+    with pytest.raises((ConfigError, CommandFailure), match=f"{name}.*{cause}"):
         READERS[name][1](str(tmp_path / name))
 
 

@@ -36,7 +36,7 @@ RECORDS_MAX = 4096
 _BY_ENGINE = "the engine has stopped or restarted"
 
 
-class Record(Struct, frozen=True):
+class CrashRecord(Struct, frozen=True):
     """The verdict on the latest run of a container."""
 
     began_at: float
@@ -57,7 +57,7 @@ class Stored(Struct, frozen=True):
     boot: str
     """The kernel's id of the boot in which the records were made."""
     changed_at: float
-    records: dict[str, Record]
+    records: dict[str, CrashRecord]
 
 
 class Crash(NamedTuple):
@@ -76,11 +76,13 @@ class Crashes:
         self._since = stored.since
         self._boot = boot
         self._changed_at = stored.changed_at
-        self._records: BoundedMap[str, Record] = BoundedMap(RECORDS_MAX)
+        self._records: BoundedMap[str, CrashRecord] = BoundedMap(RECORDS_MAX)
         for identity, record in stored.records.items():
             is_cut_short = stored.boot != boot and record.verdict in ("running", "looping")
             self._records[identity] = (
-                Record(record.began_at, "rebooted", stops_after=now) if is_cut_short else record
+                CrashRecord(record.began_at, "rebooted", stops_after=now)
+                if is_cut_short
+                else record
             )
         self.review_at = inf
         """When the last result of `review` changes even if no container does."""
@@ -120,11 +122,11 @@ class Crashes:
             if not container.has_labels:
                 continue
             before = self._records.get(identity)
-            record: Record | None
+            record: CrashRecord | None
             if identity in running and signs.is_docker_lost:
                 record = _without_docker(container, before, is_stopping=identity in stopping)
             elif identity in stopping:
-                record = Record(container.run.began_at, "over")
+                record = CrashRecord(container.run.began_at, "over")
             elif identity in running:
                 record = self._of_running(container, before, now)
             else:
@@ -149,7 +151,9 @@ class Crashes:
                 found[identity] = Crash(_reason(container, record))
         return found
 
-    def _of_running(self, container: Container, before: Record | None, now: float) -> Record:
+    def _of_running(
+        self, container: Container, before: CrashRecord | None, now: float
+    ) -> CrashRecord:
         run = container.run
         if before is not None and run.restarts > 1:
             if before.began_at == run.began_at:
@@ -157,21 +161,23 @@ class Crashes:
             else:  # `ended_at` is still the end of the run before
                 is_in_loop = run.ended_at - before.began_at < STEADY
             if is_in_loop and self._is_before(run.began_at + STEADY, now):
-                return Record(run.began_at, "looping", before.cause)
-        return Record(run.began_at, "running")
+                return CrashRecord(run.began_at, "looping", before.cause)
+        return CrashRecord(run.began_at, "running")
 
     def _of_ended(
-        self, container: Container, before: Record | None, signs: StopSigns, now: float
-    ) -> Record | None:
+        self, container: Container, before: CrashRecord | None, signs: StopSigns, now: float
+    ) -> CrashRecord | None:
         run = container.run
         if before is None and run.status != "restarting" and run.ended_at < self._since:
             return None
         # After a reboot, Podman may show a container as if it had never run.
         is_same_run = before is not None and run.began_at in (before.began_at, 0)
-        last = before if before is not None and is_same_run else Record(run.began_at, "running")
-        over = Record(last.began_at, "over")
+        last = (
+            before if before is not None and is_same_run else CrashRecord(run.began_at, "running")
+        )
+        over = CrashRecord(last.began_at, "over")
         if run.status == "paused":
-            return Record(last.began_at, "running")
+            return CrashRecord(last.began_at, "running")
         if (
             container.is_swarm_task
             and run.ended_at
@@ -179,7 +185,7 @@ class Crashes:
         ):
             return over
         if run.start_error:
-            return Record(last.began_at, "crashed", f"it cannot be started: {run.start_error}")
+            return CrashRecord(last.began_at, "crashed", f"it cannot be started: {run.start_error}")
         has_crashed = last.verdict == "crashed"
         if last.verdict == "over" or signs.was_stopped(
             container, last.stops_after, has_crashed=has_crashed
@@ -189,20 +195,20 @@ class Crashes:
             return last
         if last.verdict == "rebooted" and not signs.has_docker_seen_end(container):
             cause = last.cause or "it was not started after the host's reboot"
-            return Record(last.began_at, "crashed", cause, last.stops_after)
+            return CrashRecord(last.began_at, "crashed", cause, last.stops_after)
         if run.status == "unknown":
-            return Record(last.began_at, "crashed", "the engine does not say why")
+            return CrashRecord(last.began_at, "crashed", "the engine does not say why")
         is_clean = run.exit_code in (0, 128 + container.stop_signal)
         if is_clean and run.status != "restarting":
             return over
         cause = "out of memory" if run.is_out_of_memory else f"exit status {run.exit_code}"
-        return Record(last.began_at, "crashed", cause)
+        return CrashRecord(last.began_at, "crashed", cause)
 
     def _is_undecided(
         self,
         container: Container,
-        before: Record | None,
-        record: Record | None,
+        before: CrashRecord | None,
+        record: CrashRecord | None,
         signs: StopSigns,
         now: float,
     ) -> bool:
@@ -220,14 +226,16 @@ class Crashes:
         return now < deadline
 
 
-def _without_docker(container: Container, before: Record | None, *, is_stopping: bool) -> Record:
+def _without_docker(
+    container: Container, before: CrashRecord | None, *, is_stopping: bool
+) -> CrashRecord:
     """Return the verdict on a container that Docker listed as running before it went away."""
     if before is not None and before.verdict in ("over", "crashed", "looping"):
         return before
-    return Record(container.run.began_at, "crashed" if is_stopping else "rebooted", _BY_ENGINE)
+    return CrashRecord(container.run.began_at, "crashed" if is_stopping else "rebooted", _BY_ENGINE)
 
 
-def _reason(container: Container, record: Record) -> str:
+def _reason(container: Container, record: CrashRecord) -> str:
     run = container.run
     is_in_loop = record.verdict == "looping" or (run.status == "restarting" and run.restarts > 1)
     state = "is in a restart loop" if is_in_loop else "has ended"

@@ -78,7 +78,7 @@ class Binding(NamedTuple):
     172.17.0.0/16 for 172.17.0.1. Otherwise empty."""
 
 
-class Event(NamedTuple):
+class EngineEvent(NamedTuple):
     """The engine's report that something has happened to a container, such as a start."""
 
     action: str
@@ -247,7 +247,7 @@ class Engine:
         return found._replace(published=published)
 
     async def events(
-        self, subject: Literal["container", "network"], happened: Callable[[Event], None]
+        self, subject: Literal["container", "network"], happened: Callable[[EngineEvent], None]
     ) -> None:
         """Call `happened` for each container or network event, until the engine hangs up."""
         path = "/events?filters=" + quote(f'{{"type":["{subject}"]}}')
@@ -260,11 +260,11 @@ class Engine:
                     if len(rest) > EVENT_MAX:
                         raise EngineError(f"an event is longer than {EVENT_MAX:,} bytes")
                     for line in filter(bytes.strip, lines):
-                        happened(_event(subject, _decoded(line, responses.Event)))
+                        happened(_event(subject, _decoded(line, responses.EventLine)))
         except OSError as error:
             raise EngineError(error.strerror or str(error)) from None
 
-    async def past_events(self, since: float, until: float) -> list[Event]:
+    async def past_events(self, since: float, until: float) -> list[EngineEvent]:
         """Return the past events that tell of starts and ends. Times are seconds since 1970.
 
         Docker keeps only its last 256 events, in memory, and returns them whatever `since` is.
@@ -275,7 +275,7 @@ class Engine:
         span = f"{int(since)}&stream=false" if self.is_podman else f"1&until={until:.9f}"
         body = await self._get(f"/events?since={span}&filters={filters}")
         lines = filter(bytes.strip, body.split(b"\n"))
-        return [_event("container", _decoded(line, responses.Event)) for line in lines]
+        return [_event("container", _decoded(line, responses.EventLine)) for line in lines]
 
     async def _is_stopped_by_user(self, container: Container) -> bool:
         """Whether Podman has marked an ended container so, and had not while it still served.
@@ -404,13 +404,13 @@ def _is_gateway(ip: str, addresses: responses.AddressRange) -> bool:
         return False
 
 
-def _event(subject: str, event: responses.Event) -> Event:
+def _event(subject: str, event: responses.EventLine) -> EngineEvent:
     actor = event.actor.id
     attributes = event.actor.attributes or {}
     time = event.time_nano / 1e9
     if subject == "network":  # its actor is the network in Docker, and the container in Podman
-        return Event(event.action, attributes.get("container", actor), 0, time)
-    return Event(event.action, actor, _SIGNALS.get(attributes.get("signal", ""), 0), time)
+        return EngineEvent(event.action, attributes.get("container", actor), 0, time)
+    return EngineEvent(event.action, actor, _SIGNALS.get(attributes.get("signal", ""), 0), time)
 
 
 def _container(identity: str, details: responses.Details, *, is_podman: bool) -> Container:

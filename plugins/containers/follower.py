@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 from serfd.hooks import Agent, Backoff, Bucket, Timer
 
 from .ended import Ended
-from .engine import Container, Engine, EngineError, Event, Listed
+from .engine import Container, Engine, EngineError, EngineEvent, Listed
 from .exits import Exits
 from .stops import Polls, Signals, StopSigns
 
@@ -228,7 +228,7 @@ class Follower:
         """Ask the engine for the stops of containers that began while serfd was not connected."""
         now = self._now
         wall_time = self._agent.wall_clock()
-        events: list[Event] = []
+        events: list[EngineEvent] = []
         self.signs.is_recalling = True
         with suppress(EngineError):
             events = await engine.past_events(min(self._recall_since, wall_time), wall_time)
@@ -246,7 +246,7 @@ class Follower:
             self._compare_at = self._now
             self._wake()
 
-    def _happened(self, event: Event) -> None:
+    def _happened(self, event: EngineEvent) -> None:
         action, container, signal, _ = event
         self.signs.note(event)
         if action == "cleanup" and container in self.ended.containers:

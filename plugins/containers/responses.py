@@ -128,7 +128,7 @@ class _Actor(_Json, frozen=True):
     attributes: dict[str, str] | None = None
 
 
-class Event(_Json, frozen=True):
+class EventLine(_Json, frozen=True):
     """A line of a stream of events."""
 
     action: str = ""

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from serfd.hooks import BoundedMap
 
-from .engine import Container, Event
+from .engine import Container, EngineEvent
 
 SURVIVAL = 60.0
 """Seconds that a container may outlive its stop signal and stop timeout before it counts as serving
@@ -100,7 +100,7 @@ class StopSigns:
         self._times: BoundedMap[str, dict[tuple[str, int], list[float]]] = BoundedMap(SIGNALLED_MAX)
         """By container, action and signal, the times of the last two events, oldest first."""
 
-    def note(self, event: Event) -> None:
+    def note(self, event: EngineEvent) -> None:
         """Remember an engine's event if it may show that somebody has stopped the container."""
         if event.action in ("kill", "stop", "cleanup", "die"):
             times = self._times.get(event.container, {})

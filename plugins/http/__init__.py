@@ -49,7 +49,7 @@ from .registration import Registration
 from .resources import Resources
 from .router import Router
 from .routes import all_routes
-from .service import Service
+from .service import HttpService
 from .writes import Writes
 
 LIMITS = HttpLimits(connections=1280, connections_of_one=1280, body=65_536)
@@ -181,7 +181,7 @@ class Plugin:
         if settings.consul is not None:
             reads.routes += consul_routes(agent, self._directory, settings.consul)
         files = assets.load() if settings.ui else {}
-        service = Service(
+        service = HttpService(
             agent, access, Router(reads.routes), files, FAMILIES if settings.consul else ()
         )
         self.server = HttpServer(agent, service.answer, _affordable(LIMITS))

@@ -19,7 +19,7 @@ _ASK_TOKEN = {"WWW-Authenticate": "Bearer"}
 _NOTHING = problem(404, "there is nothing at this path", hint="/openapi.json lists all paths")
 
 
-class Service:
+class HttpService:
     """Everything behind the port."""
 
     def __init__(

@@ -13,7 +13,7 @@ from serfd.hooks._bundled import may_act, situation_of
 
 from .deploys.rolling import Deploys
 from .failures import watch
-from .messages import DONE, Done, Gate
+from .messages import DONE, Done, MessageGate
 from .programs import Programs
 from .run import Run, Runs, RunState
 from .slots import Slots
@@ -27,7 +27,7 @@ class Dispatcher:
         agent: Agent,
         now: Callable[[], float],
         *,
-        gate: Gate,
+        gate: MessageGate,
         runs: Runs,
         slots: Slots,
         programs: Programs,

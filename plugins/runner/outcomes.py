@@ -18,7 +18,7 @@ from .jobs import Job
 from .messages import Date
 
 
-class Outcome(Struct, frozen=True, kw_only=True, omit_defaults=True):
+class JobOutcome(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What one member remembers of one job.
 
     The date of a run is that of its occurrence, which is the same on all members whatever their
@@ -42,7 +42,7 @@ class Outcome(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Outcomes:
-    """Stores each job's `Outcome`, lists the problems, and adds their changes to the history."""
+    """Stores each job's `JobOutcome`, lists the problems, and adds their changes to the history."""
 
     def __init__(self, agent: Agent, jobs: Mapping[str, Job], directory: Path) -> None:
         """Read the file in the plugin's `directory`, and list the problems that still apply."""
@@ -50,7 +50,7 @@ class Outcomes:
         self._jobs = jobs
         self._outputs: Mapping[str, Path] = {}
         self._problems = ProblemSet(agent.report_problem)
-        self._outcomes: dict[str, Outcome] = {}
+        self._outcomes: dict[str, JobOutcome] = {}
         self._is_closed = False
         self._failed_here: set[str] = set()
         """The deploys that have failed in this member's own turn since the plugin's start."""
@@ -60,7 +60,7 @@ class Outcomes:
         """Set it to a function that is to be called after each change of an outcome."""
         path = directory / "outcomes"
         self.file = StateFile(path, lambda: self._outcomes, agent.in_thread, agent.reactor)
-        stored = self.file.read(dict[str, Outcome]) or {}
+        stored = self.file.read(dict[str, JobOutcome]) or {}
         # An older release may have run what was due, and repeated what had failed.
         for name, job in () if is_outdated(path, first_release=(0, 6)) else jobs.items():
             if name in stored and (job.runs_by_itself or job.drain):
@@ -68,15 +68,15 @@ class Outcomes:
                 self._old_trouble.add(name)
                 self._list_problem(name)
             elif earlier := stored.get(name):
-                self._outcomes[name] = Outcome(
+                self._outcomes[name] = JobOutcome(
                     running=earlier.running, running_at=earlier.running_at
                 )
         if self._outcomes != stored:
             self.file.save_soon()
 
-    def __getitem__(self, name: str) -> Outcome:
+    def __getitem__(self, name: str) -> JobOutcome:
         """Return what is known of a job."""
-        return self._outcomes.get(name, Outcome())
+        return self._outcomes.get(name, JobOutcome())
 
     def succeeded(self, name: str, at: float) -> None:
         """Note that the run with the date `at` has succeeded on this member."""

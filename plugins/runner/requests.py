@@ -21,9 +21,9 @@ from .deploys.rolling import Deploys
 from .dispatcher import Dispatcher
 from .failures import Refusals, watch
 from .jobs import Job
-from .messages import RUN, Excepting, Gate, NotHere, Refused, Start
+from .messages import RUN, Excepting, MessageGate, NotHere, Refused, Start
 from .outcomes import Outcomes
-from .run import Reply, Request, Run, Runs, RunState
+from .run import Reply, Run, RunRequest, Runs, RunState
 from .scheduled.once import OnceJob
 from .timing import BEFORE_DEADLINE, VIEW_WAIT
 from .view_wait import ViewWait
@@ -40,7 +40,7 @@ class Requests:
         agent: Agent,
         jobs: Mapping[str, Job],
         *,
-        gate: Gate,
+        gate: MessageGate,
         refusals: Refusals,
         runs: Runs,
         outcomes: Outcomes,
@@ -149,7 +149,7 @@ class Requests:
             self._refusals.log("request", error)
             reply({"error": f"refused: {error}"})
             return None
-        request = Request(payload, start.args, author, excepted)
+        request = RunRequest(payload, start.args, author, excepted)
         run = Run(identity, start.job, job, argv, reply, request)
         self._runs.add(run)
         watch(self._agent, stored.addCallback(self._id_stored, run), f"Job {run.name!r}")

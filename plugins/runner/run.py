@@ -26,7 +26,7 @@ class RunState(Enum):
 
 
 @dataclass(frozen=True, repr=False)
-class Request:
+class RunRequest:
     """What the record of a deploy keeps of the request for a run."""
 
     payload: bytes = b""
@@ -48,7 +48,7 @@ class Run:
     job: Job
     argv: Sequence[str] = field(repr=False)
     reply: Reply
-    request: Request = field(default_factory=Request)
+    request: RunRequest = field(default_factory=RunRequest)
     """Empty if nobody has asked for the run."""
     date: float = 0.0
     """When the run was due, or else when it began; in seconds since 1970."""

@@ -23,7 +23,7 @@ ASKERS_MAX = 8192
 """Of this many events that it does not know, a node remembers which member asked first."""
 
 
-class State(IntEnum):
+class PostState(IntEnum):
     """What a member answers when another one asks whether it posts an event."""
 
     UNKNOWN = 0
@@ -35,10 +35,10 @@ class State(IntEnum):
     DONE = 3
 
 
-class Answer(NamedTuple):
+class PostAnswer(NamedTuple):
     """A member's answer to the question of whether it has posted one event, or is going to."""
 
-    state: State
+    state: PostState
     arrived: int = 0
     """If the event was posted: milliseconds since it arrived at the member that posted it."""
     posted: int = 0
@@ -48,7 +48,7 @@ class Answer(NamedTuple):
     about it, and so may have posted it."""
 
 
-Answered: TypeAlias = Callable[[str, bytes, Answer | None], None]
+Answered: TypeAlias = Callable[[str, bytes, PostAnswer | None], None]
 """Is called with a member, a digest and the member's answer. The answer is None if the member runs
 a release up to 0.3.0, which knows no questions."""
 
@@ -69,7 +69,7 @@ def _digests(payload: bytes) -> Sequence[bytes]:
     return [payload[start : start + DIGEST_SIZE] for start in starts]
 
 
-_TOPIC = Topic("", Encoding[Sequence[bytes]](b"".join, _digests), list[Answer])
+_TOPIC = Topic("", Encoding[Sequence[bytes]](b"".join, _digests), list[PostAnswer])
 
 
 class Questions:
@@ -77,7 +77,7 @@ class Questions:
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
-        self._sources: list[Callable[[bytes], Answer | None]] = []
+        self._sources: list[Callable[[bytes], PostAnswer | None]] = []
         self._askers: BoundedMap[bytes, str] = BoundedMap(ASKERS_MAX)
         """For each event that this node did not know, by digest: the first member to ask about
         it."""
@@ -85,7 +85,7 @@ class Questions:
         self._end_answers = agent.answer(_TOPIC, self._answers)
         self._open: set[Deferred[None]] = set()
 
-    def answer_with(self, source: Callable[[bytes], Answer | None]) -> None:
+    def answer_with(self, source: Callable[[bytes], PostAnswer | None]) -> None:
         """Answer with `source(digest)`, which returns None for a digest that it does not know."""
         self._sources.append(source)
 
@@ -125,7 +125,7 @@ class Questions:
         """
         return self._askers.pop(digest, "")
 
-    def _answers(self, asker: str, digests: Sequence[bytes]) -> list[Answer]:
+    def _answers(self, asker: str, digests: Sequence[bytes]) -> list[PostAnswer]:
         answers = []
         names_size = 0
         for digest in digests:
@@ -134,27 +134,27 @@ class Questions:
             answers.append(answer._replace(asker=b"") if names_size > NAMES_SIZE_MAX else answer)
         return answers
 
-    def _answer(self, digest: bytes, asker: str) -> Answer:
+    def _answer(self, digest: bytes, asker: str) -> PostAnswer:
         for source in self._sources:
             answer = source(digest)
             if answer is not None:
                 return answer
         first = self._askers.get(digest, asker)
         self._askers.renew(digest, first)
-        return Answer(State.UNKNOWN, asker=first.encode("utf-8", "surrogateescape"))
+        return PostAnswer(PostState.UNKNOWN, asker=first.encode("utf-8", "surrogateescape"))
 
 
 def _pass_on(
-    answered: Answered, member: str, digests: Sequence[bytes], outcome: list[Answer] | NoAnswer
+    answered: Answered, member: str, digests: Sequence[bytes], outcome: list[PostAnswer] | NoAnswer
 ) -> None:
-    answers: Sequence[Answer | None]
+    answers: Sequence[PostAnswer | None]
     match outcome:
         case NoAnswer.SILENT:
             return
         case NoAnswer.TOO_OLD:
             answers = [None] * len(digests)
         case NoAnswer.ABSENT:
-            answers = [Answer(State.UNKNOWN)] * len(digests)
+            answers = [PostAnswer(PostState.UNKNOWN)] * len(digests)
         case _:
             answers = outcome
     for digest, answer in zip(digests, answers, strict=False):

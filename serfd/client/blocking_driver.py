@@ -43,7 +43,7 @@ class BlockingDriver:
         """The limit of the innermost `within`, in seconds."""
         self._write_time_max: float | None = None
 
-    # The methods of `Driver`.
+    # The methods of `SessionDriver`.
 
     def waiter(self) -> tuple[Awaitable[None], Callable[[], None]]:
         """Return something that reads the socket when it is awaited, and what ends that."""

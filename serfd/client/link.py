@@ -18,7 +18,7 @@ from .values import Dropped
 T = TypeVar("T")
 
 
-class Driver(Protocol):
+class SessionDriver(Protocol):
     """How a session waits and uses sockets: with asyncio, with Twisted, or by blocking."""
 
     def now(self) -> float:
@@ -40,7 +40,7 @@ class Driver(Protocol):
         """Let the loop call `call`; from any thread."""
 
 
-class LoopDriver(Driver, Protocol):
+class LoopDriver(SessionDriver, Protocol):
     """A driver that has an event loop."""
 
     def lock(self) -> AbstractAsyncContextManager[Any]:
@@ -53,7 +53,7 @@ class LoopDriver(Driver, Protocol):
 class Inbox:
     """Records that wait for one consumer. If there are too many, the oldest are dropped."""
 
-    def __init__(self, driver: Driver, size: int) -> None:
+    def __init__(self, driver: SessionDriver, size: int) -> None:
         self._driver = driver
         self._size = size
         self._records: deque[dict[str, Any]] = deque()
@@ -95,7 +95,9 @@ class Inbox:
 class Link:
     """A connection to an agent."""
 
-    def __init__(self, driver: Driver, address: str, auth: str, tls: TlsFiles | None) -> None:
+    def __init__(
+        self, driver: SessionDriver, address: str, auth: str, tls: TlsFiles | None
+    ) -> None:
         self.address = address
         self.tls = None if address.startswith(UNIX_PREFIX) else tls
         self.failure: SerfError | None = None

@@ -1,6 +1,6 @@
 """`Session`: connecting, logging in and time limits, for all three clients.
 
-Its coroutines run on a `Driver`: that of asyncio, that of Twisted, or one that blocks.
+Its coroutines run on a `SessionDriver`: that of asyncio, that of Twisted, or one that blocks.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from . import commands, values
 from .commands import Request
 from .dial import network_text
 from .errors import CannotConnect, NoAnswer, RpcError, no_answer
-from .link import Driver, Inbox, Link
+from .link import Inbox, Link, SessionDriver
 from .tls_files import TlsFiles
 
 Result = TypeVar("Result")
@@ -31,7 +31,12 @@ class Session:
     """A connection to an agent, opened when it is needed, and again after it was lost."""
 
     def __init__(
-        self, driver: Driver, address: str, auth: str, tls: TlsFiles | None, timeout: float | None
+        self,
+        driver: SessionDriver,
+        address: str,
+        auth: str,
+        tls: TlsFiles | None,
+        timeout: float | None,
     ) -> None:
         self.driver = driver
         self._address = address
@@ -117,7 +122,7 @@ class Session:
         command: str,
         more_time: float = 0.0,
         *,
-        driver: Driver | None = None,
+        driver: SessionDriver | None = None,
     ) -> Result:
         """Return the result of `work`. Raises NoAnswer if the agent takes too long."""
         if self._timeout is None:

@@ -24,7 +24,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from serfd import installation
-from serfd.ctl.invocation import Failure
+from serfd.ctl.invocation import CommandFailure
 from serfd.ctl.pip import Pip, normalized
 
 FORMAT = 1
@@ -44,14 +44,14 @@ class Generation:
         self.wheels = folder / "wheels"
 
     def requested(self) -> Requested:
-        """Return the packages that the operator has named. Raises Failure."""
+        """Return the packages that the operator has named. Raises CommandFailure."""
         if not self.folder.exists():
             return {}
         file = self.folder / _REQUESTED
         try:
             stored = json.loads(file.read_bytes())
             if stored["version"] > FORMAT:
-                raise Failure(f"{file} was written by a later release of serfd")
+                raise CommandFailure(f"{file} was written by a later release of serfd")
             return {
                 name: {
                     **package,
@@ -61,7 +61,7 @@ class Generation:
             }
         except (FileNotFoundError, ValueError, LookupError, TypeError, AttributeError):
             advice = f"delete {self.folder.parent}, and install the packages again"
-            raise Failure(f"{file} is damaged: {advice}") from None
+            raise CommandFailure(f"{file} is damaged: {advice}") from None
 
     def versions(self) -> dict[str, str]:
         """Return the version of each installed package, by its name."""
@@ -94,7 +94,10 @@ class Change:
         self.new = Generation(root / str(int(self.old.folder.name) + 1))
 
     def install(self, sources: Sequence[str]) -> None:
-        """Add or replace these packages, with the newest libraries that fit. Raises Failure."""
+        """Add or replace these packages, with the newest libraries that fit.
+
+        Raises CommandFailure.
+        """
         requested = self.old.requested()
         with TemporaryDirectory() as fetched:
             given = dict(self._fetch(source, Path(fetched)) for source in sources)
@@ -102,25 +105,30 @@ class Change:
                 # A script that was written for an earlier release may name a library of this one.
                 if installation.is_own_name(name) or not self._pip.has(given[name]["source"]):
                     version = self._pip.own[name]
-                    raise Failure(f"serfd already has {name} {version}, which must stay")
+                    raise CommandFailure(f"serfd already has {name} {version}, which must stay")
             self._build(requested | given, Path(fetched), is_offline=False)
 
     def remove(self, names: Sequence[str]) -> None:
-        """Remove these packages, and the libraries that only they need. Raises Failure."""
+        """Remove these packages, and the libraries that only they need. Raises CommandFailure."""
         requested = self.old.requested()
         for name in names:
             if normalized(name) not in requested:
                 known = ", ".join(requested) or "none"
-                raise Failure(f"{name} was not installed by this command; these were: {known}")
+                raise CommandFailure(
+                    f"{name} was not installed by this command; these were: {known}"
+                )
         gone = set(map(normalized, names))
         self.rebuild({name: package for name, package in requested.items() if name not in gone})
 
     def rebuild(self, requested: Requested) -> None:
-        """Install these packages from the kept wheels, or else with an index. Raises Failure."""
+        """Install these packages from the kept wheels, or else with an index.
+
+        Raises CommandFailure.
+        """
         with TemporaryDirectory() as fetched:
             try:
                 self._build(requested, Path(fetched), is_offline=True)
-            except Failure:
+            except CommandFailure:
                 self._build(requested, Path(fetched), is_offline=False)
 
     def activate(self, generation: Generation) -> None:
@@ -168,7 +176,7 @@ class Change:
             wheel = wanted["wheel"]
             if not (fetched / wheel).exists() and not _fits_this_python(wheel):
                 if is_offline:
-                    raise Failure(f"{wheel} is for another Python")
+                    raise CommandFailure(f"{wheel} is for another Python")
                 entry = wanted | self._fetch(wanted["source"], fetched)[1]
             keep_wheel(entry["wheel"])
             entries[name] = entry

@@ -10,7 +10,7 @@ from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Any
 
-from serfd.ctl.invocation import Failure
+from serfd.ctl.invocation import CommandFailure
 
 _DEBIAN_WHEELS = Path("/usr/share/python-wheels")
 _START = (
@@ -29,7 +29,10 @@ class Pip:
     """pip, which sees serfd and its libraries as installed, but none of the added packages."""
 
     def __init__(self, added: Path) -> None:
-        """`added` is the directory of the added packages. Raises Failure if there is no pip."""
+        """`added` is the directory of the added packages.
+
+        Raises CommandFailure if there is no pip.
+        """
         self._path = [
             folder
             for folder in sys.path
@@ -43,20 +46,20 @@ class Pip:
         if "pip" not in self.own:
             wheel = max(_DEBIAN_WHEELS.glob("pip-*.whl"), default=None)
             if wheel is None:
-                raise Failure("This needs pip: apt install python3-pip-whl")
+                raise CommandFailure("This needs pip: apt install python3-pip-whl")
             self._path.insert(0, str(wheel))
 
     def fetch(self, sources: Sequence[str], into: Path, where: Sequence[str] = ()) -> None:
         """Copy, download or build the wheels of these packages, without their libraries.
 
-        `where` has pip's options for where to look. Raises Failure.
+        `where` has pip's options for where to look. Raises CommandFailure.
         """
         self._run("wheel", "--no-deps", "--wheel-dir", str(into), *where, "--", *sources)
 
     def missing_libraries(self, wheels: Sequence[str], where: Sequence[str]) -> list[str]:
         """Return the exact requirement for each library that the wheels need and serfd lacks.
 
-        Raises Failure if they need another version of a library that serfd has.
+        Raises CommandFailure if they need another version of a library that serfd has.
         """
         with NamedTemporaryFile("w") as pins, NamedTemporaryFile() as report:
             for name, version in self.own.items():
@@ -71,7 +74,7 @@ class Pip:
             name = normalized(library["metadata"]["name"])
             version = library["metadata"]["version"]
             if name in self.own:
-                raise Failure(f"{name} {version} is needed, but serfd has {self.own[name]}")
+                raise CommandFailure(f"{name} {version} is needed, but serfd has {self.own[name]}")
             if name not in named:
                 missing.append(
                     _url(library["download_info"]) if library["is_direct"] else f"{name}=={version}"
@@ -82,11 +85,11 @@ class Pip:
         """Return whether serfd's own libraries satisfy a requirement, apart from its extras."""
         try:
             return not self.missing_libraries([source], ["--no-index", "--no-deps"])
-        except Failure:
+        except CommandFailure:
             return False
 
     def unpack(self, wheels: Sequence[Path], into: Path) -> None:
-        """Install exactly these wheels into an empty directory. Raises Failure."""
+        """Install exactly these wheels into an empty directory. Raises CommandFailure."""
         self._run("install", "--no-deps", "--no-index", "--target", str(into), *map(str, wheels))
 
     def _run(self, command: str, *arguments: str) -> None:
@@ -104,7 +107,7 @@ class Pip:
             said = "\n".join(f"  {line}" for line in done.stdout.splitlines()[-40:])
             if "(constraint)" in said:
                 said += "\nThe constraints are the versions of serfd's own libraries."
-            raise Failure(f"pip failed:\n{said}")
+            raise CommandFailure(f"pip failed:\n{said}")
 
 
 def _url(origin: dict[str, Any]) -> str:

@@ -11,7 +11,14 @@ import shlex
 from contextlib import ExitStack
 
 from serfd.ctl.command_table import TIPS
-from serfd.ctl.invocation import Failure, complain, connect, render, screen_width, wants_notices
+from serfd.ctl.invocation import (
+    CommandFailure,
+    complain,
+    connect,
+    render,
+    screen_width,
+    wants_notices,
+)
 from serfd.ctl.output import address_text, member_name
 
 TYPE_CHECKING = False
@@ -23,18 +30,18 @@ if TYPE_CHECKING:
 
 
 def ignore_or_refuse(command: str, given: Parsed) -> None:
-    """Say that the arguments are ignored, or raise Failure with what to run instead."""
+    """Say that the arguments are ignored, or raise CommandFailure with what to run instead."""
     if command == "init" and not given.texts("join"):
         why = _init_refusal(given.arguments)
         if why:
-            raise Failure(why)
+            raise CommandFailure(why)
     _ignore(command, given)
     if command in TIPS and wants_notices(given):
         complain(f"Tip: {TIPS[command]}.")
 
 
 def leave_or_refuse(given: Parsed, awaited: str) -> None:
-    """Make the agent leave, or raise Failure if the arguments seem to mean another member.
+    """Make the agent leave, or raise CommandFailure if the arguments seem to mean another member.
 
     This connects only once, because a TLS file may be a pipe. `awaited` is as for `connect`.
     """
@@ -48,7 +55,7 @@ def leave_or_refuse(given: Parsed, awaited: str) -> None:
             if not refusal:
                 _ignore("leave", given)
         if refusal:
-            raise Failure(refusal)
+            raise CommandFailure(refusal)
         client.leave()
 
 

@@ -14,7 +14,7 @@ class Ignored(NamedTuple):
     why: str
 
 
-class Refused(NamedTuple):
+class RumourRefused(NamedTuple):
     """The rumour describes an invalid member, is not credible, or the table is full."""
 
     why: str
@@ -83,7 +83,7 @@ class Gone(NamedTuple):
 
 
 AliveDecision: TypeAlias = (
-    Ignored | Refused | Crowded | Doubted | Hearsay | Refute | Conflict | Revived
+    Ignored | RumourRefused | Crowded | Doubted | Hearsay | Refute | Conflict | Revived
 )
 SuspectDecision: TypeAlias = Ignored | Doubted | Refute | Accused | Suspected
 DeadDecision: TypeAlias = Ignored | Doubted | Refute | Gone

@@ -91,7 +91,7 @@ class StreamPlaces:
             self._shares.give_back(host)
 
 
-class Holder(Protocol):
+class OpenStream(Protocol):
     """An open stream."""
 
     peer: Address
@@ -99,7 +99,7 @@ class Holder(Protocol):
     """Bytes that it holds."""
 
 
-AnyHolder = TypeVar("AnyHolder", bound=Holder)
+AnyHolder = TypeVar("AnyHolder", bound=OpenStream)
 
 
 class HeldBytes:

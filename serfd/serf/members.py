@@ -31,7 +31,7 @@ SIGNS_TAG = "alerts~"
 """The tag that `ProblemSigns` reads. It is hidden from everything else."""
 
 _tags_in_use: WeakValueDictionary[bytes, Tags] = WeakValueDictionary()
-"""By metadata. An entry lasts for as long as a `Record` or a `Member` has those tags."""
+"""By metadata. An entry lasts for as long as a `MemberRecord` or a `Member` has those tags."""
 
 
 @lru_cache(maxsize=16)  # New metadata is read several times before a record keeps its tags.
@@ -49,7 +49,7 @@ def unattended_of(tags: Mapping[str, str], meta: bytes) -> Unattended:
     return mark_in(meta) if health_in(tags) == "maint" else ""
 
 
-class Record:
+class MemberRecord:
     """One member, as `Members` keeps it; `snapshot` is for everyone else."""
 
     __slots__ = (
@@ -128,16 +128,16 @@ class Members:
     ) -> None:
         """`surplus` names a member to forget when there are more than these limits.
 
-        `date` returns the wall-clock time of the present input, for `Record.since`.
+        `date` returns the wall-clock time of the present input, for `MemberRecord.since`.
         """
         self._own_name = own_name
         self._members_max = members_max
         self._names_size_max = names_size_max
         self._date = date
-        self._records: dict[str, Record] = {}
-        self.failed: dict[str, Record] = {}
+        self._records: dict[str, MemberRecord] = {}
+        self.failed: dict[str, MemberRecord] = {}
         """The members with status failed."""
-        self.left: dict[str, Record] = {}
+        self.left: dict[str, MemberRecord] = {}
         """The members with status left."""
         self._leaving: dict[str, float] = {}
         """When the intents of the members with status leaving arrived."""
@@ -145,7 +145,7 @@ class Members:
         """Intents about members that are not known yet."""
         self._names_size = 0
         self.version = 0
-        """Grows with every change of what `Record.snapshot` returns, for any member."""
+        """Grows with every change of what `MemberRecord.snapshot` returns, for any member."""
         self.changed: dict[str, None] | None = None
         """The names of the members with such a change; None while nobody collects them."""
 
@@ -153,11 +153,11 @@ class Members:
         """Return the number of members in any status."""
         return len(self._records)
 
-    def __iter__(self) -> Iterator[Record]:
+    def __iter__(self) -> Iterator[MemberRecord]:
         """Iterate over all members, in the order in which they joined."""
         return iter(self._records.values())
 
-    def get(self, name: str) -> Record | None:
+    def get(self, name: str) -> MemberRecord | None:
         """Return the member of that name."""
         return self._records.get(name)
 
@@ -177,7 +177,7 @@ class Members:
 
     # What gossip reports.
 
-    def joined(self, peer: Peer, *, is_news: bool = True) -> Record:
+    def joined(self, peer: Peer, *, is_news: bool = True) -> MemberRecord:
         """A member is alive. Return its record.
 
         Without `is_news`, the member was alive before this node met the cluster.
@@ -185,7 +185,9 @@ class Members:
         record = self._records.get(peer.name)
         self.updated(peer.name)
         if record is None:
-            record = self._records[peer.name] = Record(peer, self._date() if is_news else None)
+            record = self._records[peer.name] = MemberRecord(
+                peer, self._date() if is_news else None
+            )
             self._names_size += _cost(peer.name)
             intent = self.early_intents.get(peer.name)
             if intent is not None:
@@ -199,7 +201,7 @@ class Members:
             record.left_at = 0.0
         return record
 
-    def gone(self, peer: Peer, now: float) -> tuple[Record, MemberEventKind] | None:
+    def gone(self, peer: Peer, now: float) -> tuple[MemberRecord, MemberEventKind] | None:
         """A member is dead: it left if it announced that, in an intent or a farewell, else failed.
 
         Return its record and the event to emit, or None if its status does not change. A real agent
@@ -220,7 +222,7 @@ class Members:
         return None
 
     def updated(self, name: str) -> None:
-        """What `Record.snapshot` returns for a member has changed."""
+        """What `MemberRecord.snapshot` returns for a member has changed."""
         self.version += 1
         if self.changed is not None:
             self.changed[name] = None
@@ -276,7 +278,7 @@ class Members:
 
     # Forgetting.
 
-    def reap(self, now: float, *, failed_after: float, left_after: float) -> list[Record]:
+    def reap(self, now: float, *, failed_after: float, left_after: float) -> list[MemberRecord]:
         """Erase and return the members that failed or left more than these seconds ago."""
         old = [r for r in self.failed.values() if now - r.left_at > failed_after]
         old += [r for r in self.left.values() if now - r.left_at > left_after]
@@ -287,7 +289,7 @@ class Members:
                 del self.early_intents[name]
         return old
 
-    def surplus(self) -> Record | None:
+    def surplus(self) -> MemberRecord | None:
         """Return a member to erase because there are too many: the one gone for longest.
 
         Return None if there are not too many, or if all of them are alive.
@@ -298,7 +300,7 @@ class Members:
         oldest = [next(iter(gone.values())) for gone in (self.failed, self.left) if gone]
         return min(oldest, key=lambda record: record.left_at, default=None)
 
-    def erase(self, record: Record) -> None:
+    def erase(self, record: MemberRecord) -> None:
         """Forget a member."""
         name = record.peer.name
         self._names_size -= _cost(name)
@@ -320,7 +322,7 @@ class Members:
         self.early_intents[name] = intent
         return IntentDecision(spread=True)
 
-    def _enter(self, record: Record, status: Status) -> None:
+    def _enter(self, record: MemberRecord, status: Status) -> None:
         name = record.peer.name
         self.updated(name)
         self.failed.pop(name, None)

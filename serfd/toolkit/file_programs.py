@@ -22,7 +22,7 @@ from serfd.toolkit.file_on_disk import FileOnDisk
 from serfd.toolkit.file_settings_view import SettingsView
 from serfd.toolkit.runs import Runs
 from serfd.toolkit.shared_reloads import SharedReloads, Sharer
-from serfd.toolkit.verifier import Question, Verifier
+from serfd.toolkit.verifier import Verifier, VersionQuestion
 
 RELOAD_RETRY = Backoff(first=1.0, longest=60.0)
 """The growing pauses, in seconds, before a file's failed `reload` command is run again."""
@@ -158,7 +158,9 @@ class FilePrograms:
             self._verifier.close()
         else:
             timeout = settings.check_timeout
-            self._verifier.expect(Question(settings.target, settings.verify, timeout, digest))
+            self._verifier.expect(
+                VersionQuestion(settings.target, settings.verify, timeout, digest)
+            )
 
     def _reload_again(self) -> None:
         """Repeat the reload, which the verifier has found to have had no effect."""

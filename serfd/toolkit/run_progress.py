@@ -20,7 +20,7 @@ class Phrases(NamedTuple):
     during_run: str
 
 
-class Verdict(NamedTuple):
+class ChangeVerdict(NamedTuple):
     """How far one change has been applied."""
 
     needed: int
@@ -128,33 +128,35 @@ class RunProgress:
 
     def judge(
         self, member: str, *, is_withdrawn: bool, needed: int = 0, instance: str = ""
-    ) -> Verdict:
+    ) -> ChangeVerdict:
         """Return how far a member's change, which this node has seen, is applied.
 
         `needed` comes from the last verdict on that change. Without it, a drain would wait for ever
         while other changes keep making each run outdated.
         """
         if is_withdrawn and self.is_unlisted(member):
-            return Verdict(needed)
+            return ChangeVerdict(needed)
         needed = needed or self._begun + 1
         if self._is_current():
             needed = min(needed, self._begun)
         has_run = self._succeeded >= needed
         may_have = self._kept is None or member in self._kept
         if has_run and not (is_withdrawn and self._refusal and may_have):
-            return Verdict(needed, self._hold)
+            return ChangeVerdict(needed, self._hold)
         if self._failure:
-            return Verdict(needed, self._failure, is_stuck=self.is_optional(instance))
+            return ChangeVerdict(needed, self._failure, is_stuck=self.is_optional(instance))
         subject, before_run, during_run = self._phrases
         if has_run:
             why = f"{subject} keeps its old list, because {self._refusal}"
-            return Verdict(needed, why, is_stuck=True)
-        return Verdict(needed, f"{subject} {before_run if self._begun < needed else during_run}")
+            return ChangeVerdict(needed, why, is_stuck=True)
+        return ChangeVerdict(
+            needed, f"{subject} {before_run if self._begun < needed else during_run}"
+        )
 
     async def _wait(self, change: MaintenanceChange) -> None:
         if not self.can_change(change.member):
             return
-        last = Verdict(0)
+        last = ChangeVerdict(0)
         while True:
             now = self.judge(
                 change.member,

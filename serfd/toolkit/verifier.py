@@ -44,7 +44,7 @@ _CREDENTIALS = re.compile(r"""(?<![^\s'"])[^\s'":/]+:(?!//)\S*@""")
 """Matches the user and the password of a URL that lacks its scheme."""
 
 
-class Question(NamedTuple):
+class VersionQuestion(NamedTuple):
     """How to ask for the version of a file, and which answer is right."""
 
     target: str
@@ -85,7 +85,7 @@ class Verifier:
         self._hold = hold
         self._reload = reload
         self._problem = ProblemSlot(agent.report_problem)
-        self._question: Question | None = None
+        self._question: VersionQuestion | None = None
         self._asking: Deferred[None] | None = None
         self._tls: SSLContext | None = None
         self._repeats = 0
@@ -101,7 +101,7 @@ class Verifier:
         self._why_silent = ""
         agent.at_stop(self.pause)
 
-    def expect(self, question: Question) -> None:
+    def expect(self, question: VersionQuestion) -> None:
         """Ask from now on whether the program uses this version of the file."""
         if not question.digest:
             self.pause()
@@ -136,7 +136,7 @@ class Verifier:
         self._question = None
         self._settle(None)
 
-    async def _follow(self, question: Question) -> None:
+    async def _follow(self, question: VersionQuestion) -> None:
         now = self._agent.reactor.seconds
         misses = 0
         reload_at = inf
@@ -159,7 +159,7 @@ class Verifier:
                 pause = min(pause, max(0.0, reload_at - now()))
             await self._agent.sleep(pause)
 
-    async def _shown(self, question: Question) -> list[str]:
+    async def _shown(self, question: VersionQuestion) -> list[str]:
         """Return the digests that the program shows; none if it does not answer."""
         if not self._is_silent:
             self._silence.set_within(min(self._silence_left, question.timeout))
@@ -184,13 +184,13 @@ class Verifier:
 
     # What follows from an answer.
 
-    def _in_use(self, question: Question) -> None:
+    def _in_use(self, question: VersionQuestion) -> None:
         if self._repeats or self._problem.current is not None:
             self._agent.logger.info("%s: the program uses it now", question.target)
         self._repeats = 0
         self._settle(None)
 
-    def _behind(self, question: Question) -> None:
+    def _behind(self, question: VersionQuestion) -> None:
         now = self._agent.reactor.seconds()
         self._behind_since = min(self._behind_since, now)
         lasted = now - self._behind_since
@@ -226,7 +226,7 @@ class Verifier:
 
     # The question.
 
-    async def _ask(self, question: Question) -> list[str]:
+    async def _ask(self, question: VersionQuestion) -> list[str]:
         """Return the digests that the program shows, at least one. Raises _NoAnswerError."""
         url = url_in(question.verify)
         asked = Deferred.fromCoroutine(self._get(url) if url else self._run(question.verify))

@@ -34,7 +34,7 @@ _DIFFERENCE = msgpack.Decoder(
 )
 
 
-class Request(NamedTuple):
+class TransferRequest(NamedTuple):
     """What a member asks for."""
 
     bases: Mapping[bytes, bytes]
@@ -51,19 +51,19 @@ def encode_request(bases: Mapping[bytes, bytes]) -> bytes:
     return b"".join((*bases, _SEPARATOR, *(base[::-1] for base in bases.values())))
 
 
-def decode_request(data: bytes) -> Request:
+def decode_request(data: bytes) -> TransferRequest:
     """Read a request. Raises WireError."""
     if len(data) % DIGEST_SIZE or len(data) > BATCH_MAX * DIGEST_SIZE:
         raise WireError(f"a fetch of {len(data)} bytes, expected up to {BATCH_MAX} digests")
     digests = [data[at : at + DIGEST_SIZE] for at in range(0, len(data), DIGEST_SIZE)]
     middle = len(digests) // 2
     if len(digests) % 2 == 0 or digests[middle] != _SEPARATOR:
-        return Request(dict.fromkeys(digests, NO_BASE), is_plain=True)
+        return TransferRequest(dict.fromkeys(digests, NO_BASE), is_plain=True)
     bases = (digest[::-1] for digest in digests[middle + 1 :])
-    return Request(dict(zip(digests[:middle], bases, strict=True)))
+    return TransferRequest(dict(zip(digests[:middle], bases, strict=True)))
 
 
-def encode_answer(request: Request, known: Mapping[bytes, bytes]) -> bytes:
+def encode_answer(request: TransferRequest, known: Mapping[bytes, bytes]) -> bytes:
     """Answer with the wanted definitions that are `known` and fit; the first always does."""
     entries: list[_Entry] = []
     room = DEFINITIONS_MAX

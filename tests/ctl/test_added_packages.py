@@ -9,7 +9,7 @@ import pytest
 from serfd import installation
 from serfd.ctl.added_packages import Generation, changing
 from serfd.ctl.commands import packages
-from serfd.ctl.invocation import Failure
+from serfd.ctl.invocation import CommandFailure
 from serfd.ctl.pip import Pip
 from tests.ctl.wheels import greeting, wheel
 
@@ -58,15 +58,17 @@ def test_other_code_with_the_same_version_replaces_the_old(added, tmp_path):
 
 def test_a_change_that_fails_changes_nothing(added, tmp_path, monkeypatch):
     install(wheel(tmp_path, "mine", "1", {"mine": ""}))
-    with pytest.raises(Failure, match=r"(?s)h11<0\.9.*serfd's own libraries.*Nothing was changed"):
+    with pytest.raises(
+        CommandFailure, match=r"(?s)h11<0\.9.*serfd's own libraries.*Nothing was changed"
+    ):
         install(wheel(tmp_path, "mine", "2", {"mine": ""}, needs=["h11<0.9"]))
-    with pytest.raises(Failure, match="serfd already has h11"):
+    with pytest.raises(CommandFailure, match="serfd already has h11"):
         install(wheel(tmp_path, "h11", "99", {"h11": ""}))
-    with pytest.raises(Failure, match="these were: mine"):
+    with pytest.raises(CommandFailure, match="these were: mine"):
         packages.change_packages("remove", ["h11"])
     results = iter([packages._Checked(True, {"a"}, ""), packages._Checked(True, {"a", "b"}, "b!")])
     monkeypatch.setattr(packages, "_check", lambda: next(results))
-    with pytest.raises(Failure, match="--check would fail:\nb!"):
+    with pytest.raises(CommandFailure, match="--check would fail:\nb!"):
         install(wheel(tmp_path, "mine", "3", {"mine": ""}))
     assert added.versions() == {"mine": "1"}
     assert sorted(it.name for it in (tmp_path / "added").iterdir()) == ["1", "current", "lock"]
@@ -100,7 +102,7 @@ def test_a_rebuild_fetches_a_wheel_again_that_was_compiled_for_another_python(ad
 
 
 def test_another_installation_is_told_its_own_command():
-    with pytest.raises(Failure, match=r"for the Debian package.* install httpx"):
+    with pytest.raises(CommandFailure, match=r"for the Debian package.* install httpx"):
         install("httpx")
 
 
@@ -113,7 +115,7 @@ def test_packages_whose_record_cannot_be_read_stay_as_they_are(added, record, er
     generation.mkdir(parents=True)
     (generation / "requested.json").write_text(record)
     added.folder.symlink_to("1")
-    with pytest.raises(Failure, match=f"{error}.*\nNothing was changed"):
+    with pytest.raises(CommandFailure, match=f"{error}.*\nNothing was changed"):
         packages.change_packages("rebuild", [])
     assert (added.folder / "requested.json").read_text() == record
 
@@ -143,7 +145,7 @@ def test_a_library_that_serfd_now_brings_along_can_still_be_asked_for(added, tmp
     wheel(tmp_path / "index", "jeepney", "99", {"jeepney": ""})
     assert "Installed mine 1" in install("jeepney", wheel(tmp_path, "mine", "1", {"mine": ""}))
     assert added.versions() == {"mine": "1"}
-    with pytest.raises(Failure, match="serfd already has jeepney"):
+    with pytest.raises(CommandFailure, match="serfd already has jeepney"):
         install("jeepney>=99")
 
 

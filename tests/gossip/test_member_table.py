@@ -13,9 +13,9 @@ from serfd.gossip.decisions import (
     Gone,
     Hearsay,
     Ignored,
-    Refused,
     Refute,
     Revived,
+    RumourRefused,
     Suspected,
 )
 from serfd.gossip.member_table import MEMBERS_MAX, META_SIZE_MAX, STATE_SIZE_MAX, MemberTable
@@ -61,7 +61,7 @@ def state_of(made: MemberTable) -> State | None:
     ("held", "incarnation", "becomes", "decision"),
     [
         (None, 1, State.ALIVE, Revived),
-        (None, 0, None, Refused),  # incarnation 0 never takes effect
+        (None, 0, None, RumourRefused),  # incarnation 0 never takes effect
         (State.ALIVE, 4, State.ALIVE, Ignored),
         (State.ALIVE, 5, State.ALIVE, Ignored),
         (State.ALIVE, 6, State.ALIVE, Revived),
@@ -241,7 +241,7 @@ def test_rumours_of_one_incarnation_have_the_same_result_in_any_order() -> None:
 def test_an_invalid_or_incompatible_member_is_refused(rumour: Alive, why: str) -> None:
     made = table()
     decision = made.alive(rumour, 0.0, Random(1))
-    assert isinstance(decision, Refused)
+    assert isinstance(decision, RumourRefused)
     assert why in decision.why
     assert [state.name for state in made.states()] == ["me"]
 
@@ -251,7 +251,7 @@ def test_a_known_member_does_not_become_invalid_or_incompatible(
     misfit: dict[str, Any],
 ) -> None:
     made = holding(State.ALIVE)
-    assert isinstance(made.alive(alive(6, **misfit), 9.0, Random(1)), Refused)
+    assert isinstance(made.alive(alive(6, **misfit), 9.0, Random(1)), RumourRefused)
     peer = made.get("n")
     assert peer is not None
     assert (peer.versions, peer.meta, peer.incarnation) == (VSN, b"m", 5)
@@ -259,7 +259,7 @@ def test_a_known_member_does_not_become_invalid_or_incompatible(
 
 def test_an_invalid_member_cannot_claim_a_name() -> None:
     claim = alive(6, addr=b"\1\2\3\5", meta=bytes(META_SIZE_MAX + 1))
-    assert isinstance(holding(State.ALIVE).alive(claim, 9.0, Random(1)), Refused)
+    assert isinstance(holding(State.ALIVE).alive(claim, 9.0, Random(1)), RumourRefused)
 
 
 def test_the_longest_metadata_is_accepted() -> None:
@@ -277,7 +277,7 @@ def test_the_number_of_members_is_limited() -> None:
     assert isinstance(decision, Crowded)
     assert decision.peer.name == "n1"
     decision.peer.is_known = True
-    assert isinstance(made.alive(alive(node="n2"), 0.0, Random(1)), Refused)
+    assert isinstance(made.alive(alive(node="n2"), 0.0, Random(1)), RumourRefused)
 
 
 def state_size(made: MemberTable) -> int:
@@ -299,7 +299,7 @@ def test_all_entries_together_have_at_most_as_many_bytes_as_a_peer_accepts() -> 
     while isinstance(made.alive(alive(node=f"{len(made)}", meta=b""), 0.0, Random(1)), Revived):
         assert len(made) < count + 20
     assert isinstance(
-        made.alive(alive(2, node=f"{len(made) - 1}", meta=full), 0.0, Random(1)), Refused
+        made.alive(alive(2, node=f"{len(made) - 1}", meta=full), 0.0, Random(1)), RumourRefused
     )
     for peer in list(made):
         made.dead(Dead(peer.incarnation, peer.name, "x"), 0.0)

@@ -3,11 +3,11 @@
 import pytest
 
 from serfd.events import Trust
-from serfd.ownership.election.lease_view import Position, lease_view
+from serfd.ownership.election.lease_view import NodePosition, lease_view
 from serfd.ownership.protocol.values import View
 
 VIEW = View(voters=("n1", "n2", "n3"), order=("n1", "n3", "n2"), settled={"n1", "n2"})
-USUAL = Position("n1", Trust.TRUSTED, quorum=2)
+USUAL = NodePosition("n1", Trust.TRUSTED, quorum=2)
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ import pytest
 
 from serfd.config.load import load
 from serfd.ctl.commands.permissions import installed
-from serfd.ctl.invocation import Failure
+from serfd.ctl.invocation import CommandFailure
 from serfd.ctl.main import main
 from serfd.errors import ConfigError
 from serfd.host.declared_needs import declared_needs
@@ -325,7 +325,7 @@ def test_with_that_polkit_a_strict_installation_fails_until_the_operator_has_see
     (tmp_path / "systemctl").symlink_to("/bin/true")  # this machine's systemd is left alone
     monkeypatch.setenv("PATH", str(tmp_path))
     give_polkit(site, "0.105")
-    with pytest.raises(Failure, match="except the control of units"):
+    with pytest.raises(CommandFailure, match="except the control of units"):
         installed(site.plan(BALANCER), site.machine, is_strict=True)
     assert site.at(texts.DROP_IN).exists()
     report = installed(site.plan(BALANCER), site.machine, is_strict=False)

@@ -25,7 +25,7 @@ RESOURCES = resources.ResourceQuestions(Mock(), Mock())._topic._topic
         (
             webhook._TOPIC, "",
             [b"a" * 12, b"b" * 12], b"a" * 12 + b"b" * 12,
-            [webhook.Answer(webhook.State.DONE, 300, 5, b"n1")],
+            [webhook.PostAnswer(webhook.PostState.DONE, 300, 5, b"n1")],
             b"\x91\x94\x03\xcd\x01\x2c\x05\xc4\x02n1",
         ),
         (

@@ -6,7 +6,7 @@ import pytest
 
 from serfd.effects import Stop
 from serfd.events import QueryAnswer, QueryDone
-from serfd.serf.name_conflict import LOG_INTERVAL, QUERY, ConflictVote, Verdict, whois
+from serfd.serf.name_conflict import LOG_INTERVAL, QUERY, ConflictVote, NameVerdict, whois
 from serfd.wire.serf_messages import (
     ConflictMember,
     ConflictResponse,
@@ -38,7 +38,7 @@ def knows(addr: bytes | None, port: int = 7946) -> bytes:
 # Counting votes.
 
 
-def vote_in(one: OneNode, verdicts: list[Verdict]) -> ConflictVote:
+def vote_in(one: OneNode, verdicts: list[NameVerdict]) -> ConflictVote:
     layer = one.node.layer
     context = new_context(log="test")
     return ConflictVote(context, layer.memberlist.local, layer.members, report=verdicts.append)
@@ -48,24 +48,28 @@ def vote_in(one: OneNode, verdicts: list[Verdict]) -> ConflictVote:
     ("votes", "verdict", "line"),
     [
         # The claim of one stranger stops no node.
-        ([], Verdict.KEEP, "Name conflict query got no answers; keeping the name"),
-        ([OWN], Verdict.KEEP, "majority in name conflict resolution [1 / 1]"),
-        ([MAPPED], Verdict.KEEP, "majority in name conflict resolution [1 / 1]"),
-        ([OTHER], Verdict.QUIT, "minority in name conflict resolution, quitting [0 / 1]"),
-        ([OWN, OTHER], Verdict.KEEP, "tie in name conflict resolution, keeping the name [1 / 2]"),
-        ([OWN, OTHER, OTHER], Verdict.QUIT, "quitting [1 / 3]"),
-        ([OWN, OWN, OTHER], Verdict.KEEP, "majority in name conflict resolution [2 / 3]"),
-        ([OWN, None, None], Verdict.QUIT, "quitting [1 / 3]"),
-        ([OWN, OWN, None], Verdict.KEEP, "majority in name conflict resolution [2 / 3]"),
-        ([b"\1\2\3", OTHER], Verdict.QUIT, "quitting [0 / 2]"),
+        ([], NameVerdict.KEEP, "Name conflict query got no answers; keeping the name"),
+        ([OWN], NameVerdict.KEEP, "majority in name conflict resolution [1 / 1]"),
+        ([MAPPED], NameVerdict.KEEP, "majority in name conflict resolution [1 / 1]"),
+        ([OTHER], NameVerdict.QUIT, "minority in name conflict resolution, quitting [0 / 1]"),
+        (
+            [OWN, OTHER],
+            NameVerdict.KEEP,
+            "tie in name conflict resolution, keeping the name [1 / 2]",
+        ),
+        ([OWN, OTHER, OTHER], NameVerdict.QUIT, "quitting [1 / 3]"),
+        ([OWN, OWN, OTHER], NameVerdict.KEEP, "majority in name conflict resolution [2 / 3]"),
+        ([OWN, None, None], NameVerdict.QUIT, "quitting [1 / 3]"),
+        ([OWN, OWN, None], NameVerdict.KEEP, "majority in name conflict resolution [2 / 3]"),
+        ([b"\1\2\3", OTHER], NameVerdict.QUIT, "quitting [0 / 2]"),
     ],
 )
 def test_the_majority_decides(
-    votes: list[bytes | None], verdict: Verdict, line: str, caplog: pytest.LogCaptureFixture
+    votes: list[bytes | None], verdict: NameVerdict, line: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO")
     one = OneNode("n2", "n3", "n4")
-    verdicts: list[Verdict] = []
+    verdicts: list[NameVerdict] = []
     vote = vote_in(one, verdicts)
     for number, addr in enumerate(votes, 2):
         vote.answered(QueryAnswer(f"n{number}", knows(addr), is_ack=False))
@@ -85,7 +89,7 @@ def test_a_vote_of_another_type_is_not_even_decoded(caplog: pytest.LogCaptureFix
 def test_members_of_one_host_have_one_vote_together() -> None:
     one = OneNode("n2", "n3", "n4")
     one.hear(*[OneNode.alive("n8", node=f"made-up-{n}", port=n + 1) for n in range(8)])
-    verdicts: list[Verdict] = []
+    verdicts: list[NameVerdict] = []
     vote = vote_in(one, verdicts)
     for n in range(8):
         vote.answered(QueryAnswer(f"made-up-{n}", knows(OTHER), is_ack=False))
@@ -93,19 +97,24 @@ def test_members_of_one_host_have_one_vote_together() -> None:
         vote.answered(QueryAnswer(name, knows(OWN), is_ack=False))
     vote.answered(QueryAnswer("no-member", knows(OTHER), is_ack=False))
     vote.over(QueryDone(0, 11, 11))
-    assert verdicts == [Verdict.KEEP]
+    assert verdicts == [NameVerdict.KEEP]
 
 
 @pytest.mark.parametrize(
     ("own", "members", "verdict"),
-    [(1, 4, Verdict.QUIT), (2, 4, Verdict.KEEP), (2, 5, Verdict.QUIT), (3, 5, Verdict.KEEP)],
+    [
+        (1, 4, NameVerdict.QUIT),
+        (2, 4, NameVerdict.KEEP),
+        (2, 5, NameVerdict.QUIT),
+        (3, 5, NameVerdict.KEEP),
+    ],
 )
 def test_the_majority_of_a_hosts_members_decides_about_its_vote(
-    own: int, members: int, verdict: Verdict
+    own: int, members: int, verdict: NameVerdict
 ) -> None:
     one = OneNode()
     one.hear(*[OneNode.alive("n2", node=f"m{n}", port=n + 1) for n in range(members)])
-    verdicts: list[Verdict] = []
+    verdicts: list[NameVerdict] = []
     vote = vote_in(one, verdicts)
     for n in range(members):
         vote.answered(QueryAnswer(f"m{n}", knows(OWN if n < own else OTHER), is_ack=False))
@@ -115,20 +124,20 @@ def test_the_majority_of_a_hosts_members_decides_about_its_vote(
 
 def test_a_host_has_no_vote_for_itself() -> None:
     one = OneNode("n2", "n9")
-    verdicts: list[Verdict] = []
+    verdicts: list[NameVerdict] = []
     vote = vote_in(one, verdicts)
     vote.answered(QueryAnswer("n9", knows(OTHER), is_ack=False))
     vote.over(QueryDone(0, 1, 1))
-    assert verdicts == [Verdict.KEEP]
+    assert verdicts == [NameVerdict.KEEP]
 
 
 def test_another_port_is_another_node() -> None:
     one = OneNode("n2")
-    verdicts: list[Verdict] = []
+    verdicts: list[NameVerdict] = []
     vote = vote_in(one, verdicts)
     vote.answered(QueryAnswer("n2", knows(OWN, port=1), is_ack=False))
     vote.over(QueryDone(0, 1, 1))
-    assert verdicts == [Verdict.QUIT]
+    assert verdicts == [NameVerdict.QUIT]
 
 
 # Holding a vote.

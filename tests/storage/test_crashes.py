@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from twisted.internet.defer import execute
 from twisted.internet.task import Clock
 
-from plugins.runner.messages import Gate, Refused, Start
+from plugins.runner.messages import MessageGate, Refused, Start
 from serfd.errors import CommandError
 from serfd.hooks import write_atomically
 from serfd.metrics import Metrics
@@ -48,7 +48,7 @@ def _read_tags(path: str) -> int:
 
 
 def _admit(path: str, state: int) -> None:
-    gate = Gate("secret", Path(path), lambda: 0.0, in_thread=execute, clock=Clock())
+    gate = MessageGate("secret", Path(path), lambda: 0.0, in_thread=execute, clock=Clock())
     errors: list[str] = []
     gate.admit(Start(job="backup", id=f"{state:016}")).addCallback(errors.append)
     if errors != [""]:
@@ -57,7 +57,7 @@ def _admit(path: str, state: int) -> None:
 
 def _admitted(path: str) -> int:
     """Return the last request that would not be let in again."""
-    gate = Gate("secret", Path(path), lambda: 0.0, in_thread=execute, clock=Clock())
+    gate = MessageGate("secret", Path(path), lambda: 0.0, in_thread=execute, clock=Clock())
     for state in range(99, 0, -1):
         try:
             gate.check(Start(job="backup", id=f"{state:016}"))

@@ -13,7 +13,7 @@ from serfd.wire.older_releases import DEFINITIONS_MAX
 from serfd.wire.service_messages import WHOLE_MAX, digest_of
 from serfd.wire.service_transfers import (
     NO_BASE,
-    Request,
+    TransferRequest,
     decode_answer,
     decode_request,
     encode_answer,
@@ -34,8 +34,8 @@ def test_a_request_names_its_bases_so_that_an_older_node_finds_none():
     wanted, base = b"w" * 15, bytes(range(15))
     request = encode_request({wanted: base})
     assert request == wanted + b"\xff" * 15 + base[::-1]
-    assert decode_request(request) == Request({wanted: base})
-    assert decode_request(wanted) == Request({wanted: NO_BASE}, is_plain=True)
+    assert decode_request(request) == TransferRequest({wanted: base})
+    assert decode_request(wanted) == TransferRequest({wanted: NO_BASE}, is_plain=True)
 
 
 @pytest.mark.parametrize("size", [14, 129 * 15])
@@ -46,7 +46,7 @@ def test_a_request_has_whole_digests_and_a_limit(size):
 
 def test_a_difference_has_only_the_rows_that_its_base_lacks():
     old, new = msgpack.packb([row(1), row(2), row(3)]), msgpack.packb([row(2), row(9), row(3)])
-    answer = encode_answer(Request({digest_of(new): digest_of(old)}), by_digest(old, new))
+    answer = encode_answer(TransferRequest({digest_of(new): digest_of(old)}), by_digest(old, new))
     [[base, packed]] = msgpack.unpackb(answer)
     assert base == digest_of(old)
     assert msgpack.unpackb(zlib.decompress(packed)) == [0, 2, msgpack.packb(row(9)), 3]
@@ -60,7 +60,7 @@ definitions = st.binary(min_size=600, max_size=700) | st.lists(st.integers(0, 30
 @given(definitions, definitions, st.booleans())
 def test_any_definitions_arrive_unchanged_from_any_base(old, new, has_base):
     known = by_digest(old, new) if has_base else by_digest(new)
-    answer = encode_answer(Request({digest_of(new): digest_of(old)}), known)
+    answer = encode_answer(TransferRequest({digest_of(new): digest_of(old)}), known)
     assert decode_answer(answer, by_digest(old)) == by_digest(new)
 
 
@@ -68,19 +68,21 @@ def test_an_older_node_gets_an_excerpt_which_a_newer_one_does_not_take_for_the_w
     rows = [row(number, 1000) for number in range(100)]
     whole = msgpack.packb(rows)
     wanted = {digest_of(whole): NO_BASE}
-    answer = encode_answer(Request(wanted, is_plain=True), by_digest(whole))
+    answer = encode_answer(TransferRequest(wanted, is_plain=True), by_digest(whole))
     [excerpt] = msgpack.unpackb(answer)
     last = row(63, 1000, {"serfd~whole": sha256(whole).hexdigest()[:30]})
     assert excerpt == msgpack.packb([*rows[:63], last])
     assert sha256(excerpt).digest()[:15] == digest_of(whole)
     assert decode_answer(answer, {}) == {}
-    assert decode_answer(encode_answer(Request(wanted), by_digest(whole)), {}) == by_digest(whole)
+    assert decode_answer(encode_answer(TransferRequest(wanted), by_digest(whole)), {}) == by_digest(
+        whole
+    )
 
 
 @pytest.mark.parametrize("is_plain", [False, True])
 def test_an_answer_leaves_out_what_does_not_fit(is_plain):
     large = [b"a" * 40_000, b"b" * 40_000, b"c"]
-    request = Request(dict.fromkeys(by_digest(*large), NO_BASE), is_plain)
+    request = TransferRequest(dict.fromkeys(by_digest(*large), NO_BASE), is_plain)
     assert [*decode_answer(encode_answer(request, by_digest(*large)), {}).values()] == large[::2]
 
 

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from serfd.hooks import Agent
 
-from ..messages import DONE, PROGRESS, Done, Gate, Progress
+from ..messages import DONE, PROGRESS, Done, MessageGate, Progress
 from .records import Entry
 from .steps import Step, event_state, step_of_event
 
@@ -31,7 +31,7 @@ def entry_of(progress: Progress) -> Entry:
 class Announcer:
     """Signs the reports about a deploy, and sends them to all members as user events."""
 
-    def __init__(self, agent: Agent, gate: Gate) -> None:
+    def __init__(self, agent: Agent, gate: MessageGate) -> None:
         self._agent = agent
         self._gate = gate
 

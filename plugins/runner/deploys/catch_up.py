@@ -16,15 +16,15 @@ from serfd.hooks import Agent, NodeProblem, ProblemSlot, Selection, Status, Time
 from serfd.hooks._bundled import may_act, problem_id, situation_of
 
 from ..jobs import Job
-from ..messages import Gate, Refused, Start
+from ..messages import MessageGate, Refused, Start
 from ..timing import ASK_INTERVAL, HOLD_TIME
 from .catch_up_rules import Course, Facts, course, keeps_hold
 from .deploy_store import DeployStore
-from .exchange import Exchange
+from .exchange import RecordExchange
 from .older_releases import adopt_older_parts
 from .patience import Patience
-from .peers import Peers, Position, Standing
-from .records import Record
+from .peers import DeployStanding, Peers, RepairPosition
+from .records import StoredDeploy
 from .stability import any_works
 from .withdrawals import Withdrawals
 
@@ -41,14 +41,14 @@ class Deployer(Protocol):
     def is_busy(self, service: str) -> bool:
         """Whether another deploy, a job's program or the plugin's stop prevents a deploy now."""
 
-    async def run_alone(self, record: Record, argv: list[str]) -> str:
+    async def run_alone(self, record: StoredDeploy, argv: list[str]) -> str:
         """Take this member through the steps of a deploy; return why that has failed, or ""."""
 
 
 class _Target(NamedTuple):
     """The last successful deploy of a service, as it concerns this member."""
 
-    record: Record | None = None
+    record: StoredDeploy | None = None
     job: Job | None = None
     argv: list[str] | None = None
     """The command with which this member can catch up."""
@@ -69,8 +69,8 @@ class CatchUp:
         deployer: Deployer,
         *,
         store: DeployStore,
-        exchange: Exchange,
-        gate: Gate,
+        exchange: RecordExchange,
+        gate: MessageGate,
         withdrawals: Withdrawals,
     ) -> None:
         self._agent = agent
@@ -89,17 +89,18 @@ class CatchUp:
         self._members: Watch | None = None
         """Reports each change of a member while this member waits to catch up; otherwise None."""
         self._failed_in_round = -1
-        """The value of `Exchange.rounds` when an attempt last failed before it had run the job. The
-        next attempt waits for a later round, so the service is not drained without a pause."""
+        """The value of `RecordExchange.rounds` when an attempt last failed before it had run the
+        job. The next attempt waits for a later round, so the service is not drained without a
+        pause."""
         self._obstacle = ""
         """Why the last attempt to catch up has ended before the job could run."""
         self._is_attempting = False
         self._course = Course.NOTHING
-        self._standing = Standing.DIFFERS
+        self._standing = DeployStanding.DIFFERS
         """What this member tells the others, apart from a claim and from a failed attempt."""
         self._peers: Peers | None = None
         self._asked_in_round = -1
-        """The value of `Exchange.rounds` when this member, being stopped, has last asked."""
+        """The value of `RecordExchange.rounds` when this member, being stopped, has last asked."""
         self._patience = Patience(agent)
         self._facts_then: Facts | None = None
         """The facts of the last review."""
@@ -108,29 +109,29 @@ class CatchUp:
         self._replaced = ""
         """The id of the deploy that this member had before it last began to catch up."""
 
-    def position(self, deploy: str) -> Position:
+    def position(self, deploy: str) -> RepairPosition:
         """Return this member's answer to one that wants the deploy with this id."""
         standing = self.standing(deploy)
         is_claiming = bool(self._peers and self._peers.is_claiming) and not self._serves()
-        return Position(
+        return RepairPosition(
             standing=standing,
             is_repairing=self._is_repairing or is_claiming,
             ticket=self._patience.ticket if self._awaits_repair(deploy, standing) else None,
-            replaced=self._replaced if standing is Standing.CURRENT else "",
+            replaced=self._replaced if standing is DeployStanding.CURRENT else "",
         )
 
-    def standing(self, deploy: str) -> Standing:
+    def standing(self, deploy: str) -> DeployStanding:
         """Return where this member stands with the deploy that has this id."""
         installed = self._store.installed(self._service)
-        if self._peers and self._peers.is_claiming and self._standing is Standing.WAITING:
-            return Standing.CLAIMING
-        if self._is_attempting or self._standing is Standing.WAITING:
+        if self._peers and self._peers.is_claiming and self._standing is DeployStanding.WAITING:
+            return DeployStanding.CLAIMING
+        if self._is_attempting or self._standing is DeployStanding.WAITING:
             return self._standing
         if installed.id != deploy:
-            return Standing.DIFFERS if installed.id else self._standing
+            return DeployStanding.DIFFERS if installed.id else self._standing
         if installed.is_complete:
-            return Standing.CURRENT
-        return Standing.FAILED if installed.is_catch_up else Standing.DIFFERS
+            return DeployStanding.CURRENT
+        return DeployStanding.FAILED if installed.is_catch_up else DeployStanding.DIFFERS
 
     @property
     def holds_others_up(self) -> bool:
@@ -143,7 +144,7 @@ class CatchUp:
         if not (target.record and target.job and self._peers):
             return False
         is_running = any(record.unfinished for record in self._store.of(self._service))
-        if is_running or self.standing(target.record.id) is not Standing.CURRENT:
+        if is_running or self.standing(target.record.id) is not DeployStanding.CURRENT:
             return False
         return await self._peers.are_current(partial(self._deployer.roster, target.job))
 
@@ -170,7 +171,7 @@ class CatchUp:
             if is_concerned and may_have_missed and members != {agent.name}:
                 self._withdrawals.hold(name)
 
-    def _awaits_repair(self, deploy: str, standing: Standing) -> bool:
+    def _awaits_repair(self, deploy: str, standing: DeployStanding) -> bool:
         """Whether this member serves nothing, and will run the job as soon as it may.
 
         That holds before it hears that the failed deploy has ended, which the asker may know first.
@@ -179,10 +180,10 @@ class CatchUp:
         peers = self._peers
         if not (facts and facts.can_converge and facts.is_target) or self._serves():
             return False
-        if standing is Standing.FAILED:
+        if standing is DeployStanding.FAILED:
             return self._course.is_pending and not self._patience.pause_left
         is_stuck = self._course is Course.STOP or self._failed_in_round >= 0
-        differs = standing in (Standing.DIFFERS, Standing.REPAIRING)
+        differs = standing in (DeployStanding.DIFFERS, DeployStanding.REPAIRING)
         return differs and not is_stuck and peers is not None and peers.deploy == deploy
 
     def _review(self) -> None:
@@ -227,18 +228,20 @@ class CatchUp:
         """
         if target.record is None or target.difference or self._is_attempting:
             return False
-        return self.standing(target.record.id) is Standing.CURRENT
+        return self.standing(target.record.id) is DeployStanding.CURRENT
 
     def _act(self, target: _Target, decided: Course, facts: Facts) -> None:
         if self._is_attempting:
             return
-        self._standing = Standing.CURRENT if decided is Course.NOTHING else Standing.DIFFERS
+        self._standing = (
+            DeployStanding.CURRENT if decided is Course.NOTHING else DeployStanding.DIFFERS
+        )
         if not (target.record and target.job and target.argv and facts.is_informed):
             return
         if decided is Course.BEGIN:
             self._is_attempting = True
-            repair = Standing.FAILED if facts.has_tried else Standing.REPAIRING
-            self._standing = Standing.WAITING if self._serves() else repair
+            repair = DeployStanding.FAILED if facts.has_tried else DeployStanding.REPAIRING
+            self._standing = DeployStanding.WAITING if self._serves() else repair
             _ = self._agent.as_task(self._attempt(target.record, target.job, target.argv))
         elif decided is Course.STOP and self._asked_in_round < self._exchange.rounds:
             self._asked_in_round = self._exchange.rounds
@@ -300,7 +303,7 @@ class CatchUp:
             return None
         remedy = target.remedy
         may_pass = decided.is_pending
-        if may_pass and target.record and self.standing(target.record.id) is Standing.FAILED:
+        if may_pass and target.record and self.standing(target.record.id) is DeployStanding.FAILED:
             remedy = "catching up has failed, and is repeated until it succeeds: correct the cause"
             may_pass = False
         elif decided.is_pending:
@@ -334,7 +337,7 @@ class CatchUp:
             self._members.close()
             self._members = None
 
-    def _difference(self, wanted: Record, *, converges: bool) -> str:
+    def _difference(self, wanted: StoredDeploy, *, converges: bool) -> str:
         """Return a sentence on how the installed deploy differs from the wanted one, or ""."""
         store = self._store
         service = self._service
@@ -351,7 +354,7 @@ class CatchUp:
             return ""
         return f"{service} was changed by a deploy that has failed, and differs from {wanted.title}"
 
-    def _command(self, wanted: Record, job: Job | None) -> tuple[list[str] | None, str]:
+    def _command(self, wanted: StoredDeploy, job: Job | None) -> tuple[list[str] | None, str]:
         """Return the command with which this member can catch up, or what an operator must do."""
         if job is None or not job.converge:
             return None, "repeat that deploy; with converge = true, a member does so by itself"
@@ -402,7 +405,7 @@ class CatchUp:
         is_pausing = self._patience.pause_left or self._exchange.rounds <= self._failed_in_round
         return not (is_busy or is_pausing)
 
-    def _has_something_to_lose(self, wanted: Record) -> bool:
+    def _has_something_to_lose(self, wanted: StoredDeploy) -> bool:
         """Whether this member serves, or would if it did not hold back a newer version."""
         store = self._store
         service = self._service
@@ -431,7 +434,7 @@ class CatchUp:
     def _installed_id(self) -> str:
         return self._store.installed(self._service).id
 
-    async def _attempt(self, wanted: Record, job: Job, argv: list[str]) -> None:
+    async def _attempt(self, wanted: StoredDeploy, job: Job, argv: list[str]) -> None:
         store = self._store
         service = self._service
         try:
@@ -449,28 +452,28 @@ class CatchUp:
             self._is_attempting = self._is_repairing = False
             self.review_soon()
 
-    async def _run(self, wanted: Record, argv: list[str]) -> None:
+    async def _run(self, wanted: StoredDeploy, argv: list[str]) -> None:
         before = self._store.installed(self._service)
-        if self._standing is Standing.WAITING:
-            self._standing = Standing.WORKING
+        if self._standing is DeployStanding.WAITING:
+            self._standing = DeployStanding.WORKING
         else:
             self._is_repairing = True
         if before.id != wanted.id:
             self._replaced = before.id
         self._obstacle = await self._deployer.run_alone(wanted, argv)
-        self._standing = Standing.DIFFERS
+        self._standing = DeployStanding.DIFFERS
         self._patience.attempt_ended()
         if self._store.installed(self._service) == before:
             self._failed_in_round = self._exchange.rounds
 
-    async def _has_turn(self, wanted: Record, job: Job) -> bool:
+    async def _has_turn(self, wanted: StoredDeploy, job: Job) -> bool:
         """Ask the other members. One that is out of use waits for them only to repeat the job."""
         assert self._peers is not None
         peers = self._peers
         members = partial(self._members_for, job)
-        if self._standing is Standing.WAITING:
+        if self._standing is DeployStanding.WAITING:
             return await peers.has_place(members, job.at_once or 1)
-        is_repeat = self._standing is Standing.FAILED
+        is_repeat = self._standing is DeployStanding.FAILED
         if is_repeat or self._patience.is_critical:
             if not await peers.may_repair(members, self._patience.ticket, self._installed_id):
                 return False

@@ -19,7 +19,7 @@ from serfd.hooks._bundled import is_outdated
 from ..jobs import Job
 from ..messages import Date
 from ..timing import BATCH_TIME
-from .records import TEXT_MAX, Entry, Record, is_large
+from .records import TEXT_MAX, Entry, StoredDeploy, is_large
 
 LATEST_KEPT: Final = 10
 """The number of latest deploys of each service whose records are kept."""
@@ -41,7 +41,7 @@ class Installed(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class _Stored(Struct, kw_only=True):
-    records: dict[str, Record] = field(default_factory=dict)
+    records: dict[str, StoredDeploy] = field(default_factory=dict)
     """By the id of the deploy."""
     installed: dict[str, Installed] = field(default_factory=dict)
     """By the name of the service."""
@@ -76,21 +76,21 @@ class DeployStore:
             self._stored.stopped_at = 0.0
             self.file.save_soon()
 
-    def get(self, run: str) -> Record | None:
+    def get(self, run: str) -> StoredDeploy | None:
         """Return the record of the deploy with this id, or None."""
         return self._stored.records.get(run)
 
-    def of(self, service: str) -> list[Record]:
+    def of(self, service: str) -> list[StoredDeploy]:
         """Return the records of a service, the newest first."""
         records = (record for record in self._stored.records.values() if record.service == service)
         return sorted(records, key=lambda record: record.order, reverse=True)
 
-    def wanted(self, service: str) -> Record | None:
+    def wanted(self, service: str) -> StoredDeploy | None:
         """Return the newest deploy that has installed a version of a service with success."""
         succeeded = (record for record in self.of(service) if record.result == "succeeded")
         return next(filter(self.installs, succeeded), None)
 
-    def rollback_of(self, record: Record) -> Record | None:
+    def rollback_of(self, record: StoredDeploy) -> StoredDeploy | None:
         """Return the deploy to which members go back by themselves if this one fails, or None."""
         wanted = self.wanted(record.service)
         goes_back = wanted and wanted.request and wanted.order < record.order
@@ -109,7 +109,7 @@ class DeployStore:
         job = self._jobs.get(wanted.job) if wanted else None
         return job is not None and job.everywhere and job.converge
 
-    def installs(self, record: Record) -> bool:
+    def installs(self, record: StoredDeploy) -> bool:
         """Whether a deploy installs a version, unlike a rolling restart of the same service.
 
         If any job of the service has `version` or `converge`, only such jobs do. Otherwise all do
@@ -129,7 +129,7 @@ class DeployStore:
         """Return what this member has installed of a service; its id is empty if unknown."""
         return self._stored.installed.get(service, Installed())
 
-    def has_missed(self, wanted: Record) -> bool:
+    def has_missed(self, wanted: StoredDeploy) -> bool:
         """Whether this member has run neither this deploy nor a newer one."""
         installed = self.installed(wanted.service)
         record = self.get(installed.id)  # its time may have been corrected since
@@ -142,7 +142,7 @@ class DeployStore:
         """
         return max([self._now(), *(nextafter(record.time, inf) for record in self.of(service))])
 
-    def merge(self, record: Record) -> None:
+    def merge(self, record: StoredDeploy) -> None:
         """Store another member's record of a deploy, merged with this member's copy, if any."""
         known = self.get(record.id)
         self.put(known.merged(record) if known else record)
@@ -176,7 +176,7 @@ class DeployStore:
             )
             self._save()
 
-    def put(self, record: Record) -> None:
+    def put(self, record: StoredDeploy) -> None:
         """Store a record in place of the one with its id, and drop those that are too old."""
         before = self.get(record.id)
         if record == before or self._is_closed:
@@ -200,7 +200,7 @@ class DeployStore:
             self._stored.stopped_at = self._now()
             self.file.save_soon()
 
-    def _gist(self, record: Record) -> object:
+    def _gist(self, record: StoredDeploy) -> object:
         """Return a record's content without the other members' entries, but with their outcome."""
         own = record.parts.get(self._me), record.catch_ups.get(self._me)
         return replace(record, parts={}, catch_ups={}), own, bool(record.unfinished)

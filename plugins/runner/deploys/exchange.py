@@ -1,4 +1,4 @@
-"""`Exchange`: fetches from other members the records of deploys that this member lacks.
+"""`RecordExchange`: fetches from other members the records of deploys that this member lacks.
 
 Events keep the records of living members up to date. This is for a member that was stopped or cut
 off, or has lost an event. docs/spec/deploys.md has the messages.
@@ -26,10 +26,10 @@ from serfd.hooks import (
 )
 from serfd.hooks._bundled import request
 
-from ..messages import Gate, Refused
+from ..messages import MessageGate, Refused
 from ..timing import EXCHANGE_INTERVAL
 from .deploy_store import RECORDS_MAX, DeployStore
-from .records import Record
+from .records import StoredDeploy
 
 SOURCES: Final = 3
 """The number of members whose records are fetched after a start, or after members have joined."""
@@ -50,17 +50,17 @@ _PAGE: Final = Topic("deploy", tuple[bytes, Annotated[int, Meta(ge=0)]], bytes)
 class _Copy(Struct, frozen=True):
     """A record as it is signed. Without a key `id`, it cannot pass for a request or a report."""
 
-    deploy: Record
+    deploy: StoredDeploy
 
 
-class Exchange:
+class RecordExchange:
     """Fetches the records of deploys from other members, and serves this member's to them."""
 
     def __init__(
         self,
         agent: Agent,
         store: DeployStore,
-        gate: Gate,
+        gate: MessageGate,
         round_ended: Callable[[], None],
         *,
         keeps_asking: bool,

@@ -11,13 +11,17 @@ from serfd.hooks import Withdrawal
 from ..history import KeptRuns
 from ..jobs import Job
 from .deploy_store import DeployStore
-from .records import EXPECTED, Record
+from .records import EXPECTED, StoredDeploy
 from .steps import Step
 from .withdrawals import Explanation
 
 
 def failure_text(
-    record: Record, why: str, *, is_catch_up: bool = False, rollback: Record | None = None
+    record: StoredDeploy,
+    why: str,
+    *,
+    is_catch_up: bool = False,
+    rollback: StoredDeploy | None = None,
 ) -> str:
     """Return a sentence on a deploy that has failed on this member, or on its attempt to catch up.
 

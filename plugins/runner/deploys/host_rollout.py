@@ -24,7 +24,7 @@ from ..run import Run
 from ..timing import ASK_INTERVAL, QUIET_TIME, RETURN_TIME
 from .failure_text import failure_text
 from .reporter import Reporter
-from .rollout_rules import BEFORE_THE_JOB, Consequence, Failure, consequence_of
+from .rollout_rules import BEFORE_THE_JOB, Consequence, PartFailure, consequence_of
 from .rollout_slot import RolloutSlot, SoloSlot, Stopped
 from .stability import Stability, any_works
 from .steps import TRANSITIONS, DeployState, Step, polled_state, time_limits
@@ -391,7 +391,7 @@ class HostRollout:
 
     def _record_failure(self, last: Step, text: str) -> dict[str, str]:
         """Note that the rollout has failed at the step `last`; return what its answer gains."""
-        failure = Failure(
+        failure = PartFailure(
             last=last,
             is_catch_up=self.is_catch_up,
             was_stopped=bool(self._objection),

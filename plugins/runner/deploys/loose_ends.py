@@ -16,9 +16,9 @@ from serfd.hooks._bundled import may_act, situation_of
 from ..slots import REPORTS_MAX, Slots
 from ..timing import INQUIRY_INTERVAL, LOOSE_END_TIME
 from .deploy_store import DeployStore
-from .exchange import Exchange
-from .records import Entry, Record
-from .status_poll import StatusPoll, Verdict, judge
+from .exchange import RecordExchange
+from .records import Entry, StoredDeploy
+from .status_poll import PollVerdict, StatusPoll, judge
 from .steps import Step
 
 
@@ -29,7 +29,7 @@ class LooseEnds:
         self,
         agent: Agent,
         store: DeployStore,
-        exchange: Exchange,
+        exchange: RecordExchange,
         status_poll: StatusPoll,
         slots: Slots,
     ) -> None:
@@ -47,7 +47,7 @@ class LooseEnds:
         if self._unfinished():
             self._timer.set_within(INQUIRY_INTERVAL)
 
-    def _unfinished(self) -> list[Record]:
+    def _unfinished(self) -> list[StoredDeploy]:
         store = self._store
         return [
             record
@@ -62,7 +62,7 @@ class LooseEnds:
             for record in self._unfinished():
                 _ = self._agent.as_task(self._settle(record))
 
-    async def _settle(self, record: Record) -> None:
+    async def _settle(self, record: StoredDeploy) -> None:
         agent = self._agent
         run = record.id
         alive = {peer.name for peer in agent.members(status=Status.ALIVE)}
@@ -81,15 +81,17 @@ class LooseEnds:
         report = self._slots.report_of(run, member)  # all that serfd 0.3.0 sends
         verdict = judge(state, report=report, doubted_for=doubted_for, patience=LOOSE_END_TIME)
         match verdict:
-            case Verdict.DONE | Verdict.FAILED:
+            case PollVerdict.DONE | PollVerdict.FAILED:
                 self._doubted_since.pop(run, None)
                 await self._exchange.fetch(member, record.service)
-                self._end(run, [member], Step.DONE if verdict is Verdict.DONE else Step.FAILED, "")
-            case Verdict.LOST:
+                self._end(
+                    run, [member], Step.DONE if verdict is PollVerdict.DONE else Step.FAILED, ""
+                )
+            case PollVerdict.LOST:
                 self._end(run, [member], Step.FAILED, "it has not taken part")
-            case Verdict.AT_WORK:
+            case PollVerdict.AT_WORK:
                 self._doubted_since.pop(run, None)
-            case Verdict.DOUBTED:
+            case PollVerdict.DOUBTED:
                 pass
 
     def _end(self, run: str, members: Iterable[str], step: Step, text: str) -> None:

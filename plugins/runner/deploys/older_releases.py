@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from serfd.hooks import Agent, CommandError, NoAnswer, Topic
 from serfd.hooks._bundled import answer_time, request
 
-from ..messages import RUN, Gate, Start
+from ..messages import RUN, MessageGate, Start
 from ..timing import OLD_ANSWER_TIME
 from .deploy_store import DeployStore
 from .records import EXPECTED
@@ -36,7 +36,7 @@ class OldMembers:
     have finished.
     """
 
-    def __init__(self, agent: Agent, gate: Gate, job: str) -> None:
+    def __init__(self, agent: Agent, gate: MessageGate, job: str) -> None:
         self._agent = agent
         self._gate = gate
         self._job = job

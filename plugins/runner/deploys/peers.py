@@ -26,14 +26,14 @@ from serfd.hooks import Agent, NoAnswer, Status, Struct, Topic
 from serfd.hooks._bundled import request
 
 from .deploy_store import DeployStore
-from .exchange import Exchange
+from .exchange import RecordExchange
 from .older_releases import PENDING
-from .records import Record
+from .records import StoredDeploy
 from .stability import any_works
 from .steps import Step
 
 
-class Standing(StrEnum):
+class DeployStanding(StrEnum):
     """Where a member stands with the wanted deploy. Members send these values to each other."""
 
     CURRENT = "current"
@@ -51,10 +51,10 @@ class Standing(StrEnum):
     """Its attempt has failed, and neither another one nor a deploy has made up for that."""
 
 
-class Position(Struct, frozen=True, kw_only=True, omit_defaults=True):
+class RepairPosition(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A member's standing, and how far it is with a repair."""
 
-    standing: Standing
+    standing: DeployStanding
     is_repairing: bool = False
     """Whether it runs a repair, or has claimed the place for one."""
     ticket: float | None = None
@@ -68,30 +68,32 @@ class Position(Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.is_repairing or self.ticket is not None
 
     @property
-    def for_older_release(self) -> Standing:
+    def for_older_release(self) -> DeployStanding:
         """The standing that makes a member with serfd 0.7.0 wait for a repair too."""
-        is_first_attempt = self.goes_first and self.standing is not Standing.FAILED
-        return Standing.WORKING if is_first_attempt else self.standing
+        is_first_attempt = self.goes_first and self.standing is not DeployStanding.FAILED
+        return DeployStanding.WORKING if is_first_attempt else self.standing
 
 
-POSITION: Final = Topic("position", tuple[str, str], Position)
+POSITION: Final = Topic("position", tuple[str, str], RepairPosition)
 """The question has a service's name, and the id of the deploy that the asker wants."""
-STANDING: Final = Topic("standing", tuple[str, str], Standing)
+STANDING: Final = Topic("standing", tuple[str, str], DeployStanding)
 """What 0.7.0 knows instead of `POSITION`, with the same question."""
 
-Positions = Mapping[str, Position | None]
+Positions = Mapping[str, RepairPosition | None]
 """The positions of members by their names; None for one that has not answered."""
 
 
-def in_the_way(me: str, standings: Mapping[str, Standing | None]) -> list[str]:
+def in_the_way(me: str, standings: Mapping[str, DeployStanding | None]) -> list[str]:
     """Return the members that have a place or go before `me`; the nearest before it first."""
     placed = [
         name
         for name, standing in standings.items()
-        if standing in (Standing.CLAIMING, Standing.WORKING, None)
+        if standing in (DeployStanding.CLAIMING, DeployStanding.WORKING, None)
     ]
     waiting = [
-        name for name, standing in standings.items() if standing is Standing.WAITING and name < me
+        name
+        for name, standing in standings.items()
+        if standing is DeployStanding.WAITING and name < me
     ]
     return sorted(sorted(placed + waiting, reverse=True), key=lambda name: name > me)
 
@@ -112,7 +114,7 @@ def awaited_to_repair(me: str, ticket: float, positions: Positions) -> list[str]
     A silent member does not count: one broken link must not keep a member out of use for good.
     """
     known = {name: position for name, position in positions.items() if position}
-    placed = Standing.CLAIMING, Standing.WORKING
+    placed = DeployStanding.CLAIMING, DeployStanding.WORKING
     if at_work := [
         name
         for name, position in known.items()
@@ -130,14 +132,14 @@ class Peers:
     """What this member has learned from the others about one wanted deploy."""
 
     def __init__(
-        self, agent: Agent, store: DeployStore, exchange: Exchange, wanted: Record
+        self, agent: Agent, store: DeployStore, exchange: RecordExchange, wanted: StoredDeploy
     ) -> None:
         self._agent = agent
         self._exchange = exchange
         self._service = wanted.service
         self._store = store
         self.deploy = wanted.id
-        self._known: dict[str, Position] = {}
+        self._known: dict[str, RepairPosition] = {}
         """The last answer of each member."""
         self.awaited: list[str] = []
         """The members that kept this one waiting when it last asked."""
@@ -152,14 +154,16 @@ class Peers:
         """The reactor time at which `failed_on` has last named a further member."""
         return max(self._failures.values(), default=-inf)
 
-    def failed_on(self, wanted: Record) -> list[str]:
+    def failed_on(self, wanted: StoredDeploy) -> list[str]:
         """Return the other members on which catching up has failed.
 
         One that is gone cannot say so, but its entry in the record can. A member that has failed in
         the middle of its attempt counts too, because the job may have taken its machine down.
         """
         names = {
-            name for name, position in self._known.items() if position.standing is Standing.FAILED
+            name
+            for name, position in self._known.items()
+            if position.standing is DeployStanding.FAILED
         }
         for name, entry in wanted.catch_ups.items():
             member = self._agent.member(name)
@@ -219,7 +223,7 @@ class Peers:
         lacking = sorted(
             name
             for name, position in self._known.items()
-            if position.standing is not Standing.CURRENT
+            if position.standing is not DeployStanding.CURRENT
         )
         return await self._are_current(lacking[-1:]) and await self._are_current(members())
 
@@ -253,32 +257,41 @@ class Peers:
 
     async def _are_current(self, members: Collection[str]) -> bool:
         positions = (await self.ask(members)).values()
-        return all(position and position.standing is Standing.CURRENT for position in positions)
+        return all(
+            position and position.standing is DeployStanding.CURRENT for position in positions
+        )
 
-    async def _ask(self, member: str) -> Position | None:
+    async def _ask(self, member: str) -> RepairPosition | None:
         agent = self._agent
         before = self._known.get(member)
         question = self._service, self.deploy
         answer = await request(agent, member, POSITION, question)
         if answer is NoAnswer.ABSENT:  # it runs 0.7.0, or as below
             older = await request(agent, member, STANDING, question)
-            if isinstance(older, Standing):
-                answer = Position(standing=older, is_repairing=older is Standing.REPAIRING)
+            if isinstance(older, DeployStanding):
+                answer = RepairPosition(
+                    standing=older, is_repairing=older is DeployStanding.REPAIRING
+                )
             else:
                 answer = older
         if answer is NoAnswer.SILENT:
             return None
         if isinstance(answer, NoAnswer):  # it runs 0.6.0, or lacks the job, or is starting
             is_pending = await request(agent, member, PENDING, self._service) is True
-            return Position(standing=Standing.WAITING if is_pending else Standing.CURRENT)
+            return RepairPosition(
+                standing=DeployStanding.WAITING if is_pending else DeployStanding.CURRENT
+            )
         self._known[member] = answer
         # Its records have the entries that `failed_on` needs if a member dies at work or after it.
-        has_given_way = answer.standing is Standing.DIFFERS and member in self.awaited
+        has_given_way = answer.standing is DeployStanding.DIFFERS and member in self.awaited
         has_news = has_given_way or _is_eventful(answer) or (before and _is_eventful(before))
         if has_news and answer != before:
             await self._exchange.fetch(member, self._service)
         return answer
 
 
-def _is_eventful(position: Position) -> bool:
-    return position.is_repairing or position.standing in (Standing.WORKING, Standing.FAILED)
+def _is_eventful(position: RepairPosition) -> bool:
+    return position.is_repairing or position.standing in (
+        DeployStanding.WORKING,
+        DeployStanding.FAILED,
+    )

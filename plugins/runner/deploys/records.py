@@ -1,4 +1,4 @@
-"""`Record`: all that is known of one deploy. Any two copies of a record merge into one.
+"""`StoredDeploy`: all that is known of one deploy. Any two copies of a record merge into one.
 
 Merging gives the same result in any order and however often it is repeated, so members that have
 exchanged their records agree. docs/spec/deploys.md has the rules.
@@ -51,7 +51,7 @@ EXPECTED: Final = Entry()
 """The entry of a member that should take part, and of which nothing has been heard yet."""
 
 
-class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
+class StoredDeploy(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One deploy: who has asked for what, and what each member has made of it."""
 
     id: Id
@@ -104,7 +104,7 @@ class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
         """The words ` by AUTHOR` that end a sentence about the deploy; empty without an author."""
         return f" by {self.author}" if self.author else ""
 
-    def with_parts(self, entries: Mapping[str, Entry]) -> "Record":
+    def with_parts(self, entries: Mapping[str, Entry]) -> "StoredDeploy":
         """Return the record with those of these entries that are news, and with their result."""
         parts = dict(self.parts)
         for name, entry in entries.items():
@@ -112,11 +112,11 @@ class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
         found = result_of({entry.step for entry in parts.values()})
         return replace(self, parts=parts, result=prevailing(self.result, found))
 
-    def with_author(self, author: str) -> "Record":
+    def with_author(self, author: str) -> "StoredDeploy":
         """Return the record with this author, unless it has a longer name for the author."""
         return replace(self, author=max(self.author, author[:TEXT_MAX], key=lambda a: (len(a), a)))
 
-    def merged(self, other: "Record") -> "Record":
+    def merged(self, other: "StoredDeploy") -> "StoredDeploy":
         """Return what this copy of a record and another member's copy say together."""
         catch_ups = dict(self.catch_ups)
         for name, entry in other.catch_ups.items():

@@ -14,7 +14,7 @@ from serfd.hooks import Agent, Timer
 from ..timing import SLOW_STEP_TIME
 from .announcer import Announcer
 from .deploy_store import DeployStore
-from .records import EXPECTED, Entry, Record, is_large
+from .records import EXPECTED, Entry, StoredDeploy, is_large
 from .steps import Step
 
 
@@ -34,7 +34,7 @@ class Reporter:
     """
 
     def __init__(
-        self, agent: Agent, store: DeployStore, record: Record, announcer: Announcer | None
+        self, agent: Agent, store: DeployStore, record: StoredDeploy, announcer: Announcer | None
     ) -> None:
         """Without an `announcer`, this member catches up with a deploy for which nobody waits."""
         self._agent = agent
@@ -97,12 +97,12 @@ class Reporter:
         return entry.step
 
     @property
-    def rollback(self) -> Record | None:
+    def rollback(self) -> StoredDeploy | None:
         """The deploy to which the members go back by themselves if this one fails; or None."""
         return self._store.rollback_of(self.record)
 
     @property
-    def newer(self) -> Record | None:
+    def newer(self) -> StoredDeploy | None:
         """The deploy that has succeeded since this one, and is the one to have; or None."""
         record = self._current_record()
         wanted = self._store.wanted(self.record.service)
@@ -112,7 +112,7 @@ class Reporter:
             return None
         return wanted if wanted.order > record.order else None
 
-    def _current_record(self) -> Record:
+    def _current_record(self) -> StoredDeploy:
         """Return the deploy's record with all that was heard since, if the store still has it."""
         return self._store.get(self.record.id) or self.record
 

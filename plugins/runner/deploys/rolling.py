@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from serfd.hooks import Agent, BoundedMap, Member, Selection, Status, Timer, Trust
 
 from ..jobs import Job
-from ..messages import Gate, Progress, Refused, Stop
+from ..messages import MessageGate, Progress, Refused, Stop
 from ..outcomes import Outcomes
 from ..programs import Programs
 from ..run import Run, RunState
@@ -23,13 +23,13 @@ from .aftermath import Aftermath
 from .announcer import Announcer, entry_of
 from .catch_up import CatchUp
 from .deploy_store import DeployStore
-from .exchange import Exchange
+from .exchange import RecordExchange
 from .failure_text import explain_withdrawal, failure_text
 from .host_rollout import HostRollout
 from .loose_ends import LooseEnds
 from .older_releases import KNOWS_EXCEPTIONS, PENDING, too_old_for_exceptions
-from .peers import POSITION, STANDING, Position, Standing
-from .records import EXPECTED, TEXT_MAX, Entry, Record
+from .peers import POSITION, STANDING, DeployStanding, RepairPosition
+from .records import EXPECTED, TEXT_MAX, Entry, StoredDeploy
 from .reporter import Reporter
 from .rollout_slot import RolloutSlot, SoloSlot
 from .showing import Showing
@@ -50,7 +50,7 @@ class Deploys:
         jobs: Mapping[str, Job],
         *,
         slots: Slots,
-        gate: Gate,
+        gate: MessageGate,
         outcomes: Outcomes,
         store: DeployStore,
         programs: Programs,
@@ -70,7 +70,7 @@ class Deploys:
         self._announcer = Announcer(agent, gate)
         self._status_poll = StatusPoll(agent, self._state)
         has_versions = any(job.version or job.converge for job in jobs.values())
-        self._exchange = Exchange(agent, store, gate, self.review, keeps_asking=has_versions)
+        self._exchange = RecordExchange(agent, store, gate, self.review, keeps_asking=has_versions)
         self._loose_ends = LooseEnds(agent, store, self._exchange, self._status_poll, slots)
         self._rollouts: list[HostRollout] = []
         """This member's rollouts in the deploys that are under way. A service has at most one, and
@@ -126,7 +126,7 @@ class Deploys:
         if roster := self.roster(job, excepted=request.excepted):
             service = job.drain.lower()
             excepted = {*self.roster(job)} - {*roster}
-            record = Record(
+            record = StoredDeploy(
                 id=run.id,
                 job=run.name,
                 service=service,
@@ -295,7 +295,7 @@ class Deploys:
         names = (name for name, job in self._jobs.items() if job.drain.lower() == service)
         return bool(self._rivals(service)) or any(map(self._programs.has_program, names))
 
-    async def run_alone(self, record: Record, argv: list[str]) -> str:
+    async def run_alone(self, record: StoredDeploy, argv: list[str]) -> str:
         """Catch up with a deploy that this member has missed; return why that has failed, or ""."""
         agent = self._agent
         job = self._jobs[record.job]
@@ -344,13 +344,13 @@ class Deploys:
             self.is_target(job) for job in self._jobs.values() if job.drain.lower() == service
         )
 
-    def _is_over_for_me(self, record: Record) -> bool:
+    def _is_over_for_me(self, record: StoredDeploy) -> bool:
         """Whether a deploy has ended, or no longer waits for this member, as after a partition."""
         return record.result != "running" and self._agent.name not in record.unfinished
 
     def _reporter(self, run: Run) -> Reporter:
         self.open(run)  # for a timer; a request has its record already
-        empty = Record(id=run.id, job=run.name, service=run.job.drain.lower(), time=0)
+        empty = StoredDeploy(id=run.id, job=run.name, service=run.job.drain.lower(), time=0)
         record = self._store.get(run.id) or empty
         return Reporter(self._agent, self._store, record, self._announcer)
 
@@ -415,9 +415,13 @@ class Deploys:
         has_part = job is not None and job.drain and self._agent.name in self.roster(job)
         return DeployState.UNAWARE if has_part else DeployState.ABSENT
 
-    def _position(self, service: str, deploy: str) -> Position:
+    def _position(self, service: str, deploy: str) -> RepairPosition:
         catch_up = self._catch_ups.get(service)
-        return catch_up.position(deploy) if catch_up else Position(standing=Standing.CURRENT)
+        return (
+            catch_up.position(deploy)
+            if catch_up
+            else RepairPosition(standing=DeployStanding.CURRENT)
+        )
 
     def _end_interrupted(self) -> None:
         """At the plugin's start, mark as failed the deploys that a crash has interrupted here."""

@@ -10,7 +10,7 @@ BEFORE_THE_JOB = (Step.WAITING, Step.DRAINING)
 
 
 @dataclass(frozen=True, kw_only=True)
-class Failure:
+class PartFailure:
     """What a member knows when its part has failed or was skipped."""
 
     last: Step
@@ -33,7 +33,7 @@ class Consequence(Enum):
     PROBLEM = auto()
 
 
-def consequence_of(failure: Failure) -> Consequence:
+def consequence_of(failure: PartFailure) -> Consequence:
     """Return whether the member notes a failure, and whether it reports a problem too."""
     if failure.is_catch_up and failure.last in BEFORE_THE_JOB:
         return Consequence.NONE

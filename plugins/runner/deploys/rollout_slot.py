@@ -13,14 +13,14 @@ from collections.abc import Collection, Sequence
 from serfd.hooks import Agent, CommandError
 from serfd.hooks._bundled import may_act, situation_of
 
-from ..messages import Gate, Progress
+from ..messages import MessageGate, Progress
 from ..run import Run
 from ..slots import Slot
 from ..timing import ASK_INTERVAL, REQUEST_TIME_MAX, WATCH_INTERVAL
 from .announcer import Announcer
 from .older_releases import OldMembers
 from .records import is_large
-from .status_poll import StatusPoll, Verdict, judge
+from .status_poll import PollVerdict, StatusPoll, judge
 from .steps import DeployState
 from .withdrawals import is_left_without_instance
 
@@ -64,7 +64,7 @@ class RolloutSlot:
         slot: Slot,
         status_poll: StatusPoll,
         announcer: Announcer,
-        gate: Gate,
+        gate: MessageGate,
     ) -> None:
         self._agent = agent
         self._run = run
@@ -181,17 +181,17 @@ class RolloutSlot:
         doubted_for = now - self._doubted_since.setdefault(member, now)
         verdict = judge(state, doubted_for=doubted_for, patience=REQUEST_TIME_MAX)
         match verdict:
-            case Verdict.AT_WORK:
+            case PollVerdict.AT_WORK:
                 del self._doubted_since[member]
                 if state is not DeployState.OLD:
                     self._slot.taking_part.add(member)
                     self._slot.advanced()
-            case Verdict.DONE | Verdict.FAILED:
-                self._slot.ended(member, ok=verdict is Verdict.DONE)
-            case Verdict.LOST:
+            case PollVerdict.DONE | PollVerdict.FAILED:
+                self._slot.ended(member, ok=verdict is PollVerdict.DONE)
+            case PollVerdict.LOST:
                 lost = "it has missed or refused the request, or serfd has restarted there"
                 self._end_for(member, lost if state else "it does not answer", ok=False)
-            case Verdict.DOUBTED:
+            case PollVerdict.DOUBTED:
                 pass
 
     def _why_chosen(self, name: str) -> str:

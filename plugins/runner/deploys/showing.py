@@ -9,11 +9,11 @@ from serfd.hooks import Agent, DeployRecord, MemberStep, MemberVersion, ServiceD
 from serfd.hooks._bundled import expect_service
 
 from .deploy_store import DeployStore
-from .records import Entry, Record
+from .records import Entry, StoredDeploy
 from .steps import version_state
 
 
-def shown(record: Record) -> DeployRecord:
+def shown(record: StoredDeploy) -> DeployRecord:
     """Return a record as clients get it."""
     return DeployRecord(
         record.id,

@@ -17,7 +17,7 @@ from serfd.hooks._bundled import LAN_ANSWER_TIME, request
 from .steps import DeployState
 
 
-class Verdict(Enum):
+class PollVerdict(Enum):
     """What follows from a member's answer to the status poll, or from its silence."""
 
     AT_WORK = auto()
@@ -31,7 +31,7 @@ class Verdict(Enum):
 
 def judge(
     state: DeployState | None, *, report: bool | None = None, doubted_for: float, patience: float
-) -> Verdict:
+) -> PollVerdict:
     """Decide whether to go on waiting for a member; its `state` is None if it has not answered.
 
     `report` is the result in its `run-done`, if that has come. `doubted_for` is the seconds since
@@ -39,17 +39,17 @@ def judge(
     """
     match state:
         case DeployState.WAITING | DeployState.WORKING | DeployState.REPAIRING:
-            return Verdict.AT_WORK
+            return PollVerdict.AT_WORK
         case DeployState.DONE:
-            return Verdict.DONE
+            return PollVerdict.DONE
         case DeployState.FAILED:
-            return Verdict.FAILED
+            return PollVerdict.FAILED
         case DeployState.OLD:
             if report is None:
-                return Verdict.AT_WORK
-            return Verdict.DONE if report else Verdict.FAILED
+                return PollVerdict.AT_WORK
+            return PollVerdict.DONE if report else PollVerdict.FAILED
         case DeployState.ABSENT | DeployState.UNAWARE | None:
-            return Verdict.LOST if doubted_for >= patience else Verdict.DOUBTED
+            return PollVerdict.LOST if doubted_for >= patience else PollVerdict.DOUBTED
 
 
 _TOPIC: Final = Topic(

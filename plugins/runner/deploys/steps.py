@@ -116,7 +116,7 @@ ENDINGS: Final[Mapping[str, str]] = {Step.FAILED: "has failed", INTERRUPTED: "wa
 """For each `step` of a withdrawal whose deploy is over, the words in its reason."""
 
 
-# In records: `Record.result`.
+# In records: `StoredDeploy.result`.
 
 Result = Literal["running", "failed", "succeeded"]
 _RESULTS: Final[tuple[Result, ...]] = ("running", "failed", "succeeded")

@@ -20,7 +20,7 @@ OTHERS_ASKED: Final = 2
 so all members that can run it are asked in turn."""
 
 _TOPIC: Final = Topic("success", str, float)
-"""The question is a job's name; the answer is that job's `Outcome.succeeded_at`."""
+"""The question is a job's name; the answer is that job's `JobOutcome.succeeded_at`."""
 
 
 class Successes:

@@ -8,7 +8,7 @@ import math
 
 from serfd.hooks import Agent, MemberEvent
 
-from ..questions import Answer, State
+from ..questions import PostAnswer, PostState
 from .ledger import Entry
 
 SPREAD = 5.0
@@ -29,7 +29,7 @@ class OlderReleases:
         """When this node saw each living member join; without those that it met at its start."""
         agent.follow(self._happened)
 
-    def guess(self, entry: Entry, reporter: str, *, intact: float, is_idle: bool) -> Answer:
+    def guess(self, entry: Entry, reporter: str, *, intact: float, is_idle: bool) -> PostAnswer:
         """Return what a reporter would answer that has lost nothing for `intact` seconds."""
         now = self._agent.reactor.seconds()
         age = now - entry.arrived
@@ -38,10 +38,10 @@ class OlderReleases:
         intact = min(intact, now - self._joined.get(reporter, -math.inf))
         is_end = entry.event in ("member-failed", "member-leave")
         if intact < age + (TAKEOVER if is_end else SETTLED):
-            return Answer(State.UNKNOWN)
+            return PostAnswer(PostState.UNKNOWN)
         if not is_idle or age < busy_for:
-            return Answer(State.POSTING)
-        return Answer(State.DONE, arrived=round(age * 1000), posted=round(age * 1000))
+            return PostAnswer(PostState.POSTING)
+        return PostAnswer(PostState.DONE, arrived=round(age * 1000), posted=round(age * 1000))
 
     def _happened(self, event: object) -> None:
         if isinstance(event, MemberEvent) and event.name != "member-update":

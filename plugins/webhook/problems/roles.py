@@ -1,10 +1,10 @@
-"""`Role`: what this node does in a round."""
+"""`ReporterRole`: what this node does in a round."""
 
 from enum import Enum, auto
 from typing import NamedTuple
 
 
-class Role(Enum):
+class ReporterRole(Enum):
     """This node's part in telling the receiver of problems."""
 
     BYSTANDER = auto()
@@ -21,16 +21,16 @@ class Role(Enum):
     @property
     def reports(self) -> bool:
         """Whether this node is the one that posts."""
-        return self not in (Role.BYSTANDER, Role.STANDBY)
+        return self not in (ReporterRole.BYSTANDER, ReporterRole.STANDBY)
 
 
-class Position(NamedTuple):
+class ReporterSearch(NamedTuple):
     """What this node knows when it has searched for the reporter."""
 
     me: str
     reporter: str
     """Empty if this node cannot tell."""
-    before: Role
+    before: ReporterRole
     """This node's role in its last round."""
     is_troubled: bool
     """Whether something is wrong, or the end of something is still to be told."""
@@ -40,11 +40,15 @@ class Position(NamedTuple):
     """Whether this node is among the first few that would take over."""
 
 
-def role_in(position: Position) -> Role:
+def role_in(position: ReporterSearch) -> ReporterRole:
     """Return this node's role in a round."""
     if position.reporter != position.me:
         needs_copy = position.has_open_notices or (position.is_troubled and position.is_near_front)
-        return Role.STANDBY if position.reporter and needs_copy else Role.BYSTANDER
+        return ReporterRole.STANDBY if position.reporter and needs_copy else ReporterRole.BYSTANDER
     if not position.is_troubled:
-        return Role.SURVEYOR
-    return Role.REPORTER if position.before in (Role.SUCCESSOR, Role.REPORTER) else Role.SUCCESSOR
+        return ReporterRole.SURVEYOR
+    return (
+        ReporterRole.REPORTER
+        if position.before in (ReporterRole.SUCCESSOR, ReporterRole.REPORTER)
+        else ReporterRole.SUCCESSOR
+    )

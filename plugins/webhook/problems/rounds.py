@@ -35,7 +35,7 @@ from .alert_rules import AlertRules, PendingAlert, ProblemSnapshot, without_cons
 from .changes import Changes, changes_of
 from .notification_log import NotificationLog
 from .notifiers import AlertmanagerNotifier, MessageNotifier, Notifier
-from .roles import Position, Role, role_in
+from .roles import ReporterRole, ReporterSearch, role_in
 from .sender_choice import SenderChoice
 from .unheld import UnheldResources
 
@@ -85,7 +85,7 @@ class Rounds:
                 agent, poster, self.told, partial(self._timer.set_within, 0)
             )
         self._pace = _Pace.IDLE
-        self._role = Role.BYSTANDER
+        self._role = ReporterRole.BYSTANDER
         """This node's role in its last round, if it has completed that role's first steps."""
         self._may_be_cut_off = False
         """Whether the receiver has not answered, so that the members which this node misses may be
@@ -124,7 +124,7 @@ class Rounds:
         agent = self._agent
         duty = self._duty
         now = self._agent.reactor.seconds()
-        before, self._role = self._role, Role.BYSTANDER
+        before, self._role = self._role, ReporterRole.BYSTANDER
         if self._findings.wants_problems and situation_of(agent).is_catching_up:
             self._settled_at = now + RETURN_TIME
         if now < self._settled_at or not self._may_look():
@@ -139,7 +139,7 @@ class Rounds:
             return to_survey
         reporter = await duty.reporter()
         role = role_in(
-            Position(
+            ReporterSearch(
                 agent.name,
                 reporter,
                 before,
@@ -148,9 +148,9 @@ class Rounds:
                 is_near_front=duty.is_near_front,
             )
         )
-        if role is Role.STANDBY:
+        if role is ReporterRole.STANDBY:
             await self.told.exchange([reporter])
-        elif role is Role.SUCCESSOR:
+        elif role is ReporterRole.SUCCESSOR:
             await self.told.exchange(duty.standbys())
         if not role.reports:
             self._unheld = None
@@ -194,7 +194,7 @@ class Rounds:
             return await self._plan_next(look, changes, is_accepted=await self._tell(look, changes))
         async with self._duty.claim() as is_claimed:
             if not is_claimed:
-                self._role = Role.BYSTANDER
+                self._role = ReporterRole.BYSTANDER
                 return INTERVAL
             await self.told.exchange(self._duty.standbys())
             look, changes = await self._compare()
@@ -220,7 +220,7 @@ class Rounds:
         await agent.sleep(min(RETURN_TIME, agent.hook_timeout / 4))
         self._may_be_cut_off = False
         if agent.trust or not self._may_look():
-            self._role = Role.BYSTANDER
+            self._role = ReporterRole.BYSTANDER
             return REACTION_TIME
         return 0.0
 

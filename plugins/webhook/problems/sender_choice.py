@@ -15,7 +15,7 @@ from serfd.hooks._bundled import LAN_ANSWER_TIME, answer_time
 
 from ..peers import CLAIM_QUESTIONS, NEXT_MAX, QUESTIONS_RATE, UNAWARE_MAX, Peers
 from ..posting import Poster
-from ..questions import Answer, State, hashed
+from ..questions import PostAnswer, PostState, hashed
 from ..timing import ANSWER_TIME
 
 _KEY = b"alerts"
@@ -80,9 +80,9 @@ class SharedSenderChoice(SenderChoice):
         self._is_posting = False
         """Whether this node is posting, or is asking the members after it whether it may."""
         peers.questions.answer_with(
-            lambda digest: Answer(self._state()) if digest == _DIGEST else None
+            lambda digest: PostAnswer(self._state()) if digest == _DIGEST else None
         )
-        agent.answer(_OF_0_5_0, lambda *_: self._state() is not State.UNKNOWN)
+        agent.answer(_OF_0_5_0, lambda *_: self._state() is not PostState.UNKNOWN)
 
     @property
     def spacing(self) -> float:
@@ -148,12 +148,14 @@ class SharedSenderChoice(SenderChoice):
         ranked = self._peers.ranking.of(_KEY, besides="")
         return [name for name in ranked if among is None or name in among]
 
-    def _state(self) -> State:
+    def _state(self) -> PostState:
         """Return what this node tells a member that searches for the reporter."""
         if self._is_posting:
-            return State.POSTING
+            return PostState.POSTING
         is_able = not self._has_yielded and self._agent.outages() is not None
-        return State.WAITING if is_able and self._peers.ranking.includes_me else State.UNKNOWN
+        return (
+            PostState.WAITING if is_able and self._peers.ranking.includes_me else PostState.UNKNOWN
+        )
 
 
 class _Search:
@@ -162,7 +164,7 @@ class _Search:
     def __init__(self, agent: Agent, peers: Peers) -> None:
         self._agent = agent
         self._peers = peers
-        self._states: dict[str, State] = {}
+        self._states: dict[str, PostState] = {}
         """The members' answers, in the order of their arrival."""
         self._answers = Wakeup(agent.reactor)
         self.silent: set[str] = set()
@@ -194,7 +196,7 @@ class _Search:
         """Return whether one of these members says within `answer_time` that it is posting."""
 
         def is_any_posting() -> bool:
-            return State.POSTING in map(self._states.get, members)
+            return PostState.POSTING in map(self._states.get, members)
 
         self._ask(members, timeout=LAN_ANSWER_TIME, times=CLAIM_QUESTIONS)
         await self._answers.until(
@@ -204,7 +206,7 @@ class _Search:
         return is_any_posting()
 
     def _able(self) -> str:
-        able = (name for name, state in self._states.items() if state is not State.UNKNOWN)
+        able = (name for name, state in self._states.items() if state is not PostState.UNKNOWN)
         return next(able, "")
 
     def _is_settled(self, first: str) -> bool:
@@ -217,7 +219,7 @@ class _Search:
         for name in members:
             self._peers.questions.ask(name, [_DIGEST], self._answered, timeout=timeout, times=times)
 
-    def _answered(self, member: str, _: bytes, answer: Answer | None) -> None:
+    def _answered(self, member: str, _: bytes, answer: PostAnswer | None) -> None:
         if member not in self.silent:
-            self._states.setdefault(member, State.UNKNOWN if answer is None else answer.state)
+            self._states.setdefault(member, PostState.UNKNOWN if answer is None else answer.state)
             self._answers.wake()

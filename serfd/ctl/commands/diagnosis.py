@@ -7,7 +7,7 @@ from time import gmtime, localtime, strftime
 
 from serfd.ctl.agent_output import problem_rows
 from serfd.ctl.invocation import (
-    Failure,
+    CommandFailure,
     Misuse,
     connect,
     find_notice,
@@ -45,10 +45,10 @@ def doctor(given: Parsed) -> str:
         finally:
             _show_progress("")
     if "Diagnosis" not in record:
-        raise Failure("The agent has not finished the tests: see its log.")
+        raise CommandFailure("The agent has not finished the tests: see its log.")
     say(render(json_text if as_json else _diagnosis_text, record["Diagnosis"]))
     if errors := render(_errors, record["Diagnosis"]):
-        raise Failure(f"serfctl doctor: {errors} problem(s)")
+        raise CommandFailure(f"serfctl doctor: {errors} problem(s)")
     return ""
 
 

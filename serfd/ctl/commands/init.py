@@ -15,7 +15,7 @@ from serfd.address import GOSSIP_PORT, RPC_ADDR, split_address, unix_path
 from serfd.config import files
 from serfd.config.toml import value_text
 from serfd.config.value_checks import chosen_network, decode_key
-from serfd.ctl.invocation import Failure, Misuse, complain, read_secret, wants_json
+from serfd.ctl.invocation import CommandFailure, Misuse, complain, read_secret, wants_json
 from serfd.ctl.output import json_text
 from serfd.errors import ConfigError
 from serfd.net import interfaces
@@ -55,7 +55,7 @@ def init(given: Parsed) -> str:
             texts[key_file] = f"{settings['encrypt_key']}\n"
         _write(texts, state_dir=settings.get("state_dir"), drop_in_dir=settings.get("drop_in_dir"))
     except (ConfigError, ValueError) as error:
-        raise Failure(f"{error}; nothing was written") from None
+        raise CommandFailure(f"{error}; nothing was written") from None
     joins = [word for seed in _distinct([*seeds, address]) for word in ("-join", seed)]
     further = shlex.join(["serfctl", "init", *joins, *same_port, "-key-file", KEY_FILE])
     start = _start_command(folder)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import gc
 
 from serfd.client import commands
-from serfd.ctl.invocation import Failure, Misuse, complain, connect, parse_tags, render
+from serfd.ctl.invocation import CommandFailure, Misuse, complain, connect, parse_tags, render
 from serfd.ctl.output import address_text, json_text, member_name
 from serfd.text import shown
 
@@ -37,7 +37,7 @@ def inventory(given: Parsed) -> str:
     """Print all groups and hosts, or the variables of one host."""
     host = given.text("host")
     if host and given.flag("list"):
-        raise Failure("Only one of -list or -host allowed")
+        raise CommandFailure("Only one of -list or -host allowed")
     if not host and not given.flag("list"):
         raise Misuse("One of -list or -host must be specified.")
     tags = {tag: _whole(pattern) for tag, pattern in parse_tags(given.texts("tag")).items()}

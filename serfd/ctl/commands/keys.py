@@ -6,7 +6,7 @@ import os
 
 from serfd.client.errors import RpcError
 from serfd.ctl.invocation import (
-    Failure,
+    CommandFailure,
     Misuse,
     complain,
     connect,
@@ -84,7 +84,7 @@ def keys(given: Parsed) -> str:
     as_json = wants_json(given)
     chosen = [name for name in _ACTIONS if given.values.get(name)]
     if len(chosen) > 1:
-        raise Failure("Only one of -install, -use, -remove, or -list allowed")
+        raise CommandFailure("Only one of -install, -use, -remove, or -list allowed")
     if not chosen:
         raise Misuse("One of -install, -use, -remove or -list must be specified.")
     (action,) = chosen
@@ -111,7 +111,7 @@ def keys(given: Parsed) -> str:
         text = f"{error_prefix}{explain(failure)}"
         if messages and not as_json:
             text = f"{messages}\n{text}"
-        raise Failure(text)
+        raise CommandFailure(text)
     if messages:
         complain(messages.rstrip().replace("failed:", "warning:"))
     if as_json:

@@ -6,7 +6,7 @@ from time import strftime
 
 from serfd.client.commands import CHANGES
 from serfd.client.errors import ConnectionClosed
-from serfd.ctl.invocation import Failure, agent_errors, connect, render, say, wants_json
+from serfd.ctl.invocation import CommandFailure, agent_errors, connect, render, say, wants_json
 from serfd.ctl.output import change_json, change_text, event_json, event_text, log_json, log_text
 
 TYPE_CHECKING = False
@@ -65,9 +65,9 @@ def _records(client: Connection, what: str) -> Iterator[tuple[int, dict[str, Any
         raise ended(what) from None
 
 
-def ended(what: str) -> Failure:
+def ended(what: str) -> CommandFailure:
     """Return the error for an agent that closed the connection."""
-    return Failure(
+    return CommandFailure(
         f"\nRemote side ended the {what}! This usually means that the\n"
         "remote side has exited or crashed."
     )

@@ -8,7 +8,7 @@ import sys
 from serfd.client import commands
 from serfd.client.errors import ConnectionClosed
 from serfd.ctl.invocation import (
-    Failure,
+    CommandFailure,
     Misuse,
     complain,
     connect,
@@ -60,7 +60,7 @@ def maint(given: Parsed) -> str:
     if as_json and given.flag("wait"):
         say(render(json_text, {**result, **state, "error": error}))
     if error:
-        raise Failure(f"serfctl maint: {escape_line(error)}")
+        raise CommandFailure(f"serfctl maint: {escape_line(error)}")
     what = " on ".join(filter(None, (instance, node)))
     if not given.flag("wait"):
         text = f"Maintenance of {what or 'the node'} has {'begun' if enable else 'ended'}\n"

@@ -10,7 +10,7 @@ from serfd.client.commands import JOIN_TIME_MAX
 from serfd.client.errors import Refused
 from serfd.client.protocol import LIST_ENTRIES_MAX
 from serfd.ctl.invocation import (
-    Failure,
+    CommandFailure,
     Misuse,
     agent_errors,
     complain,
@@ -94,7 +94,7 @@ def join(given: Parsed) -> str:
         raise Misuse("At least one address to join must be specified.")
     if count > LIST_ENTRIES_MAX:
         # serfd would close the connection without saying why.
-        raise Failure(
+        raise CommandFailure(
             f"{count} addresses to join: an agent accepts at most {LIST_ENTRIES_MAX}. One that "
             "answers is enough."
         )
@@ -109,7 +109,9 @@ def join(given: Parsed) -> str:
 
             usual = "serfctl status on the other host shows the address and port to join"
             tip = f"Tip: {detached_port(given.arguments) or usual}."
-            raise Failure(f"Error joining the cluster: {explain(error).rstrip()}\n{tip}") from None
+            raise CommandFailure(
+                f"Error joining the cluster: {explain(error).rstrip()}\n{tip}"
+            ) from None
     if as_json:
         return json_text({"contacted": contacted})
     notice = find_notice(given, "fruitless_join", given.arguments)
@@ -167,7 +169,7 @@ def reachability(given: Parsed) -> str:
                 if name in duplicates:
                     complain(f"Duplicate response from '{name}'")
         except KeyboardInterrupt:
-            raise Failure("Test interrupted") from None
+            raise CommandFailure("Test interrupted") from None
     took = monotonic() - started
     until_last = last - started
     missing = sorted(live.difference(acks))
@@ -191,12 +193,12 @@ def reachability(given: Parsed) -> str:
         say(f"Query time: {took:.2f} sec, time to last response: {until_last:.2f} sec\n")
     if len(acks) < len(live):
         head = "Received less acks than live nodes! Missing acks from:"
-        raise Failure("\n".join([head, *_indented(missing), _LOST_GOSSIP, _TIPS]))
+        raise CommandFailure("\n".join([head, *_indented(missing), _LOST_GOSSIP, _TIPS]))
     if len(acks) > len(live):
         head = "Received more acks than live nodes! Acks from non-live nodes:"
-        raise Failure("\n".join([head, *_indented(unexpected), _FALSE_FAILURES, _TIPS]))
+        raise CommandFailure("\n".join([head, *_indented(unexpected), _FALSE_FAILURES, _TIPS]))
     if duplicates:
-        raise Failure(
+        raise CommandFailure(
             "Duplicate responses means there is a misconfiguration. Verify that node names are "
             "unique."
         )
@@ -221,7 +223,7 @@ def rtt(given: Parsed) -> str:
             if coordinate is None:
                 why = find_notice(given, "absent_member", [node])
                 error = f'Could not find a coordinate for node "{node}"'
-                raise Failure(f"{error}: {why}" if why else error)
+                raise CommandFailure(f"{error}: {why}" if why else error)
             coordinates.append(coordinate)
     estimate = render(
         lambda a, b: f"{1000 * Coordinate(a).distance(Coordinate(b)):.3f}", *coordinates

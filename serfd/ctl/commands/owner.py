@@ -8,7 +8,7 @@ from time import gmtime, localtime, strftime
 from serfd.client.commands import MOVE_TIMEOUT, move_resource, resources
 from serfd.client.errors import RpcError
 from serfd.client.protocol import UNSUPPORTED_COMMAND
-from serfd.ctl.invocation import Failure, Misuse, connect, render, say, wants_json
+from serfd.ctl.invocation import CommandFailure, Misuse, connect, render, say, wants_json
 from serfd.ctl.output import columns, json_text
 from serfd.text import escape_line
 
@@ -35,7 +35,9 @@ def owner(given: Parsed) -> str:
         return _list(given)
     except RpcError as error:
         if UNSUPPORTED_COMMAND in str(error):
-            raise Failure("This agent cannot tell: ask one with serfd 0.4.0 or newer.") from None
+            raise CommandFailure(
+                "This agent cannot tell: ask one with serfd 0.4.0 or newer."
+            ) from None
         raise
 
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from serfd import installation
 from serfd.ctl.added_packages import Change, Generation, changing
 from serfd.ctl.commands.init import CONFIG_DIR, DROP_IN_DIR, STATE_DIR
-from serfd.ctl.invocation import Failure, Misuse
+from serfd.ctl.invocation import CommandFailure, Misuse
 from serfd.ctl.pip import Pip
 from serfd.errors import EXIT_DROP_INS, DropInsRefused
 
@@ -34,19 +34,21 @@ def change_packages(action: str, packages: Sequence[str]) -> str:
     for package in packages if action == "install" else ():
         # pip would ignore the file, and fetch the package of that name, as there is one for web.py.
         if package.endswith(".py") and os.path.isfile(package):
-            raise Failure(
+            raise CommandFailure(
                 f"{package} is a file, not a package. Copy it into drop_in_dir, "
                 "which for the service "
                 f"is {CONFIG_DIR}/{DROP_IN_DIR}, and run serfctl reload."
             )
     if not installation.is_debian_package():
         if action == "install" and any(map(installation.is_own_name, packages)):
-            raise Failure(
+            raise CommandFailure(
                 "serfd and its client are not on PyPI: install them and their extras from a clone "
                 "of serfd's repository. A plugin can import serfd.client without that."
             )
         how = installation.install_command(*packages) if action == "install" else "its pip"
-        raise Failure(f"This command is for the Debian package. In this installation, use {how}")
+        raise CommandFailure(
+            f"This command is for the Debian package. In this installation, use {how}"
+        )
     root = Path(installation.ADDED_PACKAGES)
     try:
         with changing(root, Pip(root)) as change:
@@ -63,15 +65,17 @@ def change_packages(action: str, packages: Sequence[str]) -> str:
             fault = _activate_unless_worse(change)
             is_code_replaced = not change.new.has_all_of(change.old)
             tables = [f"[plugins.{name}]" for name in change.new.plugins() - change.old.plugins()]
-    except Failure as error:
-        raise Failure(f"{error}\nNothing was changed") from None
+    except CommandFailure as error:
+        raise CommandFailure(f"{error}\nNothing was changed") from None
     except OSError as error:
         hint = " (run it as root)" if isinstance(error, PermissionError) else ""
-        raise Failure(f"Cannot change {error.filename or root}: {error.strerror}{hint}") from None
+        raise CommandFailure(
+            f"Cannot change {error.filename or root}: {error.strerror}{hint}"
+        ) from None
     if "PYTHONPATH=" in _service("Environment"):
         report += "The service sets PYTHONPATH, whose packages come first: systemctl edit serfd\n"
     if fault:
-        raise Failure(f"{report}Fix the configuration, then restart serfd:\n{fault}")
+        raise CommandFailure(f"{report}Fix the configuration, then restart serfd:\n{fault}")
     if is_code_replaced:
         report += _restart(report)
     if tables:
@@ -96,7 +100,7 @@ def _differences(old: Generation, new: Generation) -> str:
 def _activate_unless_worse(change: Change) -> str:
     """Switch to the new packages, unless the configuration passes `--check` better without them.
 
-    Return the check's output if serfd cannot start with either generation. Raises Failure.
+    Return the check's output if serfd cannot start with either generation. Raises CommandFailure.
     """
     before = _check()
     change.activate(change.new)
@@ -104,7 +108,7 @@ def _activate_unless_worse(change: Change) -> str:
         after = _check()
         if before.starts and not (after.starts and after.refused <= before.refused):
             check = f"serfd --config-dir {CONFIG_DIR} --check"
-            raise Failure(f"With this change, {check} would fail:\n{after.output}")
+            raise CommandFailure(f"With this change, {check} would fail:\n{after.output}")
     except BaseException:
         change.activate(change.old)
         raise
@@ -143,5 +147,5 @@ def _restart(report: str) -> str:
     if _service("ActiveState") not in ("active", "activating", "reloading"):
         return "A serfd that is running keeps the old code until you restart it.\n"
     if subprocess.call(command):
-        raise Failure(f"{report}`{shlex.join(command)}` failed: see journalctl -u serfd")
+        raise CommandFailure(f"{report}`{shlex.join(command)}` failed: see journalctl -u serfd")
     return "Restarted serfd, which had the old code.\n"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 from serfd.client.commands import query
-from serfd.ctl.invocation import Failure, Misuse, connect, render, say, wants_json
+from serfd.ctl.invocation import CommandFailure, Misuse, connect, render, say, wants_json
 from serfd.ctl.job_secret import author, given_secret, sealed, secret_hint
 from serfd.ctl.output import json_text, payload_text
 from serfd.text import escape_line
@@ -37,7 +37,7 @@ def stop_deploy(given: Parsed) -> str:
     with connect(given, "the members to answer") as client:
         running = render(lambda body: _unfinished(body, service.lower()), client.call("deploys"))
         if not running:
-            raise Failure(f"No deploy of {escape_line(service)} is running")
+            raise CommandFailure(f"No deploy of {escape_line(service)} is running")
         for deploy, members in running.items():
             body = json.dumps({"stop": deploy, "author": author()}, ensure_ascii=False)
             for record in client.answers(
@@ -57,7 +57,7 @@ def stop_deploy(given: Parsed) -> str:
     say(json_text(answers) if as_json else "".join(map(_line, answers, answers.values())))
     if not any(answer.get("state") in ("stopped", "finishing") for answer in answers.values()):
         hint = secret_hint(answers.values())
-        raise Failure(f"No member has stopped the deploy of {escape_line(service)}{hint}")
+        raise CommandFailure(f"No member has stopped the deploy of {escape_line(service)}{hint}")
     return "" if as_json else f"The deploy of {escape_line(service)} is stopped\n"
 
 

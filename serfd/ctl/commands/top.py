@@ -21,7 +21,7 @@ from serfd.client.commands import CHANGES, resources
 from serfd.client.errors import ConnectionClosed
 from serfd.ctl.agent_output import report_of, status_of, status_rows
 from serfd.ctl.commands.live import ended, stop_streams
-from serfd.ctl.invocation import Failure, connect, render, say
+from serfd.ctl.invocation import CommandFailure, connect, render, say
 from serfd.ctl.output import change_text, columns, member_name, member_rows
 from serfd.ctl.service_output import instances_of, service_rows
 from serfd.ctl.terminal import health_of, table, wants_colour, with_health
@@ -65,7 +65,7 @@ _CLOSE = "\x1b[?7h\x1b[?25h\x1b[?1049l"
 def top(given: Parsed) -> str:
     """Show the screen until its user has seen enough."""
     if not (sys.stdin.isatty() and sys.stdout.isatty()) or os.environ.get("TERM") == "dumb":
-        raise Failure(
+        raise CommandFailure(
             "serfctl top needs a terminal.\n"
             "For scripts: serfctl status -format json, serfctl members -watch."
         )

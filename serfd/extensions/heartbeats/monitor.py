@@ -58,7 +58,7 @@ ANSWERS_MIN = 3
 single answer could mean that this node's own network has come back only this moment."""
 
 
-class Role(Enum):
+class MonitorRole(Enum):
     """Why a node monitors a member."""
 
     WATCHER = auto()
@@ -100,9 +100,9 @@ class Evidence:
 
 
 class Monitor:
-    """This node's state for one member whose liveness it monitors, in one of the three `Role`s."""
+    """This node's state for one member whose liveness it monitors, in one `MonitorRole`."""
 
-    def __init__(self, peer: Peer, role: Role, fail_after: float) -> None:
+    def __init__(self, peer: Peer, role: MonitorRole, fail_after: float) -> None:
         self.peer = peer
         self.role = role
         self.fail_after = fail_after
@@ -117,7 +117,7 @@ class Monitor:
         self.kept_until = -math.inf
         """The time until which this node, as a reserve or deputy, keeps this record of the
         member."""
-        self.may_accuse = role is Role.WATCHER
+        self.may_accuse = role is MonitorRole.WATCHER
         self.seq: int | None = None
         """The sequence number of all pings since the last heartbeat; None before the first."""
         self.evidence: Evidence | None = None
@@ -140,7 +140,7 @@ class Monitor:
         """Return the answer to an inquiry: how long the member has ignored this node's pings."""
         evidence = self.current_evidence(now)
         silent = 0.0 if evidence is None else now - evidence.since
-        is_new = self.role is not Role.WATCHER and now - self.heard_at > self.fail_after
+        is_new = self.role is not MonitorRole.WATCHER and now - self.heard_at > self.fail_after
         return Silence(self.peer.name, int(1000 * silent), is_new or self._has_stalled(now))
 
     def has_all_colleagues(self, evidence: Evidence) -> bool:

@@ -38,7 +38,7 @@ def judge(answer: bytes, number: int) -> Finding | None:
     return Finding(Health.PASSING, f"{records} records")
 
 
-class Question(DatagramProtocol):
+class DnsQuestion(DatagramProtocol):
     """Asks one question."""
 
     noisy = False
@@ -74,7 +74,7 @@ class Question(DatagramProtocol):
 
 async def ask(reactor: Any, server: tuple[str, int], name: str, number: int) -> Finding:
     """Ask a server, an IP address and port, for a name; `number` identifies the question."""
-    question = Question(server, encode_question(name, number), lambda data: judge(data, number))
+    question = DnsQuestion(server, encode_question(name, number), lambda data: judge(data, number))
     port = reactor.listenUDP(0, question, interface="::" if ":" in server[0] else "")
     try:
         return await question.result

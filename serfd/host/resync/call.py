@@ -28,7 +28,7 @@ class Call:
         self.result = DONE
         """How the hook has ended, once it has."""
         self.additions = 0
-        """`Record.additions` when the call began."""
+        """`ResyncRecord.additions` when the call began."""
 
     def change_of(self, member: Member) -> object:
         """Return a value that is equal for two calls if one run of a script does for both.

@@ -1,4 +1,4 @@
-"""`Record`: every state of the members that one plugin may hold, in a file if there may be one.
+"""`ResyncRecord`: every state of the members that one plugin may hold, in a file if possible.
 
 A plugin on n1 adds n2 to a load balancer. Then n1 is down for an hour, and n2 leaves meanwhile. No
 event will ever tell n1 of that. But its record still has n2, so the plugin gets an end for it.
@@ -61,7 +61,7 @@ class Stored(Struct, frozen=True):
     members: list[Row] = []
 
 
-class State(Struct, eq=False, gc=False):
+class HeldState(Struct, eq=False, gc=False):
     """One way in which a plugin may hold a member at a place."""
 
     member: Member
@@ -72,7 +72,7 @@ class State(Struct, eq=False, gc=False):
     crashes: int = 0
     """How often the plugin's process has crashed during an update from this state."""
     addition: int = 0
-    """`Record.additions` when the state was last added."""
+    """`ResyncRecord.additions` when the state was last added."""
     failed_at: float = -inf
     """When a call last failed to take this state away, in the reactor's seconds."""
 
@@ -89,7 +89,7 @@ class State(Struct, eq=False, gc=False):
         return replace(member, addr=self.row.addr, port=self.row.port, tags=self.member.tags)
 
 
-class Record:
+class ResyncRecord:
     """Writes a new place at once, and all other changes after a delay that grows with the cluster.
 
     After a crash within that delay, the plugin gets an end or an update again, and the file lacks
@@ -107,7 +107,7 @@ class Record:
         """Whether the plugin gets updates. Otherwise a place has one state, with the last tags."""
         self.additions = 0
         """How often `add` has been called."""
-        self._states: dict[str, dict[Place, list[State]]] = {}
+        self._states: dict[str, dict[Place, list[HeldState]]] = {}
         """By name and place, the states that the plugin may hold; the oldest of both come first."""
         self._by_address: dict[Address, tuple[Place, ...]] = {}
         self._forgotten: dict[Place, Row] = {}
@@ -116,7 +116,7 @@ class Record:
         for row in (self._file.read(Stored) or Stored()).members:
             member = _member_in(row)
             if self.find(member) is None:
-                self._list_at(place_of(member)).append(State(member, row))
+                self._list_at(place_of(member)).append(HeldState(member, row))
 
     # The states that the plugin may hold.
 
@@ -133,11 +133,11 @@ class Record:
         """Return the recorded places of all members that have this address."""
         return self._by_address.get(address, ())
 
-    def states(self, place: Place) -> list[State]:
+    def states(self, place: Place) -> list[HeldState]:
         """Return the recorded states at a place, the oldest first."""
         return self._states.get(place[0], {}).get(place, [])
 
-    def find(self, member: Member) -> State | None:
+    def find(self, member: Member) -> HeldState | None:
         """Return the recorded state in which a member is, or None."""
         return next((state for state in self.states(place_of(member)) if state.fits(member)), None)
 
@@ -166,7 +166,7 @@ class Record:
                     self._write_later()
                 states.remove(state)
             else:
-                state = State(member, _row_of(member))
+                state = HeldState(member, _row_of(member))
                 self._write_later()
             state.member = member
             state.has_services = self.follows_updates
@@ -179,7 +179,7 @@ class Record:
             is_lacking |= place in self._unwritten
         return is_lacking
 
-    def remove(self, state: State) -> bool:
+    def remove(self, state: HeldState) -> bool:
         """Remove a state unless it is the last at its place; return whether it was removed."""
         states = self.states(place_of(state.member))
         has_others = len(states) > 1
@@ -221,7 +221,7 @@ class Record:
             self._write_changes()
         return self._file.stop()
 
-    def _list_at(self, place: Place) -> list[State]:
+    def _list_at(self, place: Place) -> list[HeldState]:
         """Return the list of the states at a place. The caller must fill it if it is new."""
         name, address = place
         by_place = self._states.setdefault(name, {})

@@ -18,7 +18,7 @@ from serfd.events import Trust
 from serfd.ownership.protocol.values import View
 
 
-class Position(NamedTuple):
+class NodePosition(NamedTuple):
     """The facts about this node that hold for all keys of one `Owners`."""
 
     name: str
@@ -40,7 +40,7 @@ class Position(NamedTuple):
         return self.acts_alone or self.trust is not Trust.JOINING
 
 
-def lease_view(view: View, own: Position, *, is_held_back: bool, lacks_unfit_tag: bool) -> View:
+def lease_view(view: View, own: NodePosition, *, is_held_back: bool, lacks_unfit_tag: bool) -> View:
     """Return the candidates' view of one key, completed by what only this node knows.
 
     Args:

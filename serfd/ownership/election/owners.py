@@ -23,7 +23,7 @@ from serfd.ownership.election.candidates import Candidates, key_text
 from serfd.ownership.election.change_listeners import LEASES_MAX, ChangeListeners
 from serfd.ownership.election.elected_keys import ElectedKeys
 from serfd.ownership.election.inheritances import Inheritance, Inheritances
-from serfd.ownership.election.lease_view import Position, lease_view
+from serfd.ownership.election.lease_view import NodePosition, lease_view
 from serfd.ownership.election.resource_tags import ResourceTags
 from serfd.ownership.election.rules import HEALTH, ElectionRules, check_voters, common_terms
 from serfd.ownership.leases.lease import Lease
@@ -361,7 +361,7 @@ class Owners:
                 self._inheritances.leave(agent.plugin, key, inheritance, now=now)
 
     def _update_leases(self) -> None:
-        own = Position(
+        own = NodePosition(
             self._agent.name,
             self._agent.trust,
             self._rules.terms.quorum,
@@ -386,7 +386,7 @@ class Owners:
         if left := self._inheritances.take(plugin, key, now=now):
             lease.inherit(is_chosen=left.is_chosen)
 
-    def _update_members(self, key: str, lease: Lease, own: Position) -> None:
+    def _update_members(self, key: str, lease: Lease, own: NodePosition) -> None:
         state = self._keys[key]
         view = self._candidates.view(
             key,

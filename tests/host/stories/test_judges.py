@@ -9,7 +9,7 @@ from serfd.host.once import gate, ledger, turns
 from serfd.host.once.deliveries import OnceDeliveries
 from serfd.host.once.peers import Peers
 from serfd.host.once.replacements import Replacements
-from serfd.host.once.standing import Standing
+from serfd.host.once.standing import CallerStanding
 from tests.host.durable.stories import DurableStory
 from tests.host.once.order_stories import OrderStory
 from tests.host.stories.record import Setup
@@ -134,7 +134,7 @@ def always(value):
 
 
 def position_that_keeps_its_turn(*, keeps_turn, **fields):
-    return ledger.Position(keeps_turn=True, **fields)
+    return ledger.PluginPosition(keeps_turn=True, **fields)
 
 
 SLOW_CALLS = ONCE._replace(hook_time=5, hook_timeout=20)
@@ -178,7 +178,7 @@ CASES = [
         "unlisted_failures",
         broken_member,
         ONCE,
-        (Standing, "keeps_failing", always(False)),
+        (CallerStanding, "keeps_failing", always(False)),
     ),
     (
         NO_SILENCE,
@@ -201,7 +201,7 @@ CASES = [
         "hanging_members",
         hanging_member,
         ONCE._replace(hook_timeout=20),
-        (Standing, "yields", always(False)),
+        (CallerStanding, "yields", always(False)),
     ),
     (NO_HOLD_UP, "endless_waits", one_event, DURABLE, (Deliveries, "schedule", returning(None))),
 ]

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from plugins.runner.deploys import exchange
 from plugins.runner.deploys.catch_up import CatchUp
 from plugins.runner.deploys.deploy_store import LATEST_KEPT
-from plugins.runner.deploys.exchange import EXCHANGE_INTERVAL, Exchange
-from plugins.runner.deploys.records import EXPECTED, Entry, Record
+from plugins.runner.deploys.exchange import EXCHANGE_INTERVAL, RecordExchange
+from plugins.runner.deploys.records import EXPECTED, Entry, StoredDeploy
 from plugins.runner.deploys.steps import Step
 from plugins.runner.deploys.withdrawals import Withdrawals
 from plugins.runner.jobs import Job
@@ -32,7 +32,9 @@ def site(serf_cluster):
 
 
 def test_copies_of_a_record_merge_to_the_same_in_any_order():
-    base = Record(id="0" * 16, job="j", service="web", time=9, parts={"a": EXPECTED, "b": EXPECTED})
+    base = StoredDeploy(
+        id="0" * 16, job="j", service="web", time=9, parts={"a": EXPECTED, "b": EXPECTED}
+    )
     done = Entry(step=Step.DONE, count=5)
     copies = [
         base.with_parts({"a": done, "b": Entry(step=Step.FAILED, text="it has failed")}),
@@ -346,7 +348,7 @@ def test_a_member_that_hears_nobody_ends_its_hold_in_time(site, monkeypatch):
     site = site(converge=True)
     site.deploy(1)
     site.cluster.fail("n4")
-    monkeypatch.setattr(Exchange, "is_settled", False)  # as if nobody answered
+    monkeypatch.setattr(RecordExchange, "is_settled", False)  # as if nobody answered
     ends, release = [], Withdrawals.release
     monkeypatch.setattr(
         Withdrawals, "release", lambda it, hold: ends.append(it._agent.uptime) or release(it, hold)
@@ -376,8 +378,8 @@ def test_after_a_partition_with_a_deploy_on_each_side_the_later_one_holds(site, 
 @pytest.mark.slow
 @pytest.mark.parametrize("version", ["", "{version}"])
 def test_only_members_that_show_versions_keep_asking_for_records(site, monkeypatch, version):
-    asked, index = [], Exchange._index
-    monkeypatch.setattr(Exchange, "_index", lambda *args: asked.append(args) or index(*args))
+    asked, index = [], RecordExchange._index
+    monkeypatch.setattr(RecordExchange, "_index", lambda *args: asked.append(args) or index(*args))
     site = site(version=version)
     site.deploy(2)
     asked.clear()

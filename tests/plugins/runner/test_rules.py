@@ -7,16 +7,16 @@ from twisted.internet.task import Clock
 
 from plugins.runner.deploys.catch_up_rules import Course, Facts, course, keeps_hold
 from plugins.runner.deploys.peers import (
-    Position,
-    Standing,
+    DeployStanding,
+    RepairPosition,
     awaited_to_repair,
     awaited_to_stop_serving,
     in_the_way,
 )
-from plugins.runner.deploys.rollout_rules import Consequence, Failure, consequence_of
-from plugins.runner.deploys.status_poll import Verdict, judge
+from plugins.runner.deploys.rollout_rules import Consequence, PartFailure, consequence_of
+from plugins.runner.deploys.status_poll import PollVerdict, judge
 from plugins.runner.deploys.steps import DeployState, Step, event_state, step_of_event
-from plugins.runner.messages import Done, Gate, Refused
+from plugins.runner.messages import Done, MessageGate, Refused
 from serfd.ctl.job_secret import opened, sealed
 from serfd.user_files import trimmed
 
@@ -55,13 +55,13 @@ def test_what_a_member_does_about_its_version(change, expected, is_held):
     assert (course(facts), keeps_hold(facts)) == (expected, is_held)
 
 
-@pytest.mark.parametrize("standing", [*Standing, None])
+@pytest.mark.parametrize("standing", [*DeployStanding, None])
 def test_who_is_in_the_way_of_a_member_that_would_stop_serving(standing):
     both = ["a", "c"]
     expected = {
-        Standing.WAITING: ["a"],
-        Standing.CLAIMING: both,
-        Standing.WORKING: both,
+        DeployStanding.WAITING: ["a"],
+        DeployStanding.CLAIMING: both,
+        DeployStanding.WORKING: both,
         None: both,
     }
     assert in_the_way("b", {"a": standing, "c": standing}) == expected.get(standing, [])
@@ -71,14 +71,14 @@ def test_who_is_in_the_way_of_a_member_that_would_stop_serving(standing):
     ("position", "holds_up_serving", "holds_up_repair"),
     [
         (None, False, False),
-        (Position(standing=Standing.CURRENT), False, False),
-        (Position(standing=Standing.FAILED), False, False),
-        (Position(standing=Standing.WAITING), False, False),
-        (Position(standing=Standing.WORKING), False, True),
-        (Position(standing=Standing.REPAIRING, is_repairing=True), True, True),
-        (Position(standing=Standing.DIFFERS, ticket=0.0), True, True),
-        (Position(standing=Standing.DIFFERS, ticket=1.0), True, False),
-        (Position(standing=Standing.FAILED, ticket=1e9), True, False),
+        (RepairPosition(standing=DeployStanding.CURRENT), False, False),
+        (RepairPosition(standing=DeployStanding.FAILED), False, False),
+        (RepairPosition(standing=DeployStanding.WAITING), False, False),
+        (RepairPosition(standing=DeployStanding.WORKING), False, True),
+        (RepairPosition(standing=DeployStanding.REPAIRING, is_repairing=True), True, True),
+        (RepairPosition(standing=DeployStanding.DIFFERS, ticket=0.0), True, True),
+        (RepairPosition(standing=DeployStanding.DIFFERS, ticket=1.0), True, False),
+        (RepairPosition(standing=DeployStanding.FAILED, ticket=1e9), True, False),
     ],
 )
 def test_for_whom_a_member_waits_that_serves_or_is_critical(
@@ -91,17 +91,17 @@ def test_for_whom_a_member_waits_that_serves_or_is_critical(
 @pytest.mark.parametrize(
     ("state", "report", "at_first", "in_the_end"),
     [
-        (DeployState.WAITING, None, Verdict.AT_WORK, Verdict.AT_WORK),
-        (DeployState.WORKING, None, Verdict.AT_WORK, Verdict.AT_WORK),
-        (DeployState.REPAIRING, None, Verdict.AT_WORK, Verdict.AT_WORK),
-        (DeployState.DONE, False, Verdict.DONE, Verdict.DONE),
-        (DeployState.FAILED, None, Verdict.FAILED, Verdict.FAILED),
-        (DeployState.OLD, None, Verdict.AT_WORK, Verdict.AT_WORK),
-        (DeployState.OLD, True, Verdict.DONE, Verdict.DONE),
-        (DeployState.OLD, False, Verdict.FAILED, Verdict.FAILED),
-        (DeployState.ABSENT, None, Verdict.DOUBTED, Verdict.LOST),
-        (DeployState.UNAWARE, None, Verdict.DOUBTED, Verdict.LOST),
-        (None, None, Verdict.DOUBTED, Verdict.LOST),
+        (DeployState.WAITING, None, PollVerdict.AT_WORK, PollVerdict.AT_WORK),
+        (DeployState.WORKING, None, PollVerdict.AT_WORK, PollVerdict.AT_WORK),
+        (DeployState.REPAIRING, None, PollVerdict.AT_WORK, PollVerdict.AT_WORK),
+        (DeployState.DONE, False, PollVerdict.DONE, PollVerdict.DONE),
+        (DeployState.FAILED, None, PollVerdict.FAILED, PollVerdict.FAILED),
+        (DeployState.OLD, None, PollVerdict.AT_WORK, PollVerdict.AT_WORK),
+        (DeployState.OLD, True, PollVerdict.DONE, PollVerdict.DONE),
+        (DeployState.OLD, False, PollVerdict.FAILED, PollVerdict.FAILED),
+        (DeployState.ABSENT, None, PollVerdict.DOUBTED, PollVerdict.LOST),
+        (DeployState.UNAWARE, None, PollVerdict.DOUBTED, PollVerdict.LOST),
+        (None, None, PollVerdict.DOUBTED, PollVerdict.LOST),
     ],
 )
 def test_what_follows_from_the_status_poll(state, report, at_first, in_the_end):
@@ -122,7 +122,7 @@ BODY = '{"id":"0000000000000000","node":"n\u00e9","ok":true}'.encode()
 
 def gate(secret, folder):
     clock = Clock()
-    return Gate(secret, folder / "ids", clock.seconds, in_thread=None, clock=clock)
+    return MessageGate(secret, folder / "ids", clock.seconds, in_thread=None, clock=clock)
 
 
 @pytest.mark.parametrize("secret", ["", SECRET, SECRET + "\n", SECRET + "\r\n", SECRET + "\n\n"])
@@ -146,14 +146,14 @@ def test_serfctl_and_a_member_refuse_the_same_messages(message, tmp_path):
 @pytest.mark.parametrize(
     ("failure", "expected"),
     [
-        (Failure(last=Step.WAITING), Consequence.PROBLEM),
-        (Failure(last=Step.RUNNING), Consequence.PROBLEM),
-        (Failure(last=Step.RUNNING, is_withdrawn=True), Consequence.RECORD),
-        (Failure(last=Step.WAITING, is_superseded=True), Consequence.RECORD),
-        (Failure(last=Step.RETURNING), Consequence.RECORD),
-        (Failure(last=Step.RETURNING, was_stopped=True), Consequence.PROBLEM),
-        (Failure(last=Step.DRAINING, is_catch_up=True), Consequence.NONE),
-        (Failure(last=Step.RUNNING, is_catch_up=True), Consequence.RECORD),
+        (PartFailure(last=Step.WAITING), Consequence.PROBLEM),
+        (PartFailure(last=Step.RUNNING), Consequence.PROBLEM),
+        (PartFailure(last=Step.RUNNING, is_withdrawn=True), Consequence.RECORD),
+        (PartFailure(last=Step.WAITING, is_superseded=True), Consequence.RECORD),
+        (PartFailure(last=Step.RETURNING), Consequence.RECORD),
+        (PartFailure(last=Step.RETURNING, was_stopped=True), Consequence.PROBLEM),
+        (PartFailure(last=Step.DRAINING, is_catch_up=True), Consequence.NONE),
+        (PartFailure(last=Step.RUNNING, is_catch_up=True), Consequence.RECORD),
     ],
 )
 def test_a_failed_part_is_a_problem_unless_something_else_reports_it(failure, expected):

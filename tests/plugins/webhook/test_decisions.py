@@ -3,28 +3,28 @@
 import pytest
 
 from plugins.webhook.alert import INSTANCE, MEMBER, PROBLEM, RESOURCE, SERVICE
-from plugins.webhook.problems.roles import Position, Role, role_in
+from plugins.webhook.problems.roles import ReporterRole, ReporterSearch, role_in
 from plugins.webhook.problems.subscriptions import DRAINED_MEMBER, subscriptions_of
 
 
 @pytest.mark.parametrize(
     ("reporter", "before", "facts", "role"),
     [
-        ("me", Role.BYSTANDER, "troubled", Role.SUCCESSOR),
-        ("me", Role.STANDBY, "troubled open", Role.SUCCESSOR),
-        ("me", Role.SURVEYOR, "troubled", Role.SUCCESSOR),
-        ("me", Role.SUCCESSOR, "troubled", Role.REPORTER),
-        ("me", Role.REPORTER, "troubled open", Role.REPORTER),
-        ("me", Role.REPORTER, "", Role.SURVEYOR),
-        ("other", Role.REPORTER, "troubled open", Role.STANDBY),
-        ("other", Role.BYSTANDER, "troubled front", Role.STANDBY),
-        ("other", Role.BYSTANDER, "troubled", Role.BYSTANDER),
-        ("other", Role.BYSTANDER, "front", Role.BYSTANDER),
-        ("", Role.REPORTER, "troubled open front", Role.BYSTANDER),
+        ("me", ReporterRole.BYSTANDER, "troubled", ReporterRole.SUCCESSOR),
+        ("me", ReporterRole.STANDBY, "troubled open", ReporterRole.SUCCESSOR),
+        ("me", ReporterRole.SURVEYOR, "troubled", ReporterRole.SUCCESSOR),
+        ("me", ReporterRole.SUCCESSOR, "troubled", ReporterRole.REPORTER),
+        ("me", ReporterRole.REPORTER, "troubled open", ReporterRole.REPORTER),
+        ("me", ReporterRole.REPORTER, "", ReporterRole.SURVEYOR),
+        ("other", ReporterRole.REPORTER, "troubled open", ReporterRole.STANDBY),
+        ("other", ReporterRole.BYSTANDER, "troubled front", ReporterRole.STANDBY),
+        ("other", ReporterRole.BYSTANDER, "troubled", ReporterRole.BYSTANDER),
+        ("other", ReporterRole.BYSTANDER, "front", ReporterRole.BYSTANDER),
+        ("", ReporterRole.REPORTER, "troubled open front", ReporterRole.BYSTANDER),
     ],
 )
 def test_the_role_in_a_round(reporter, before, facts, role):
-    position = Position(
+    position = ReporterSearch(
         "me", reporter, before, is_troubled="troubled" in facts,
         has_open_notices="open" in facts, is_near_front="front" in facts,
     )  # fmt: skip
