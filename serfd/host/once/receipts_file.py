@@ -1,9 +1,13 @@
 """`ReceiptsFile`: keeps the receipts of user events across a restart.
 
-The deploy v2 has replaced v1, and all members restart in turn. Then one that was down all the time
-returns with v1. Without this file, nobody would know that it must not run.
+With a plugin's option `once`, only one member of the cluster calls the hook for an event. A
+*receipt* records that some member has done so, and the `Ledger` holds the receipts in memory.
 
-The file also tells whether the last daemon has ended in order, or as in a power cut.
+Why they must be stored: suppose that the event "deploy v2" has superseded "deploy v1", and then the
+members restart one by one. A member that was down throughout returns with v1 still to handle.
+Without this file, nobody could tell it that v2 has run and that v1 must not.
+
+The file also tells whether the previous daemon stopped cleanly, or was killed or lost power.
 """
 
 from pathlib import Path
@@ -20,7 +24,7 @@ from serfd.net.timer import Timer
 from serfd.storage.state_file import StateFile
 
 FOLDER = "once.d"
-"""In `state_dir`; it has a file for each plugin. No plugin can have this name."""
+"""The folder in `state_dir` that has one such file per plugin. No plugin can have this name."""
 
 
 class Row(Struct, frozen=True, gc=False):
@@ -38,11 +42,18 @@ class Stored(Struct, frozen=True):
 
     receipts: list[Row] = []
     is_complete: bool = True
-    """False while a daemon runs, and after one has stopped before it could report absentees."""
+    """Whether the daemon stopped cleanly. False while it runs, so that a crash leaves it false.
+
+    It also stays false if the daemon stops before `RollCall` has reported the members that did not
+    return after a power cut, so that the next daemon reports them."""
 
 
 class ReceiptsFile:
-    """Has receipts only beside a snapshot, without which Lamport times begin anew at each start."""
+    """Loads and saves the file of one plugin.
+
+    Receipts are stored only if the node has a snapshot. They identify events by Lamport time, and
+    without a snapshot that clock starts over at each restart. `is_complete` is stored either way.
+    """
 
     def __init__(self, agent: Agent, plugin: str, state_dir: Path | None, ledger: Ledger) -> None:
         """Give the ledger what an earlier daemon has stored."""
@@ -57,11 +68,12 @@ class ReceiptsFile:
         self.has_ended_abruptly = not stored.is_complete
         """Whether the last daemon with this plugin was killed, or lost its power."""
         self._is_complete = False
-        self._timer.set(0.0)
-        # If the clock has gone back, as it does after a leave, a receipt could fit a new event.
+        self._timer.set(0.0)  # record at once that a daemon is running
+        # Drop receipts that are ahead of the Lamport clock. If it has gone back, as it does after a
+        # leave, they could be mistaken for those of new events.
         ledger.restore(
             Item(
-                row.digest,
+                row.digest,  # the item's `subject`, which for a user event is its digest
                 row.digest,
                 call=row.call,
                 caller=row.caller,
@@ -78,18 +90,19 @@ class ReceiptsFile:
             self._timer.set_within(PAUSE)
 
     def save_in_time(self) -> Deferred[str]:
-        """Write the receipts now; fires with "" or with why that has failed."""
+        """Write the receipts now; fires with "" on success, or else with the error message."""
         return self._file.save_in_time() if self._has_receipts else succeed("")
 
     def stop(self, *, is_complete: bool) -> Deferred[str]:
-        """Write the file for the last time; fires when that is done."""
+        """Write the file a last time, with this `Stored.is_complete`; fires when that is done."""
         self._is_complete = is_complete
         self._timer.cancel()
         self._file.save_soon()
         return self._file.stop().addCallback(self._withdraw_problem)
 
     def _withdraw_problem(self, failure: str) -> str:
-        self._file.problem.set(None)  # a reload may have removed the plugin
+        """Stop listing a write error as a problem, since a reload may have removed the plugin."""
+        self._file.problem.set(None)
         return failure
 
     def _stored(self) -> Stored:

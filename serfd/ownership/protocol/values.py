@@ -1,26 +1,34 @@
-"""The values that all parts of a lease share: its settings, its members and its phases."""
+"""The values that all parts of a lease share: its settings, its members and its phases.
+
+A lease lets one member at a time run a *resource*, such as a service, an address or a job. The
+members that may run it are its *candidates*. A member sends *ballots* to the resource's *voters*,
+which include itself ("its own voter"). A ballot either *requests* the lease for some seconds, which
+is called bidding, or only asks who has requested it. Each voter answers with a *vote*, which grants
+only the request that arrived first. The member whose request a quorum has granted is the *holder*,
+and must renew the request within each *term*. docs/spec/leases.md has the rules.
+"""
 
 from collections.abc import Container
 from enum import Enum, IntEnum, auto
 from typing import NamedTuple
 
 TERM = 4.0
-"""The default for the seconds for which a lease lasts without a renewal."""
+"""The default term: how many seconds a lease lasts without a renewal."""
 ALLOWANCE = 3.0
 """The default for the seconds in which a member must stop a resource after losing its lease."""
 RENEWALS = 4
 """Ballots per term while a holder's voters answer."""
 STEPS = 16
-"""Ballots per term while something is about to change."""
+"""Ballots per term while a change, such as a new holder, is imminent."""
 STEP_MAX = 0.25
-"""Seconds between two such ballots, however long the term is."""
+"""The most seconds between two such ballots, however long the term is."""
 
 
 class Phase(Enum):
     """Where a member stands with one resource."""
 
     IDLE = auto()
-    """The member is none of the resource's voters, or its plugin has stopped."""
+    """The member is not one of the resource's voters, or its plugin has stopped."""
     STANDBY = auto()
     """The member's own voter has another member's request, and will say when that ends."""
     ASKING = auto()
@@ -63,23 +71,28 @@ class Terms(NamedTuple):
     start_max: float
     """How long starting may take."""
     memory: float
-    """How long the request of any holder lasts at most once its start has ended."""
+    """The longest that a voter keeps a holder's request, once the resource has finished starting.
+    After a restart, a voter needs this long before the requests that it forgot have expired."""
     members: int
     """The number of voters of which the quorum is a majority."""
     is_sticky: bool = False
+    """Whether the holder keeps the resource when a candidate that would rank higher appears."""
     digest: bytes = b""
-    """Of the settings on which all voters should agree."""
+    """A hash of the settings on which all voters should agree."""
     survey: float = 15.0
-    """How often a standby asks the other voters, to know their releases and settings."""
+    """How often a standby asks the other voters, to learn their serfd releases and settings."""
     settle: float = 0.0
-    """A candidate whose daemon is younger lets the others bid first."""
+    """A candidate whose daemon has run for less than this lets the others bid first."""
     awaits_restart: bool = False
-    """Whether a holder whose daemon stops in good order leaves its request standing."""
+    """Whether a holder whose daemon stops cleanly leaves its request with the voters, so that
+    nobody takes over while the daemon restarts."""
     restart_wait: float = 0.0
-    """For how long it does so. A follower in a group has 0, because it gives its lease back."""
+    """How long the request then stands. It is 0 for a resource that follows another one (the
+    setting `follows`), because such a resource gives its lease back."""
     linger: float = 0.0
-    """The part of `allowance` that a stop uses only while a quorum still renews the lease. Requests
-    leave it out. `memory` keeps it, because the requests of other members may include it."""
+    """The part of `allowance` that a stopping resource may use only while a quorum still renews the
+    lease. So this member's requests need not cover it. It still counts towards `memory`, because
+    the requests of other members may include it."""
     assumes_restart: bool = False
     """Whether a voter that stops while this member holds is to assume that it restarts too."""
 
@@ -90,13 +103,13 @@ class Terms(NamedTuple):
 
 
 class View(NamedTuple):
-    """What membership says about a resource."""
+    """What this node knows about a resource's voters and candidates, mostly from gossip."""
 
     voters: tuple[str, ...] = ()
     order: tuple[str, ...] = ()
     """The candidates, best one first. Each is a voter too."""
     settled: Container[str] = ()
-    """The candidates that have been there for `settle`."""
+    """The candidates that have been up for at least `Terms.settle` seconds."""
     unfit: Container[str] = ()
     """The candidates that should hold only if nobody else can."""
     lacks_unfit_tag: bool = False
@@ -104,25 +117,28 @@ class View(NamedTuple):
     has_given_up: bool = False
     """Whether this node has given up the resource, and has not succeeded with it since."""
     unwell: Container[str] = ()
-    """The voters that only their health excludes. They may have nothing to do with the resource, so
-    their votes count only if they say that they are configured for it."""
+    """The voters that would be candidates but for their health. They may have nothing to do with
+    the resource, so their votes count only if they say that they are configured for it."""
     failed: Container[str] = ()
+    """The members that this node lists as failed."""
     departures: tuple[float, ...] = ()
     """When each former voter that has left the cluster was last a voter."""
     elected: str = ""
-    """The member that releases up to 0.3.0 would choose, by membership alone."""
+    """The holder that members running serfd 0.3.0 or older would choose, by membership alone."""
     has_joined: bool = True
     """Whether this node has met the cluster, if there is one to meet."""
     may_begin: bool = True
-    """Whether this node's list of members is good enough to take something."""
+    """Whether this node's list of members is trustworthy enough for it to take the lease."""
     is_closed: bool = False
     """Whether the plugin has finished with the resource."""
     chosen: str = ""
-    """The candidate that a move has put first. Neither `settle` nor `sticky` holds it back."""
+    """The candidate to which the resource is being moved. It comes first, regardless of `settle`
+    and `is_sticky`."""
     is_reserved: bool = False
     """Whether a lease that this one replaces in a reload still keeps the others from bidding."""
     population: int = 0
-    """The candidates and witnesses, voters or not, if the quorum is meant to be a majority."""
+    """The number of candidates and witnesses (members that may vote but never hold), whether or not
+    they are among `voters`. It is 0 unless the quorum is meant to be a majority."""
     minds_maintenance: bool = False
     """Whether the resource's `tags` exclude a member that is in maintenance."""
     is_taken_out: bool = False
