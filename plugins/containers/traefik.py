@@ -18,7 +18,11 @@ def routed_ports(labels: Mapping[str, str], ports: Ports) -> list[str]:
 
 
 def default_port(labels: Mapping[str, str], ports: Ports) -> str:
-    """Return the port of an instance that names none; empty if these labels do not decide it."""
+    """Return the port of an instance that names none; empty if these labels do not decide it.
+
+    That is the first port to which Traefik is told to connect. But if the labels name several and
+    the container has only one, they do not decide, and the caller uses the container's port.
+    """
     routed = routed_ports(labels, ports)
     return routed[0] if len(routed) == 1 or (routed and len(ports.numbers) != 1) else ""
 
@@ -39,7 +43,11 @@ def tags_for_traefik(labels: Mapping[str, str], ports: Ports, address: str) -> l
 
 
 def _inner_port(label: str, value: str, ports: Ports) -> str:
-    """Labels for traefik-kop, which connects from another host, name the published port."""
+    """Return the port inside the container that a label names; empty if it is no port label.
+
+    Most labels name that port directly. Those for traefik-kop, with which Traefik connects from
+    another host, name the published port, which is translated back here.
+    """
     found = _PORT_LABEL.fullmatch(label)
     if found is None:
         return ""

@@ -1,6 +1,9 @@
 """`Drains`: begins and ends maintenance, and waits until the readers have applied that.
 
-docs/spec/draining.md has the protocol.
+A *reader* is a member that directs requests to services, for example through DNS or a load
+balancer's generated configuration. A *drain* withdraws an instance, a service or this node, and
+waits until the readers have stopped using it. A *return* (`undrain`) does the opposite. A
+`DrainWait` carries out each. docs/spec/draining.md has the protocol.
 """
 
 from collections.abc import Coroutine
@@ -23,11 +26,11 @@ from serfd.wire.drain_messages import Apply, Count, Counted, Progress
 WAITS_MAX = 512
 """Drains and returns that one node waits for at the same time."""
 WAIT_TIME_MAX = 2 * 86_400.0
-"""Seconds that a drain's timeout, its delay, or the time to be healthy may have."""
+"""The highest allowed value of `timeout`, `delay` and `healthy_for`, in seconds."""
 
 
 class Drains:
-    """This node's waits, and its answers to those of other members."""
+    """Runs this node's drains and returns, and answers questions about those of other members."""
 
     def __init__(self, context: DrainContext) -> None:
         self._context = context
@@ -48,7 +51,12 @@ class Drains:
         by: str = "",
         until_gone: bool = False,
     ) -> Deferred[DrainState]:
-        """See `ClusterAgent.drain`, and `Withdrawal.by`."""
+        """Begin maintenance; fires `delay` seconds after all readers have applied it.
+
+        `instance` is an instance's id, a service's name, empty for the whole node, or a ready-made
+        `Withdrawal`. Unless `force` is set, `keep` other healthy instances of each service must
+        stay. `by` says who asks, such as `ada on n1`. `FullClusterAgent.drain` describes the rest.
+        """
         if keep < 0:
             raise ValueError(f"keep is {keep}, expected a number of instances")
         target = DrainTarget(self._context, instance)
@@ -65,7 +73,11 @@ class Drains:
         delay: float,
         progress: ShowProgress | None,
     ) -> Deferred[DrainState]:
-        """See `ClusterAgent.undrain`."""
+        """End maintenance when the checks pass, and wait until the readers have applied that.
+
+        With `healthy_for`, the checks must pass for that many seconds. `FullClusterAgent.undrain`
+        describes the rest.
+        """
         _check_seconds("healthy_for", healthy_for or 0)
         wait = self._new_wait(DrainTarget(self._context, instance), timeout, delay, progress)
         return self._run(wait, wait.undrain(healthy_for))
@@ -76,7 +88,11 @@ class Drains:
             running.cancel()
 
     def reply(self, member: str, message: wire.Message | None) -> wire.Message | NoAnswer:
-        """Return the answer to a member's question."""
+        """Return the answer to a member's question; `NoAnswer.ABSENT` if there is none to give.
+
+        `Apply` asks this node, as a reader, to apply the member's drain or return. `Count` asks for
+        its healthy instances of a service. `Progress` is a reader's news for this node's own waits.
+        """
         match message:
             case Apply():
                 return self._context.parts.readers.ask(member, message, partial(self._tell, member))
@@ -105,6 +121,8 @@ class Drains:
         return DrainWait(self._context, target, timeout, delay, progress)
 
     def _run(self, wait: DrainWait, work: Coroutine[Any, Any, DrainState]) -> Deferred[DrainState]:
+        """Start `work`, and keep `wait` registered until that has ended, however it ends."""
+
         def ended(result: DrainState | Failure) -> DrainState | Failure:
             self._waits.pop(wait.number).close()
             self._running.discard(running)

@@ -1,4 +1,9 @@
-"""The messages by which one member changes the maintenance of another (docs/spec/questions.md)."""
+"""The messages by which one member changes the maintenance of another (docs/spec/questions.md).
+
+The sender first asks the other member for a *ticket*, a random number that soon expires. It then
+sends its *order* with that ticket, and repeats the request to learn how far the order has got. A
+ticket begins only one order, so a repeated or delayed request cannot change the maintenance again.
+"""
 
 from typing import Annotated
 
@@ -10,14 +15,19 @@ TOPIC = "/maint"
 
 
 class MaintenanceOrder(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The arguments of `ClusterAgent.change_maintenance`."""
+    """The arguments of `FullClusterAgent.change_maintenance`."""
 
     enable: bool
+    """Whether maintenance is to begin, rather than end."""
     wait: bool
+    """Whether to wait until load balancers and the like have applied the change."""
     instance: str = ""
+    """An instance's id or a service's name; empty for the whole node."""
     reason: str = ""
     by: str = ""
+    """Who gives the order."""
     keep: int = 0
+    """With `wait`, and without `force`: how many other healthy instances of a service must stay."""
     force: bool = False
     until_restart: bool = False
     timeout: float = 0.0
@@ -33,7 +43,9 @@ class Ask(Struct, frozen=True, array_like=True):
     """
 
     serial: int = 0
+    """Identifies the request while its reply is fetched in parts. `LongTopic.ask` fills it in."""
     offset: Annotated[int, Meta(ge=0)] = 0
+    """How many bytes of the reply the sender has already. `LongTopic.ask` fills it in."""
     ticket: int = 0
     order: MaintenanceOrder | None = None
 
@@ -45,6 +57,6 @@ class Reply(Struct, frozen=True, omit_defaults=True):
     state: DrainState | None = None
     error: str = ""
     code: str = ""
-    """One of `ERROR_CODES`, or empty."""
+    """The type of the error: one of the codes in `values.ERROR_CODES`, or empty."""
     knows_until_gone: bool = False
-    """With a ticket: whether the member obeys `until_gone`, which 0.5.0 would ignore."""
+    """With a ticket: whether the member obeys `until_gone`, which serfd 0.5.0 would ignore."""

@@ -5,6 +5,14 @@ key belongs to the member that `Candidates` elects, so members that see differen
 
 Each change of members, leases or fitness schedules one review, `_owners_changed`. The review gives
 each lease a new view of the members, updates `ResourceTags`, and runs the `ChangeListeners`.
+
+A node is *unfit* for a key if it should own it only when no other member can. Resources form a
+*group* if they follow one resource, the group's leader, and so run on the member that holds it.
+
+A reload replaces a plugin's `Owners` and their leases. Two things keep its resources on this node
+meanwhile. A *reservation* (`reserve`) keeps the old leases in use, so that no other member takes
+them. An `Inheritance` tells each new lease that this node held the old one, so that the node takes
+the resource again even if it is drained. Until then, the new lease is called an *heir*.
 """
 
 import math
@@ -121,6 +129,7 @@ class Owners:
         if HEALTH in tags:
             self._subscriptions.append(agent.registry.need_health_tag())
         self._end = agent.at_stop(self._stop)
+        """Calls `_stop` now, instead of when the plugin stops."""
 
     def owner(self, key: str | bytes, *, besides: Collection[str] = ()) -> Member | None:
         """Return the member that owns `key`; None if this node sees no quorum.
@@ -210,6 +219,7 @@ class Owners:
         hold the key or do not want it.
         """
         agent = self._agent
+        # A lease is not given back while it has a user, so the reservation poses as one.
         user = object()
         held = {key: lease for key, lease in self._leases.items() if lease.is_held}
 
@@ -224,9 +234,9 @@ class Owners:
         end = agent.at_stop(partial(use, is_running=False))
 
         def end_soon(successor: Owners | None = None) -> None:
-            for key, new in successor._leases.items() if successor else ():
+            for key, new_lease in successor._leases.items() if successor else ():
                 if key in held:
-                    new.end_reservation = partial(held[key].use, user, is_running=False)
+                    new_lease.end_reservation = partial(held[key].use, user, is_running=False)
             agent.later(RESERVED, end)
 
         return end_soon
@@ -337,6 +347,7 @@ class Owners:
     def _add_lease(
         self, key: str, scope: str, changed: Callable[[], object], start_max: float
     ) -> Lease:
+        """Create the lease of `key`. Each change of it schedules a review, and calls `changed`."""
         terms = self._rules.terms_for(start_max)
 
         def report() -> None:
@@ -351,6 +362,7 @@ class Owners:
         return self._leases[key]
 
     def _leave_inheritances(self) -> None:
+        """Note which keys this node holds, for the leases that replace these in a reload."""
         agent = self._agent
         now = self._agent.reactor.seconds()
         # In a reload, one hook lets go, and another may take as long to start.
@@ -361,6 +373,7 @@ class Owners:
                 self._inheritances.leave(agent.plugin, key, inheritance, now=now)
 
     def _update_leases(self) -> None:
+        """Give each lease the current view of the members, or close it after `_stop`."""
         own = NodePosition(
             self._agent.name,
             self._agent.trust,
@@ -379,6 +392,7 @@ class Owners:
         self._view_changed()
 
     def _take_inheritance(self, key: str, lease: Lease) -> None:
+        """Make `lease` an heir if this node held `key` until a recent reload."""
         plugin = self._agent.plugin
         now = self._agent.reactor.seconds()
         if self.is_released:
@@ -387,6 +401,7 @@ class Owners:
             lease.inherit(is_chosen=left.is_chosen)
 
     def _update_members(self, key: str, lease: Lease, own: NodePosition) -> None:
+        """Tell `lease` its voters and candidates, unless it takes them from its group's leader."""
         state = self._keys[key]
         view = self._candidates.view(
             key,
@@ -401,6 +416,7 @@ class Owners:
             lease.update_members(view, excluded=self._candidates.why_excluded(view.voters))
 
     def _note_owner(self, key: str, *, has_joined: bool) -> None:
+        """Record a new owner of `key` in the node's history, and remember the last other owner."""
         owner = self.owner(key)
         if has_joined:
             self._record(key, "" if owner is None else owner.name)
@@ -436,6 +452,7 @@ class Owners:
             self._subscriptions.pop()()
 
     def _withdrawals_changed(self) -> None:
+        """Schedule a review if a change of this node's maintenance has changed `_is_booting`."""
         is_booting = self._agent.registry.is_booting
         if self._is_booting != is_booting:
             self._is_booting = is_booting
@@ -462,6 +479,8 @@ class Owners:
             self._timer.set_within(delay)
 
     async def _owners_changed(self) -> None:
+        """Review the owners: update the leases, and then tell the listeners."""
+        # Time alone can change an owner: when a member has settled, or `alone_after` has passed.
         due = self._candidates.next_settled()
         if self._agent.awaits_others:
             wait = self._rules.alone_after - self._agent.uptime
@@ -469,7 +488,7 @@ class Owners:
                 due = min(due, self._agent.reactor.seconds() + wait)
         if due < self._timer.due and not self._is_stopped:
             self._timer.set_at(due)
-        # A lease reports that itself, for as long as it lasts.
+        # Warn once if the quorum is no majority. A lease reports that itself, while it is so.
         if not self._leases and (size := self._candidates.count) > self._candidates_max:
             self._candidates_max = math.inf
             self._agent.logger.warning(
@@ -483,6 +502,7 @@ class Owners:
             await self._listeners.run_round(self._report)
 
     async def _report(self) -> None:
+        """Schedule an update of the tags if needed, and call the listeners if owners changed."""
         if self._tags.may_need_update(is_booting=self._announces_boot):
             self._agent.later(0, self._update_tags)
         held = {lease for lease in self._leases.values() if lease.is_held}

@@ -1,5 +1,13 @@
 """`LeaseState`: the phases of one member's lease, and the ballots that it sends in each.
 
+A lease lets one member at a time, the *holder*, run a resource. Each member sends *ballots* to the
+resource's *voters*, one of which is on its own node. A ballot either *requests* the lease for some
+seconds, or only asks who has requested it. A member's first request is its *bid*. A voter answers
+with a *vote*, which *grants* the request or names the *rivals* whose requests came first. The
+holder needs the grants of a quorum once in each *term*. Only the votes of the current *round*
+count, and every phase but HOLDING begins a new one. The *watermark*, which ballots also carry, says
+how far the holders of a job have got with its work.
+
 Say the quorum is 2 of 3, n1 holds, and n2 is in STANDBY. n1 is cut off, so after a term it goes
 from HOLDING to STOPPING. Its request expires later, and n2 then goes through LOOKING and BIDDING to
 HOLDING. If n1 went on holding without grants, both would run the resource.
@@ -72,19 +80,25 @@ class _Occasion(NamedTuple):
     term: float
     voters: tuple[str, ...]
     ends_reported: int
-    """For the rival that the member awaits; its own voter must hear of each."""
+    """How many ended requests the other voters have reported while this member waits for a rival's
+    request to end. Its own voter must hear of each."""
     has_leftovers: bool
+    """Whether voters still keep requests of this member's earlier sessions, which it may end."""
     was_too_early: bool
+    """Whether the bid has reached a voter before the last holder's withdrawal did."""
 
 
 class LeaseState:
-    """After each input, and at `due`: call `advance`, act on `phase`, and send the `ballots`."""
+    """The state machine of one member's lease on one resource. It does no I/O.
+
+    After each input, and at `due`: call `advance`, act on `phase`, and send the `ballots`.
+    """
 
     def __init__(self, name: str, key: bytes, session: int, terms: Terms) -> None:
         self._key = key
         self._session = session
         self.known = Knowledge(name, terms)
-        """Its `terms` and `view` are inputs."""
+        """The time and the votes heard. Its `terms` (settings) and `view` (members) are inputs."""
         self.work = Work.NONE
         """An input: what this member does with the resource."""
         self.stuck_until = -math.inf
@@ -302,7 +316,7 @@ class LeaseState:
         return is_granted and not self._no_quorum.awaits_vote()
 
     def has_failed_to_win(self) -> bool:
-        """Whether a rival was first, too few voters answer, or this member has ceased to want."""
+        """Whether a rival was first, too few voters answer, or this member may not take it."""
         is_late = self.known.now > self.known.since + self.known.terms.term / 2
         return is_late or bool(self.rivals) or not self._may_take()
 
@@ -338,6 +352,7 @@ class LeaseState:
         return max(self.stuck_until, self.restarts_until)
 
     def _count_grants(self) -> None:
+        """Work out from this round's votes which of this member's ballots was last granted."""
         known = self.known
         if known.terms.quorum:
             self.grants.count(known.counted(known.votes.values()), known.terms.quorum)
@@ -390,6 +405,7 @@ class LeaseState:
                 return math.inf
 
     def _bid_time(self) -> float:
+        """Return when it is this member's turn to bid for a free lease."""
         return self._succession.bid_time() + self._no_quorum.deference()
 
     def _is_candidate(self) -> bool:
@@ -399,6 +415,7 @@ class LeaseState:
         return self.known.view.may_begin and self.is_wanted
 
     def _was_too_early(self) -> bool:
+        """Whether the bid has reached a voter before the last holder's withdrawal did."""
         return self.phase is Phase.BIDDING and self._succession.has_overtaken_give_back()
 
     # Ballots.
@@ -422,11 +439,17 @@ class LeaseState:
         )
 
     def _next_ballot(self) -> float:
+        """Return when the next ballot is due, if the occasion stays the same."""
         is_granted = self.phase is Phase.HOLDING and self.grants.last.at >= self.known.sent_at
         is_calm = is_granted and not self.expects_asker
         return self._schedule.next_ballot(self.phase, is_calm=is_calm)
 
     def _new_ballots(self) -> list[tuple[list[str], Ballot]]:
+        """Build the next ballot; return a copy for the own voter, and one for any others to ask.
+
+        Each copy comes with the names of its recipients. The ballot's `restart_wait` is the time
+        for which voters keep the request only because this member's daemon may be restarting.
+        """
         known = self.known
         watermark = self.watermark
         duration = self._duration()
@@ -474,6 +497,7 @@ class LeaseState:
         return max(request_duration(self.known.terms, may_be_starting=may_be_starting), stuck)
 
     def _role(self) -> Role:
+        """Return the interest in the resource that this node's voter is to declare to others."""
         known = self.known
         is_asking = self.phase is Phase.ASKING and self._no_quorum.could_succeed(self.holder)
         if is_asking and would_know_holder(known.answering, known.terms, known.left_ago):
@@ -481,6 +505,7 @@ class LeaseState:
         return Role.CANDIDATE if self._is_candidate() else Role.VOTER
 
     def _local_role(self) -> LocalRole:
+        """Return what this node's voter is to tell others about this member, and for how long."""
         role = self._role()
         terms = self.known.terms
         if role is Role.ASKING:
@@ -503,7 +528,11 @@ class LeaseState:
         return next(iter(self.known.own_rivals()), "") if self.phase is Phase.LOOKING else ""
 
     def _ends_of_leftovers(self) -> tuple[Ended, ...]:
-        """What an earlier session has failed to stop may run until this one has acted."""
+        """Return the ballots that would end the requests of this member's earlier sessions.
+
+        There are none until this session has started or stopped the resource: until then, what an
+        earlier session has failed to stop may still be running.
+        """
         return ends_of_leftovers(self.known) if self.knows_resource else ()
 
 
