@@ -97,7 +97,7 @@ class Finish(NamedTuple, Generic[T]):
     result: T | CommandError
 
 
-class PassAnswer(NamedTuple):
+class Answer(NamedTuple):
     """Pass a member's answer to the owner, whose query is still open."""
 
     command: Command[QueryDone]
@@ -138,7 +138,7 @@ Effect: TypeAlias = (
     | Emit
     | Notify
     | Finish[Any]
-    | PassAnswer
+    | Answer
     | SaveKeyring
     | WriteSnapshot
     | Stop

@@ -10,6 +10,7 @@ from typing import Any
 
 from serfd.effects import (
     Address,
+    Answer,
     Close,
     Command,
     Connect,
@@ -17,7 +18,6 @@ from serfd.effects import (
     Emit,
     Finish,
     Notify,
-    PassAnswer,
     SaveKeyring,
     SendPacket,
     Stop,
@@ -222,7 +222,7 @@ class Interpreter:
                     process, b"f", f"{command!r} {result!r}".encode(errors="backslashreplace")
                 )
                 self._finish(process, command, result)
-            case PassAnswer(command, answer):
+            case Answer(command, answer):
                 record.effect(process, b"a", repr(answer).encode())
                 self._answer(command, answer)
             case WriteSnapshot(lines, replace=replace):

@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.config.durations import Seconds
-from serfd.effects import Finish, PassAnswer
+from serfd.effects import Answer, Finish
 from serfd.errors import CommandError
 from serfd.events import QueryAnswer, QueryDone
 from serfd.serf.keys import LIST
@@ -46,7 +46,7 @@ def reply(
 
 
 def answers(one: OneNode) -> list[QueryAnswer]:
-    return [effect.answer for effect in one.take_effects(PassAnswer)]
+    return [effect.answer for effect in one.take_effects(Answer)]
 
 
 # Sending.
@@ -292,7 +292,7 @@ def test_a_forgotten_query_has_no_effect_any_more() -> None:
     one.effects.clear()
     reply(one, message, "n2", b"late")
     one.run_until(6.0)
-    found = [e for e in one.effects if isinstance(e, PassAnswer | Finish)]
+    found = [e for e in one.effects if isinstance(e, Answer | Finish)]
     assert found == [Finish(other, QueryDone(0, 0, 2))]
 
 
