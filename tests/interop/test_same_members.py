@@ -77,8 +77,9 @@ def test_the_same_packets_make_the_same_members(agents, seed):
         }
 
     rng = Random(seed)
-    # With this profile, the first probe comes after five seconds.
-    serf = agents.start("serf", "n1", "-profile=wan")
+    # With this profile, the first probe comes after five seconds. Some messages claim the name n1,
+    # and Serf would quit eight seconds later, because no member votes for it.
+    serf = agents.start("serf", "n1", "-profile=wan", config={"disable_name_resolution": True})
     core = OneNode(profile="wan")
     codec = PacketCodec(Envelope(compress=False))
     host, port = serf.bind.split(":")
