@@ -28,7 +28,7 @@ def run(work: Coroutine[Any, Any, T]) -> T:
 
 
 class BlockingDriver:
-    """A `serfd.client.link.Driver` for one session, whose socket it reads while the session waits.
+    """A `SessionDriver` for one session, whose socket it reads while the session waits.
 
     A time limit applies to each read: it is the time that the agent may be silent.
     """
