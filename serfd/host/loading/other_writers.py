@@ -145,11 +145,11 @@ def _passed(path: Path) -> Iterator[Path]:
         entry = Path(os.path.normpath(place / parts.pop(0)))
         if not entry.is_symlink():
             place = entry
-            continue
-        links += 1
-        if links > _LINKS_MAX:
-            raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), str(path))
-        parts[:0] = entry.readlink().parts
+        else:
+            links += 1
+            if links > _LINKS_MAX:
+                raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), str(path))
+            parts[:0] = entry.readlink().parts
         if parts:
             yield entry
     yield place
