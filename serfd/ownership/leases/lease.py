@@ -1,6 +1,6 @@
 """`Lease`: what plugins and the rest of this package use of one lease.
 
-Its methods pass an input to the `LeaseSession`, which decides, and then let the `LeaseDriver` take
+Its methods pass an input to the `Session`, which decides, and then let the `LeaseDriver` take
 a step. In each step the driver calls back, and the lease tells its users what has changed.
 """
 
@@ -16,7 +16,7 @@ from serfd.ownership.leases.lease_problems import subject_of
 from serfd.ownership.leases.lease_status import LeaseStatus
 from serfd.ownership.protocol.knowledge import Heard
 from serfd.ownership.protocol.older_releases import Unleased
-from serfd.ownership.protocol.session import Change, LeaseSession
+from serfd.ownership.protocol.session import Change, Session
 from serfd.ownership.protocol.values import Phase, Terms, View
 from serfd.problems import NodeProblem
 from serfd.text import error_message
@@ -54,7 +54,7 @@ class Lease:
         # both would hold (leases.md §2).
         key = sha256(ascii((agent.plugin, name, scope)).encode()).digest()[:8]
         number = agent.random.getrandbits(48)
-        self._session = LeaseSession(agent.name, key, number, terms, witnesses)
+        self._session = Session(agent.name, key, number, terms, witnesses)
         self._state = self._session.state
         self._known = self._session.state.known
         self._status = LeaseStatus(agent, name, key, self._session)

@@ -1,4 +1,4 @@
-"""`LeaseDriver`: runs a `LeaseSession` on a plugin's clock, and carries its ballots and votes.
+"""`LeaseDriver`: runs a `Session` on a plugin's clock, and carries its ballots and votes.
 
 An input from `Lease`, a vote or the timer causes a *step*. A full step makes the transitions that
 are due, tells the lease's users, and sends ballots. While the holder only renews its lease,
@@ -19,7 +19,7 @@ from serfd.net.timer import Timer
 from serfd.ownership.leases.lateness import Lateness, Workload
 from serfd.ownership.leases.lease_status import LeaseStatus
 from serfd.ownership.protocol.routine import Routine
-from serfd.ownership.protocol.session import LeaseSession
+from serfd.ownership.protocol.session import Session
 from serfd.ownership.protocol.values import RENEWALS, Phase
 from serfd.wire.ballots import Ballot, Release, Vote
 
@@ -35,7 +35,7 @@ class LeaseDriver:
         self,
         agent: PluginAgent,
         number: int,
-        session: LeaseSession,
+        session: Session,
         status: LeaseStatus,
         *,
         advanced: Callable[[], None],

@@ -7,7 +7,7 @@ from serfd.features.resources.reports import HELD, RELEASED, RELEASING, TAKING, 
 from serfd.features.resources.resources import Order
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.ownership.leases.circumstances import Circumstances
-from serfd.ownership.protocol.session import LeaseSession
+from serfd.ownership.protocol.session import Session
 from serfd.ownership.protocol.values import Phase, View, Work
 from serfd.problems import printable
 
@@ -16,7 +16,7 @@ class LeaseReport:
     """Reports only what has changed."""
 
     def __init__(
-        self, agent: PluginAgent, name: str, key: bytes, session: LeaseSession, facts: Circumstances
+        self, agent: PluginAgent, name: str, key: bytes, session: Session, facts: Circumstances
     ) -> None:
         self._plugin = agent.plugin
         self._name = name

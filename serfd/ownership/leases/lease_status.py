@@ -6,14 +6,14 @@ from serfd.host.api.plugin_agent import PluginAgent
 from serfd.ownership.leases.circumstances import Circumstances
 from serfd.ownership.leases.lease_problems import LeaseProblems
 from serfd.ownership.leases.lease_report import LeaseReport
-from serfd.ownership.protocol.session import LeaseSession
+from serfd.ownership.protocol.session import Session
 from serfd.problems import NodeProblem
 
 
 class LeaseStatus:
     """Collects what the operator should know, and publishes it in `update`. It decides nothing."""
 
-    def __init__(self, agent: PluginAgent, name: str, key: bytes, session: LeaseSession) -> None:
+    def __init__(self, agent: PluginAgent, name: str, key: bytes, session: Session) -> None:
         self._session = session
         self._facts = Circumstances()
         self.problems = LeaseProblems(agent, name, self._facts, session.witnesses)

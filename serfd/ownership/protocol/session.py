@@ -1,4 +1,4 @@
-"""`LeaseSession`: one plugin's lease on one resource, from the plugin's start to its stop.
+"""`Session`: one plugin's lease on one resource, from the plugin's start to its stop.
 
 It turns what the lease's users, membership, the operator and the voters say into inputs of
 `LeaseState`, and decides when the users are told of a change. `LeaseDriver` runs it on an agent,
@@ -30,7 +30,7 @@ class Change(Enum):
     """This member wants to go on holding, but the voters have not renewed the lease."""
 
 
-class LeaseSession:
+class Session:
     """A *step* is `advance`, then `take_change`, then `ballots`.
 
     From the first `set_members` on, take one at `state.due` and after each input, unless the input
@@ -124,7 +124,7 @@ class LeaseSession:
         """Ignore moves and drains from now on: they apply to the leader of the resource's group."""
         self.overrides.has_leader = True
 
-    def adopt_terms(self, leader: "LeaseSession", allowance: float) -> None:
+    def adopt_terms(self, leader: "Session", allowance: float) -> None:
         """Copy the leader's quorum, term and witnesses, but allow `allowance` seconds to stop."""
         own = self.state.known.terms
         self.term = leader.term
