@@ -267,6 +267,18 @@ def test_a_member_that_has_just_left_and_returns_has_missed_the_event(start, hoo
     assert "n3" not in hooks.ran
 
 
+def test_a_sender_that_has_not_seen_a_leave_awaits_the_member_too(start, hooks):
+    client = start()
+    client.cluster.fail("n1")
+    client.cluster.leave("n3")
+    client.cluster.restart("n1")
+    wait = client.begin()
+    client.pass_time(3)
+    client.cluster.restart("n3")
+    assert (wait.finish().result, wait.states.get("n3")) == ("unknown", "unknown")
+    assert "n3" not in hooks.ran
+
+
 def test_a_member_that_has_left_for_good_does_not_count(start):
     client = start()
     client.cluster.leave("n3")

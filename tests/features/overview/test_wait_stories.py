@@ -8,9 +8,11 @@ from tests.features.overview.wait_stories import WaitStory
 
 FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6)]
 FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(6, 60)]
+UNSEEN_LEAVE = pytest.param(5241, marks=pytest.mark.slow)
+"""The sender is down while another member leaves, and then does not list that member."""
 
 
-@pytest.mark.parametrize("seed", FIRST + FURTHER)
+@pytest.mark.parametrize("seed", [*FIRST, *FURTHER, UNSEEN_LEAVE])
 def test_the_invariant_holds(seed):
     story = WaitStory(seed)
     assert story.play() == [], story.diary
