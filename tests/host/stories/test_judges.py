@@ -134,7 +134,7 @@ def always(value):
 
 
 def position_that_keeps_its_turn(*, keeps_turn, **fields):
-    return ledger.PluginPosition(keeps_turn=True, **fields)
+    return ledger.Position(keeps_turn=True, **fields)
 
 
 SLOW_CALLS = ONCE._replace(hook_time=5, hook_timeout=20)
