@@ -1,4 +1,4 @@
-"""`Peers`: with `once`, the members that have this table, and that agree on who posts what.
+"""`Peers`: with the setting `once`, the members that run this webhook and agree on who posts what.
 
 All of them compute the same order for an event, and one order for all problems. The first that is
 able to post is called the reporter.

@@ -1,6 +1,7 @@
 """`Questions`: members ask each other whether they have posted something, or are going to.
 
-A question names each thing by a digest: an event, or the duty to post problems.
+With the setting `once`, this is how only one member comes to post each event. A question names each
+thing by a *digest*, a short hash: an event, or the task of posting the cluster's problems.
 """
 
 from collections.abc import Callable, Sequence
@@ -147,6 +148,7 @@ class Questions:
 def _pass_on(
     answered: Answered, member: str, digests: Sequence[bytes], outcome: list[PostAnswer] | NoAnswer
 ) -> None:
+    """Call `answered` for each digest of a question, unless the member has stayed silent."""
     answers: Sequence[PostAnswer | None]
     match outcome:
         case NoAnswer.SILENT:

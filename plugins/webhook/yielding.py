@@ -1,9 +1,11 @@
 """`Yielding`: lets a reporter that cannot reach the receiver find a member that can.
 
+The *reporter* is the member that posts for all, and the *receiver* is the webhook's address.
+
 The reporter itself asks, between two attempts, and stops posting only if a member says yes. So
 while the receiver is down for all members, the reporter stays the same, and nothing is posted
 twice when the receiver returns. A receiver may also refuse only one member, for example by its
-address. So a reporter whose rounds keep failing yields too, and tries again after a minute.
+address. So a reporter whose posts of problems keep failing yields too, and retries after a minute.
 """
 
 from collections.abc import Callable, Sequence

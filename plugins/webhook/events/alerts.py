@@ -1,8 +1,8 @@
 """`FailureAlerts`: raises, repeats and resolves the alerts of `member-failed` in Alertmanager.
 
 Alertmanager keeps alerts only in memory. So a node repeats those that it has raised for an event,
-until it has resolved them itself. Each also lasts long without that, because its reporter may end.
-With `problems`, the rounds raise and repeat these alerts instead.
+until it has resolved them itself. Each alert also has a long life without repetitions, because that
+node may stop. If the setting `events` has `problems`, `Rounds` raises and repeats these alerts.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -145,6 +145,7 @@ class FailureAlerts(Alerts):
         return alert
 
     def _is_watched(self, member: Member) -> bool:
+        """Whether a failure of this member raises an alert."""
         return not (self._spares_drained and is_withdrawn(member))
 
     # Repetitions.

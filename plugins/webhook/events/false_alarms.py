@@ -22,6 +22,7 @@ class FalseAlarms:
     """Tells false alarms from real failures."""
 
     def __init__(self, agent: Agent, backlog: Backlog) -> None:
+        """`backlog` asks members for their uptime; the answers go to `backlog_answered`."""
         self._agent = agent
         self._backlog = backlog
         self._running_since: dict[str, float | None] = {}

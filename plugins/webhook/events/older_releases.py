@@ -1,7 +1,8 @@
 """`OlderReleases`: guesses the answers of members that cannot be asked about an event.
 
-0.3.0 says through `Backlog` whether it is idle, and for how long it has lost nothing. 0.2.0 says
-nothing at all.
+With the setting `once`, this node asks the *reporter*, the member that should post an event,
+whether it has done so. A member with serfd 0.3.0 can only say whether its plugin is idle, and for
+how long it has lost no event. One with 0.2.0 says nothing at all.
 """
 
 import math
@@ -14,7 +15,7 @@ from .ledger import Entry
 SPREAD = 5.0
 """Seconds after which an event has reached every member."""
 SETTLED = 30.0
-"""A member may not post an event that comes up to this many seconds after its own start."""
+"""A member is not relied on for an event that came up to this many seconds after its start."""
 TAKEOVER = 120.0
 """Like `SETTLED`, for failures and leaves. It is longer, because a member that starts never learns
 of another that is already suspected."""
@@ -30,7 +31,10 @@ class OlderReleases:
         agent.follow(self._happened)
 
     def guess(self, entry: Entry, reporter: str, *, intact: float, is_idle: bool) -> PostAnswer:
-        """Return what a reporter would answer that has lost nothing for `intact` seconds."""
+        """Return the likely answer of a reporter that has lost no event for `intact` seconds.
+
+        `intact` is infinite for a member with 0.2.0. `is_idle` says that it has nothing to post.
+        """
         now = self._agent.reactor.seconds()
         age = now - entry.arrived
         # Of 0.2.0, one only knows that it has posted or given up after `hook_timeout`.

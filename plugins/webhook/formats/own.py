@@ -1,4 +1,7 @@
-"""`Format`: what the body of a post looks like. This is serfd's own; others build on it."""
+"""`Format`: builds the body of a post as serfd's own JSON; the other formats are its subclasses.
+
+A `Report` is what one post tells: an event, or *notices*, which are problems that began or ended.
+"""
 
 import json
 from base64 import b64encode

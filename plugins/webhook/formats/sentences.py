@@ -1,4 +1,7 @@
-"""Turns events and problems into the sentences that chat messages and alerts show."""
+"""Turns events and problems into the sentences that chat messages and alerts show.
+
+A `Report` is what one post tells: an event, or *notices*, which are problems that began or ended.
+"""
 
 import re
 import sys
@@ -231,6 +234,7 @@ def _lines_of_changes(report: Report, quote: Quote) -> list[str]:
 
 
 def _state(change: ServiceChange, output: str, quote: Quote) -> str:
+    """Return the words that follow `is` in a line about a changed instance."""
     if change.after is None:
         return "gone"
     state = HEALTH_WORDS[change.after.health]

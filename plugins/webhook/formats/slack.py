@@ -13,7 +13,7 @@ _AS_IT_IS = {"mrkdwn": False, "unfurl_links": False, "unfurl_media": False}
 
 
 class Slack(Format):
-    """Says everything twice.
+    """Builds messages that have their content twice: in `blocks` and in `text`.
 
     Slack shows the blocks, whose plain text has no markup, and uses `text` for notifications. Other
     chats, such as Mattermost, show only `text`, and read it as Markdown whatever `mrkdwn` says.

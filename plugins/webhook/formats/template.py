@@ -35,6 +35,7 @@ OF_ONE_CHANGE = ("service", "instance", "health", "output")
 OF_ONE_PROBLEM = ("key", "state", "severity", "kind", "subject", "cause", "remedy")
 
 _IN_WORDS = {"summary": plain, "markdown": as_code}
+"""The variables that describe a post in sentences, each with its function that quotes names."""
 
 _BARE_TAG = re.compile(r"\$tags\.\w+")
 
@@ -131,6 +132,7 @@ class Template(Format):
                 return _filled(self._parsed, values(self._parsed), str).encode()
 
     def _check(self, source: str) -> None:
+        """Note the variables of one template string; raise ValueError if one is invalid."""
         text = _Text(source)
         if not text.is_valid():
             raise ValueError("body has a $ that begins no variable: write $$ for a dollar sign")
@@ -146,6 +148,7 @@ class Template(Format):
             self._variables.add(name)
 
     def _values(self, report: Report) -> dict[str, Any]:
+        """Return the values of the variables for a report, except `$summary` and `$markdown`."""
         values = fields_of(report, self.node)
         if problems := values.setdefault("problems", []):
             labels = report.notices[0].labels

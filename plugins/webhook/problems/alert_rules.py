@@ -1,7 +1,12 @@
-"""`AlertRules`: turns the list of what is wrong into alerts, for the subscriptions of one table.
+"""`AlertRules`: turns the list of what is wrong into the alerts that one webhook asks for.
 
 The list has two parts: the outages that every member derives from its view, and the problems that
 members report about themselves.
+
+An `Alert` is also called a *notice*, and a `PendingAlert` a *finding*. The argument `told` has, by
+key, the notices that have begun and not ended. A *muted* notice is tracked but never posted. A
+*resource* is something that one member at a time should run; its problems have the kind `owner`.
+`Rounds` calls these rules each time that it looks at what is wrong.
 """
 
 from collections import defaultdict
@@ -53,7 +58,7 @@ class PendingAlert(NamedTuple):
 
     notice: Alert
     is_due: bool = True
-    """False if the receiver is not to hear of it yet. If it has heard, the notice goes on."""
+    """False if the receiver is not to hear of it yet. If it has heard, the notice stays open."""
 
 
 class ProblemSnapshot(NamedTuple):
@@ -102,12 +107,12 @@ class AlertRules:
             return found
         # An instance that fails just after many others of its service is no second message.
         recent = self._agent.wall_clock() - PASSING_TIME
-        crowds: dict[str, int] = defaultdict(int)
+        recent_failures: dict[str, int] = defaultdict(int)
         for notice in told.values():
             if notice.name == INSTANCE and notice.began > recent:
-                crowds[notice.labels.get("service", "")] += 1
+                recent_failures[notice.labels.get("service", "")] += 1
         for notice, _ in found:
-            if notice.name == INSTANCE and crowds[notice.labels["service"]] >= PLACES_MAX:
+            if notice.name == INSTANCE and recent_failures[notice.labels["service"]] >= PLACES_MAX:
                 notice.is_muted = True
         return found
 
@@ -135,7 +140,7 @@ class AlertRules:
     def of_problems(
         self, problems: Sequence[MemberProblem], told: Mapping[str, Alert]
     ) -> list[PendingAlert]:
-        """Return the findings about members' own problems; members that share one share those."""
+        """Return the findings about members' own problems; several members may share a finding."""
         alike: dict[tuple[str, str, bool], dict[str, MemberProblem]] = defaultdict(dict)
         unheld: dict[tuple[str, str], dict[str, NodeProblem]] = defaultdict(dict)
         for listed in problems:
@@ -150,7 +155,7 @@ class AlertRules:
             best = max(reports.values(), key=lambda report: bool(report.due_to))
             found.append(self.of_resource(plugin, name, best, reports))
         for (kind, subject, is_outage), members in alike.items():
-            # Of these warnings, only that of a resource which fails on several members cannot pass.
+            # An `owner` warning lacks `may_pass` only if its resource fails on several members.
             has_spread = kind == "owner" and not all(
                 listed.problem.may_pass for listed in members.values()
             )
@@ -161,7 +166,7 @@ class AlertRules:
                 found.append(self._of_problem(list(members.values()), **labels))
             elif kind != UNMET:
                 found += self._of_shared_problem(members, told)
-            # An expectation is about the cluster, so it is one notice whichever members have it.
+            # An unmet expectation concerns the cluster: one notice, whichever members list it.
             elif is_outage:
                 found.append(self._of_outage(vanished(subject), None))
             else:
@@ -224,7 +229,7 @@ class AlertRules:
         return PendingAlert(notice)
 
     def _note_event(self, notice: Alert) -> None:
-        """Leave to the posts of events what they tell of an outage that has begun with an event."""
+        """Mark a notice whose beginning, or end too, is told by the posts of events instead."""
         subscription = self._subscriptions[notice.name]
         notice.is_announced = subscription.is_announced
         notice.is_muted = subscription.is_muted
@@ -272,6 +277,7 @@ class AlertRules:
             yield self._of_problem(others)
 
     def _of_problem(self, found: Sequence[MemberProblem], **labels: str) -> PendingAlert:
+        """Return one finding for a problem that these members share, with further `labels`."""
         problem = min((listed.problem for listed in found), key=lambda listed: bool(listed.due_to))
         labels |= {"kind": problem.kind, "subject": problem.subject}
         notice = self._notice(PROBLEM, problem, [listed.member for listed in found], labels)
@@ -296,6 +302,7 @@ class AlertRules:
     def _notice(
         self, name: str, problem: NodeProblem, members: Collection[str], labels: Mapping[str, str]
     ) -> Alert:
+        """Build the alert with this name for a problem, adding the configured labels to these."""
         is_direct = self._subscriptions[name].is_direct
         own = {"alertname": name, **{label: readable(value) for label, value in labels.items()}}
         if not is_direct and not (problem.is_outage and "severity" in self._labels):

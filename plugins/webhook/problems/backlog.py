@@ -1,5 +1,7 @@
 """`Backlog`: decides which news goes into the next post, so that a refused text blocks no other.
 
+A *notice* describes one problem. The *news* are the notices whose beginning or end is to be posted.
+
 A receiver may refuse a text for good, for example because of a word in it. That notice is never
 dropped, but those that were refused less often go first. Notices that keep being refused together
 are split in halves, until the one at fault is alone.
@@ -17,7 +19,7 @@ SPLIT_AFTER = 3
 """The refusals after which a message is split."""
 
 _State: TypeAlias = tuple[str, bool]
-"""A notice's key, and whether the notice goes on."""
+"""A notice's key, and whether its problem still lasts."""
 
 
 class Backlog:
@@ -39,13 +41,17 @@ class Backlog:
             state: report for state, report in self._attempted.items() if state in states
         }
         fewest = min((self.refusals(notice).number for notice in news), default=0)
-        first = [notice for notice in news if self.refusals(notice).number == fewest]
+        least_refused = [notice for notice in news if self.refusals(notice).number == fewest]
         if self._format.is_per_problem:
-            return first[:1]
+            return least_refused[:1]
         if not self._format.is_for_people:
             return sorted(news, key=lambda notice: notice.rank)
-        first.sort(key=lambda notice: notice.rank)
-        return first if fewest < SPLIT_AFTER else first[: (len(first) + 1) // 2]
+        least_refused.sort(key=lambda notice: notice.rank)
+        return (
+            least_refused
+            if fewest < SPLIT_AFTER
+            else least_refused[: (len(least_refused) + 1) // 2]
+        )
 
     def as_first_attempted(self, report: Report) -> Report:
         """Return a report with the id and time of an earlier attempt to post the same, if any."""

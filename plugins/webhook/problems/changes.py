@@ -1,4 +1,10 @@
-"""What has changed between the notices that were told and the findings of this moment."""
+"""Compares the problems that a webhook's receiver knows of with those that exist now.
+
+A *notice* describes one problem. `told` has the notices that have begun and not ended, and `found`
+those whose problems exist now; both by key. An end waits for `END_DELAY`, in case the problem
+returns, unless the notice `is_direct`. A *muted* notice is never posted, and of an *announced* one
+only the end is, because other posts cover the rest.
+"""
 
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
@@ -16,7 +22,7 @@ class Changes(NamedTuple):
     news: list[Alert]
     """Those that have begun or ended, and that the receiver must be told of."""
     quiet: list[Alert]
-    """Those that have changed without that."""
+    """Those that have begun, changed or ended without need of a post."""
     next_end: float
     """Seconds until the next end is due; infinite if none waits."""
 
@@ -52,12 +58,12 @@ def changes_of(
         if notice.gone_since is not None and not notice.is_direct
     ]
     # Problems that have gone at about the same time end in one message.
-    enough = END_DELAY / 2 if max(waits, default=0.0) >= END_DELAY else END_DELAY
+    end_delay = END_DELAY / 2 if max(waits, default=0.0) >= END_DELAY else END_DELAY
     ended = []
     next_end = float("inf")
     for notice in gone:
         since = now if notice.gone_since is None else notice.gone_since
-        if notice.is_direct or now - since >= enough:
+        if notice.is_direct or now - since >= end_delay:
             ended.append(replace(notice, ended=now))
         else:
             next_end = min(next_end, since + END_DELAY - now)

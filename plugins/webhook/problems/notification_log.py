@@ -1,5 +1,7 @@
 """`NotificationLog`: the alerts that the receiver has been sent, by whichever member.
 
+A *notice* is the alert about one problem. The *reporter* is the member that posts the notices now.
+
 Each entry has the time of the last post about it, and of two versions the later one counts, as it
 does for the receiver. A change that is not posted adds only a millisecond. Otherwise n5, while it
 is cut off, could reword a notice that n1 has ended meanwhile, and on its return make all members
@@ -38,6 +40,8 @@ class _Entry(Struct, frozen=True, omit_defaults=True):
 
 
 class _Ask(Struct, frozen=True, array_like=True):
+    """A request for another member's entries. `LongTopic` pages by `serial` and `offset`."""
+
     digest: bytes
     """A hash of the asker's entries. A member that has the same ones answers with no bytes."""
     is_reply: bool = False
@@ -120,6 +124,7 @@ class NotificationLog:
             self._learned()
 
     def _replace(self, notices: Iterable[Alert], posted: float | None) -> None:
+        """Store new versions of notices; `posted` is the time of their post, or None."""
         now = self._agent.wall_clock()
         for notice in notices:
             key = notice.key
@@ -191,6 +196,7 @@ def _parse(value: object) -> dict[str, _Entry]:
 
 
 def _checked(entries: dict[str, _Entry]) -> dict[str, _Entry]:
+    """Return the entries without those that are filed under another key than their notice's."""
     return {
         key: entry
         for key, entry in entries.items()

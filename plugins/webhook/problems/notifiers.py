@@ -1,4 +1,10 @@
-"""Tells the receiver the news of a round: as messages, or as alerts that must be repeated."""
+"""Tells the receiver the news of a round: as messages, or as alerts that must be repeated.
+
+In each *round*, the *reporter* (the member that posts) compares the problems that exist now,
+`look`, with the log of what the receiver knows, `told`. A *notice* describes one problem; it *goes
+on* until that ends. The *news* are the notices that have begun or ended. Muted ones are never
+posted.
+"""
 
 from collections.abc import Callable, Collection, Mapping
 from typing import Protocol
@@ -62,13 +68,13 @@ class MessageNotifier:
             self._in_doubt = set(self._told.open)
         self._in_doubt &= look.found.keys()
         news = [*news, *self._repetitions(look)]
-        now = self._backlog.next_post(news)
-        if now and not await self._post(now):
+        batch = self._backlog.next_post(news)
+        if batch and not await self._post(batch):
             return False
-        if repeated := [notice for notice in now if notice.key in self._in_doubt]:
+        if repeated := [notice for notice in batch if notice.key in self._in_doubt]:
             self._told.insist(repeated)
             self._in_doubt -= {notice.key for notice in repeated}
-        if len(now) < len(news):
+        if len(batch) < len(news):
             self._go_on()
         return True
 
@@ -84,6 +90,7 @@ class MessageNotifier:
         return self._ran_until >= notice.began or agent.uptime > notice.ended - notice.began
 
     def _repetitions(self, look: ProblemSnapshot) -> list[Alert]:
+        """Return the open notices to post again, because another side may have ended them."""
         going_on = (notice for key, notice in self._told.open.items() if key in look.found)
         return [
             notice for notice in going_on if notice.key in self._in_doubt and not notice.is_muted

@@ -5,12 +5,15 @@ difference. So a lost post, a restart or another reporter needs no rule of its o
 makes up for it. Alertmanager keeps alerts only in memory, so they are also repeated, each with a
 short life. While nothing is wrong and nothing is left to end, there are no rounds.
 
+The *reporter* is the member that posts, and *standbys* are those next in line. A *notice* describes
+one problem. A *survey* asks all members for resources (such as floating IPs) that nobody holds.
+
 A round takes these steps:
 
-1. `duty.py` finds the reporter, and `roles.py` says what that means for this node.
-2. `findings.py` turns what is wrong into notices.
-3. `changes.py` compares those with the notices in `told.py`.
-4. `telling.py` gives the news to the `Poster`, which has a format build the body.
+1. `SenderChoice` (`duty`) finds the reporter, and `role_in` says what that means for this node.
+2. `AlertRules` (`findings`) turns what is wrong into notices.
+3. `changes_of` compares those with the `NotificationLog` (`told`).
+4. A `Notifier` gives the news to the `Poster`, which has a format build the body.
 """
 
 import math
@@ -104,7 +107,7 @@ class Rounds:
             agent.follow(lambda event: self.changed() if isinstance(event, MemberEvent) else None)
 
     def changed(self) -> None:
-        """Something may have changed. Members further back in the order look, and so ask, later."""
+        """Plan a round, because something may have changed; later on members that rank lower."""
         self._timer.set_within(REACTION_TIME + self._duty.delay)
 
     async def _round(self) -> None:
@@ -133,10 +136,10 @@ class Rounds:
         is_survey_due = now >= self._survey_at
         if is_survey_due:
             self._survey_at = now + ROUND_INTERVAL + duty.spacing
-        to_survey: float = self._survey_at - now
+        until_survey: float = self._survey_at - now
         if not (is_troubled or is_survey_due):
             self._gathered = {}
-            return to_survey
+            return until_survey
         reporter = await duty.reporter()
         role = role_in(
             ReporterSearch(
@@ -155,11 +158,11 @@ class Rounds:
         if not role.reports:
             self._unheld = None
             self._gathered = {}
-            return min(to_survey, ROUND_INTERVAL + duty.spacing)
+            return min(until_survey, ROUND_INTERVAL + duty.spacing)
         if is_survey_due:
             await self._survey()
         self._role = role
-        return min(to_survey, await self._report())
+        return min(until_survey, await self._report())
 
     def _is_troubled(self) -> bool:
         """Whether something may be wrong, or the end of something is still to be told."""
@@ -172,6 +175,7 @@ class Rounds:
         return self._findings.wants_problems and (outages is None or agent.has_member_problems())
 
     def _may_look(self) -> bool:
+        """Whether this node's view of the cluster is current enough to raise alerts from it."""
         return may_act.may_report(situation_of(self._agent), uptime=self._agent.uptime)
 
     # As the reporter.
@@ -240,6 +244,7 @@ class Rounds:
         return look, changes_of(self.told.open, look.found, look.is_unknown, now)
 
     async def _look(self) -> ProblemSnapshot:
+        """Return what is wrong now, and a test for the notices that this node cannot judge."""
         agent = self._agent
         findings = self._findings
         answers = await agent.member_problems() if findings.wants_problems else None
@@ -289,8 +294,8 @@ class Rounds:
         A database dies, and each instance that needs it notices that at its own next check. The
         wait holds nothing else back: any other change ends it, such as the outage of the service.
         """
-        shape = self._poster.format
-        if not shape.is_for_people or shape.is_per_problem or changes.quiet:
+        post_format = self._poster.format
+        if not post_format.is_for_people or post_format.is_per_problem or changes.quiet:
             return False
         return all(notice.name == INSTANCE and notice.ended is None for notice in changes.news)
 

@@ -1,5 +1,8 @@
 """`SenderChoice`: whether this node is the one that posts in a round.
 
+In each *round*, the *reporter* posts the cluster's problems to the webhook's receiver. That task is
+called the *duty*. A reporter that cannot reach the receiver *yields* the duty to a member that can.
+
 With `once`, all members put each other in one order, say n1, n2, n3. The reporter is the first that
 is able to report: n3 asks n1, and then n2. n1 may return while n2 is posting. So before a post, the
 reporter also asks the next few in the order whether one of them is posting.
@@ -21,20 +24,21 @@ from ..timing import ANSWER_TIME
 _KEY = b"alerts"
 """The key that orders the members. All releases since 0.5.0 use the same."""
 _DIGEST = hashed(_KEY)
-"""The name of the duty in a question."""
+"""The hash that stands for the duty when members ask each other who posts it."""
 _OF_0_5_0 = Topic("alerts", NoneType, bool)
 """Members of 0.5.0 ask with this whether a member can raise the alerts of `service-changed`."""
 
 
 class SenderChoice:
-    """The duty of a table without `once`: every member reports."""
+    """The choice without the setting `once`: every member is a reporter."""
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
         self.delay = 0.0
         """Seconds by which this node looks at a change later than the first in the order."""
         self.is_near_front = False
-        """Whether this node is near enough to the front to keep a copy of what was told."""
+        """Whether this node is among the first in the order, which keep a copy of what was
+        posted."""
 
     @property
     def spacing(self) -> float:
@@ -62,7 +66,7 @@ class SenderChoice:
 
 
 class SharedSenderChoice(SenderChoice):
-    """The duty of a table with `once`: the members agree on one reporter.
+    """The choice with the setting `once`: the members agree on one reporter.
 
     Create it in the plugin's `start`.
     """
@@ -94,7 +98,10 @@ class SharedSenderChoice(SenderChoice):
         self._peers.yielding.on_offer = function
 
     async def reporter(self) -> str:
-        """Ask the members before this node; it reports if none of them is able to."""
+        """Return a member before this node that is able to report, or else this node.
+
+        The result is empty if this node may not report, has yielded, or is stopping.
+        """
         me = self._agent.name
         among = {me, *self._agent.problem_followers()} if self._follows_problems else None
         self._order = self._ranked(among)

@@ -1,4 +1,4 @@
-"""What the setting `events` means for each kind of notice.
+"""What the setting `events` means for each kind of *notice*, which is the alert about a problem.
 
 `problems` selects all notices. For Alertmanager, `service-changed` and `member-failed` select their
 parts of the same list, with the labels and the timing that they have without `problems`. For other
@@ -16,7 +16,11 @@ DRAINED_MEMBER = "drained member"
 
 
 class Subscription(NamedTuple):
-    """How a receiver gets one kind of notice. `Alert` explains the last three fields."""
+    """How a receiver gets one kind of notice.
+
+    `is_direct`: its beginning and end are posted without delay. `is_announced`: the post of an
+    event tells its beginning, so only its end is posted. `is_muted`: events tell both.
+    """
 
     is_wanted: bool
     is_direct: bool = False
@@ -25,7 +29,7 @@ class Subscription(NamedTuple):
 
 
 def subscriptions_of(events: Collection[str], *, as_alerts: bool) -> dict[str, Subscription]:
-    """Return the table of subscriptions, by the names of notices."""
+    """Return the subscriptions by the names of notices; `as_alerts` is for Alertmanager."""
     problems = PROBLEMS in events
     services = SERVICE_CHANGED in events
     failures = "*" in events or "member-failed" in events

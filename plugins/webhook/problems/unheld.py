@@ -1,5 +1,8 @@
 """`UnheldResources`: alerts Alertmanager when no member holds a resource, such as a virtual IP.
 
+A *resource* should run on one member at a time, its *holder*. Its *candidates* are the members that
+may hold it: those that vote on its lease, except *witnesses*, which only vote.
+
 n1 and n2 can hold an address, and n3 posts `service-changed` to Alertmanager. n3 asks all members
 for their resources, and remembers these two candidates. When both fail, no answer names the address
 any more, so n3 raises the alert from what it remembers.
@@ -32,7 +35,10 @@ class UnheldResources:
         """By plugin and name, the members that could hold each resource at the last survey."""
 
     async def survey(self, told: Mapping[str, Alert]) -> list[PendingAlert]:
-        """Ask the members, and return an alert for each resource that has no holder."""
+        """Ask the members, and return an alert for each resource that has no holder.
+
+        `told` has the alerts (*notices*) that have been raised and not ended, by key.
+        """
         survey = await self._agent.resources.survey()
         before, self._candidates = self._candidates, {}
         for notice in told.values():  # another reporter, or this one before a restart, knew them
