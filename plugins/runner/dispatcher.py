@@ -45,7 +45,7 @@ class Dispatcher:
         """Set it to a function that gets a job's name whenever a run of it begins or ends."""
 
     def begin(self, run: Run) -> None:
-        """Begin a held run, unless its job has a run already."""
+        """Begin a run that was accepted, or refuse it if its job has a run already."""
         other = self._runs.begun.get(run.name)
         if other is None:
             run.state = RunState.WAITING

@@ -118,6 +118,7 @@ class History:
         return self._directory / f"{run}.json"
 
     def _delete_old(self, now: float) -> None:
+        """Delete records beyond `DAYS_MAX`, and beyond `RUNS_MAX` except each latest failure."""
         for place, (date, file) in enumerate(self._scan(now)):
             is_surplus = place >= RUNS_MAX and file not in self.failures.values()
             if is_surplus or now - date > DAYS_MAX * 86_400:

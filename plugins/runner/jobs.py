@@ -1,4 +1,4 @@
-"""`Job`: what may run, and with which arguments."""
+"""`Job`: the settings of one job, with their checks, its schedule and its command line."""
 
 import re
 from collections.abc import Iterator, Mapping
@@ -27,6 +27,7 @@ DRAIN_TIME_MAX = 86_400
 """Seconds that each of the waits of a job with `drain` may have."""
 
 _PLACE = re.compile(r"\{([A-Za-z_][A-Za-z0-9_]*)\}")
+"""A placeholder for an argument, such as `{version}`."""
 _IN_UNIT = re.compile(r"[A-Za-z0-9:_.-]*")
 """Characters of an argument in a unit's name: systemctl gives others a meaning, like `*`."""
 _NICKNAMES = {

@@ -45,6 +45,7 @@ class LostRun:
         self._timer.set(0)
 
     async def _look(self) -> None:
+        """Poll the program; one interval after its end, read its record or store it as lost."""
         was_running = self._was_running
         self._was_running = self._is_running()
         self._timer.set(LOOK_INTERVAL)

@@ -55,7 +55,8 @@ class Outcomes:
         self._failed_here: set[str] = set()
         """The deploys that have failed in this member's own turn since the plugin's start."""
         self._old_trouble: set[str] = set()
-        """The jobs whose problem has outlasted a restart, which must not begin its minute anew."""
+        """The jobs whose problem has outlasted a restart, and so is not listed as one that may
+        pass."""
         self.changed: Callable[[], None] = lambda: None
         """Set it to a function that is to be called after each change of an outcome."""
         path = directory / "outcomes"
@@ -176,6 +177,7 @@ class Outcomes:
         return "deploy" if self._jobs[name].drain and self[name].failure else "job"
 
     def _problem(self, name: str) -> NodeProblem | None:
+        """Return the problem that a job's outcome amounts to, with its remedy; or None."""
         job = self._jobs[name]
         outcome = self[name]
         if outcome.failure and job.drain:

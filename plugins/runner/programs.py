@@ -142,6 +142,7 @@ class Programs:
             self._note_end(name, date, ended)
 
     def _note_end(self, name: str, date: float, ended: EndedRun) -> None:
+        """Store a scheduled run that was due at `date` as the job's success or failure."""
         timeout = self._jobs[name].timeout
         if ended.exit == 0:
             self._outcomes.succeeded(name, date)

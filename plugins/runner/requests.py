@@ -3,6 +3,10 @@
 A request may have to wait for four things, in this order: its id must be on disk, the member must
 trust its view, the members of a deploy with exceptions must say that they understand these, and the
 lease of a job with `once` must be here. `dispatcher.py` then gets the run.
+
+The *view* is the member's list of members. *Exceptions* are the members that `serfctl run -except`
+leaves out. The *lease* makes one member, the owner, the only one to run a job. The `gate` checks
+signatures, and stores ids so that no request can be replayed.
 """
 
 from collections.abc import Mapping, Sequence

@@ -1,5 +1,7 @@
 """`Aftermath`: ends the problem of a failed deploy when `converge` has undone that deploy.
 
+With the job setting `converge`, a member installs the last successful deploy by itself.
+
 Version 2 fails, and all members go back to version 1 by themselves. n1 still lists the failure as a
 problem. It asks the others for their versions, and ends the problem once all living members have
 version 1. Otherwise the problem would stay until the next deploy, with nothing left to repair.
@@ -41,6 +43,7 @@ class Aftermath:
             self._timer.set_within(AFTERMATH_INTERVAL)
 
     async def _look(self) -> None:
+        """End the problem of each failed job whose service has the wanted version everywhere."""
         self.plan()
         if not may_act.may_take_turns(situation_of(self._agent)):
             return

@@ -1,7 +1,9 @@
 """`Announcer`: turns the entries of a deploy's record into user events, and events into entries.
 
-`serfctl run` and members with an older serfd know a deploy only by these events, and by the roll
-call. So the events keep their released form, with fewer states than `Step` has.
+A deploy's *record* has an *entry* for each member, which says how far that member's *part* is.
+
+`serfctl run` and members with an older serfd know a deploy only by these events, and by the status
+poll. So the events keep their released form, with fewer states than `Step` has.
 """
 
 from collections.abc import Sequence
@@ -37,14 +39,14 @@ class Announcer:
 
     def roster(self, run: str, service: str, members: Sequence[str]) -> None:
         """Name the service and the members of a deploy, in as many events as that takes."""
-        part = empty = Progress(id=run, text=service, total=len(members))
+        batch = empty = Progress(id=run, text=service, total=len(members))
         for name in members:
-            more = replace(part, members=(*part.members, name))
-            if part.members and not _fits(more):
-                self._send(PROGRESS, part)
+            more = replace(batch, members=(*batch.members, name))
+            if batch.members and not _fits(more):
+                self._send(PROGRESS, batch)
                 more = replace(empty, members=(name,))
-            part = more
-        self._send(PROGRESS, part)
+            batch = more
+        self._send(PROGRESS, batch)
 
     def entry(self, run: str, member: str, entry: Entry, *, is_drained: bool) -> None:
         """Announce a member's own entry; a final one also lets the deploy go on, or stops it."""

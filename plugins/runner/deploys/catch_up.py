@@ -2,7 +2,12 @@
 
 It should have the last deploy that has succeeded. A difference is a problem. With `converge`, the
 member also runs that deploy's job by itself: once, or with `converge_retry` until it succeeds.
-`peers.py` has the brakes on that.
+That is called *catching up*, and a *repair* if the member serves nothing meanwhile. A failed
+attempt on another member is a *brake*, which may forbid this one to begin. Members tell each other
+their *standing*, which is how far they are with the wanted deploy, to take turns (`Peers`).
+
+A *withdrawal* keeps the service out of use here; a *hold* is one that is made at the start, in case
+a deploy was missed. A *round* is one pass of `RecordExchange`, which fetches records of deploys.
 
 n3 is down while n1 and n2 get version 2. When it is back, it fetches the record of that deploy, and
 finds that it still has version 1. Without this comparison, it would serve version 1 unnoticed.
@@ -97,10 +102,11 @@ class CatchUp:
         self._is_attempting = False
         self._course = Course.NOTHING
         self._standing = DeployStanding.DIFFERS
-        """What this member tells the others, apart from a claim and from a failed attempt."""
+        """What this member tells the others, unless the method `standing` knows better."""
         self._peers: Peers | None = None
         self._asked_in_round = -1
-        """The value of `RecordExchange.rounds` when this member, being stopped, has last asked."""
+        """The value of `RecordExchange.rounds` when this member, held by a brake, last asked the
+        others."""
         self._patience = Patience(agent)
         self._facts_then: Facts | None = None
         """The facts of the last review."""
@@ -187,6 +193,7 @@ class CatchUp:
         return differs and not is_stuck and peers is not None and peers.deploy == deploy
 
     def _review(self) -> None:
+        """Gather the facts, decide on a `Course`, update the problem and timers, and act."""
         agent = self._agent
         store = self._store
         service = self._service
@@ -231,6 +238,7 @@ class CatchUp:
         return self.standing(target.record.id) is DeployStanding.CURRENT
 
     def _act(self, target: _Target, decided: Course, facts: Facts) -> None:
+        """Begin an attempt to catch up, or ask once per round whether a brake still holds."""
         if self._is_attempting:
             return
         self._standing = (
@@ -299,6 +307,7 @@ class CatchUp:
         return any(map(self._deployer.is_target, [job] if job else self._jobs.values()))
 
     def _problem_of(self, target: _Target, decided: Course) -> NodeProblem | None:
+        """Return the problem of a wrong version, with a remedy that fits the course; or None."""
         if not target.difference:
             return None
         remedy = target.remedy
@@ -398,6 +407,7 @@ class CatchUp:
         return sum(instance.is_healthy for instance in instances) >= max(1, job.healthy_min)
 
     def _is_free(self) -> bool:
+        """Whether no deploy is under way or expected here, and no pause follows a failure."""
         is_expected = any(
             self._agent.name in record.unfinished for record in self._store.of(self._service)
         )
@@ -435,6 +445,7 @@ class CatchUp:
         return self._store.installed(self._service).id
 
     async def _attempt(self, wanted: StoredDeploy, job: Job, argv: list[str]) -> None:
+        """Catch up if it is this member's turn, and nothing has changed while it asked."""
         store = self._store
         service = self._service
         try:
@@ -467,7 +478,7 @@ class CatchUp:
             self._failed_in_round = self._exchange.rounds
 
     async def _has_turn(self, wanted: StoredDeploy, job: Job) -> bool:
-        """Ask the other members. One that is out of use waits for them only to repeat the job."""
+        """Ask the other members, and return whether this one may run the job now."""
         assert self._peers is not None
         peers = self._peers
         members = partial(self._members_for, job)

@@ -1,5 +1,8 @@
 """Decides what a member does about the version that it has of a service. `catch_up.py` acts.
 
+To *catch up* is to run the job of the last successful deploy without being asked, which the job
+setting `converge` allows. A *withdrawn* service is kept out of use on this member.
+
 n3 starts with its service withdrawn, and learns that it has missed version 2. It keeps the service
 withdrawn while it catches up, provided that enough others serve. If they do not, it returns the
 service: otherwise the cluster might have no instance in use although n3's old one works.
@@ -26,6 +29,7 @@ class Facts:
     has_tried: bool
     """It has run that deploy's job by itself before."""
     is_attempting: bool
+    """An attempt to catch up is under way."""
     others_serve: bool
     """Other members have `healthy_min` healthy instances, and at least one."""
     is_braked: bool

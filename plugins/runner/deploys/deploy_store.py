@@ -1,5 +1,9 @@
 """`DeployStore`: the records of the last deploys, and which of them this member has installed.
 
+A *record* has an entry for each member's *part* in a deploy, and for each *catch-up*, in which a
+member with `converge` ran the job later by itself. A member is *excepted* if the request left it
+out (`serfctl run -except`). The store is kept in a file.
+
 Version 2 is deployed, the clocks are set back by an hour, and version 3 is deployed. Each member
 dates the new record after all that it knows of the service. If it went by the clock alone, version
 2 would still count as the one to have.
@@ -219,6 +223,7 @@ class DeployStore:
         self.file.save_soon()
 
     def _drop_old(self, service: str) -> None:
+        """Delete a service's records beyond `LATEST_KEPT`, except those that are still needed."""
         records = self.of(service)
         if older := records[LATEST_KEPT:]:
             successes = {

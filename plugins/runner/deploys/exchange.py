@@ -150,6 +150,7 @@ class RecordExchange:
         self._round_ended()
 
     async def _ask_some(self, members: Sequence[str], service: str, sources: int) -> None:
+        """Fetch from `members` in their order, until `sources` of them have answered."""
         while sources > 0 and members:
             asked = [
                 self._agent.as_task(self.fetch(member, service)) for member in members[:sources]
@@ -186,6 +187,7 @@ class RecordExchange:
         return sorted(in_turn, key=lambda name: name not in first)[:ASKED_MAX]
 
     async def _read(self, member: str, digest: bytes) -> bytes | None:
+        """Fetch a signed record page by page; return None if that fails or it is too large."""
         content = b""
         while len(content) < RECORD_SIZE_MAX:
             page = await request(self._agent, member, _PAGE, (digest, len(content)))
@@ -197,6 +199,7 @@ class RecordExchange:
         return None
 
     def _refuse(self, member: str, why: Refused | None) -> None:
+        """List the problem that a member's records are refused; clear it if `why` is None."""
         self._stranger = member
         cause = f"the record of a deploy from {member} is refused: {why}"
         remedy = "give both members the same job secret; until then, a missed deploy goes unnoticed"
@@ -205,6 +208,7 @@ class RecordExchange:
         self._problem.set(problem if why else None)
 
     def _digests(self, service: str) -> list[bytes]:
+        """Sign the records of a service, offer them for fetching, and return their hashes."""
         digests = []
         for record in self._store.of(service):
             content = self._gate.seal(_Copy(record))

@@ -1,6 +1,9 @@
 """What people are told of a failed deploy: the version, the reason, and what happens next.
 
 None of it is a program's output or an argument other than the version, since both can be secret.
+
+A *withdrawal* keeps a service out of use on a member; a failed deploy may leave one behind. To
+*catch up* is to run the job of the last successful deploy without being asked.
 """
 
 import shlex

@@ -1,5 +1,11 @@
 """`HostRollout`: the state machine of one member in one rolling deploy. `steps.py` has its table.
 
+The steps are WAITING, DRAINING, RUNNING, CHECKING and RETURNING; the end is DONE, SKIPPED or
+FAILED. A *withdrawal* keeps the service out of use here, and *draining* waits until all *readers*
+(whatever routes to instances) have applied it. The `slot` says when it is this member's turn, and
+the `reporter` records its steps. A *catch-up* is a rollout that a member does alone, to get the
+version of the last successful deploy.
+
 The service is withdrawn from the start of DRAINING to the start of RETURNING, even if its instances
 are replaced meanwhile. If the rollout fails after the job's program has started, the service stays
 withdrawn, unless it has already returned, and still passes its checks or will be rolled back.
@@ -67,6 +73,7 @@ class HostRollout:
         self._step = Step.WAITING
         self._withdrawal = withdrawals.new(run.id, run.name)
         self._left_before: Sequence[Withdrawal] = withdrawals.of(self._service)
+        """The withdrawals of the service that earlier deploys have left on this member."""
         # A member that serves nothing and needs the job goes first. Otherwise, after a failure on
         # n2, the deploy that brings the fix could never drain n1, which has the only instance.
         own = agent.catalog.instances([agent.me], self._service)
@@ -90,9 +97,11 @@ class HostRollout:
         """Whether this member's own instances are among those that must stay healthy."""
         self._stability = Stability(agent, self._service, self._finished)
         self._is_watching = bool(job.stable_for) and not reporter.is_catch_up
+        """Whether this member checks that the instances of finished members stay healthy."""
         self._said_at = 0.0
         self._deadline = Timer.in_plugin(agent, self._overdue)
         self._notice = Timer.in_plugin(agent, lambda: self._say(self._awaited))
+        """Announces what this member waits for, at least `QUIET_TIME` after its last report."""
 
     @property
     def is_catch_up(self) -> bool:
@@ -158,7 +167,7 @@ class HostRollout:
     def leave(self, why: str) -> None:
         """End this rollout because the plugin stops, which is the reason `why` if that fails it.
 
-        A member that only watches, and has been drained for its stop, has done its share.
+        It counts as done if this member only waits out `stable_for`, and was drained for the stop.
         """
         is_well = self._has_returned and not (self._objection or self._stability.faults())
         if is_well and self._stability.is_drained(self._agent.name):
@@ -274,6 +283,7 @@ class HostRollout:
     # After the program.
 
     async def _check_and_return(self) -> None:
+        """Put the service back into use once it is healthy, and watch it if `stable_for` asks."""
         job = self._job
         self._enter(Step.CHECKING)
         current = self._current()
@@ -292,6 +302,7 @@ class HostRollout:
             await self._see_that_all_stay_healthy()
 
     async def _see_that_all_stay_healthy(self) -> None:
+        """Wait for `stable_for`, unless the deploy is stopped or fails meanwhile."""
         agent = self._agent
         job = self._job
         self._deadline.cancel()
@@ -355,6 +366,7 @@ class HostRollout:
             self._work.cancel()
 
     def _end(self, step: Step, why: str = "") -> None:
+        """Enter the final `step`, settle the withdrawal, answer the request and tell the others."""
         if self._step.is_final:
             return
         agent = self._agent

@@ -1,4 +1,6 @@
-"""`LooseEnds`: ends the entries of members that will never end them, so that each deploy ends.
+"""`LooseEnds`: closes a deploy's record for members that will never report their end.
+
+The record has an *entry* for each member, and the deploy counts as running while one is unfinished.
 
 The members of a deploy notice such a member while they wait for their turn. But nobody waits for
 the last one, and nobody may be left to wait.
@@ -63,6 +65,7 @@ class LooseEnds:
                 _ = self._agent.as_task(self._settle(record))
 
     async def _settle(self, record: StoredDeploy) -> None:
+        """End the entries of members that are gone, and poll one living, unfinished member."""
         agent = self._agent
         run = record.id
         alive = {peer.name for peer in agent.members(status=Status.ALIVE)}

@@ -1,5 +1,8 @@
 """What deploys need only because members run, or have run, an older serfd.
 
+The *status poll* asks a member directly how far it is in a deploy. *Exceptions* are the members
+that a request leaves out (`serfctl run -except`).
+
 n2 waits for n1, which runs 0.3.0 and cannot answer the status poll. So n2 sends it a request that
 no job accepts, and learns from the answer whether n1 has the job. If n1 lacks it, n2 goes on.
 Without that question, n2 would wait for a report that never comes.
@@ -22,8 +25,8 @@ from .status_poll import StatusPoll
 from .steps import DeployState, Step
 
 PENDING: Final = Topic("catch-up", str, bool)
-"""What 0.6.0 knows instead of a member's standing. The question is a service's name; the answer is
-whether the members after this one must wait before they catch up."""
+"""The only question about catching up with a missed deploy that 0.6.0 knows. It names a service;
+the answer is whether the members after this one must wait before they catch up."""
 KNOWS_EXCEPTIONS: Final = Topic("except", str, bool)
 """Members answer True from 0.9.0 on, the first release that can leave members out of a deploy. The
 question is the job's name."""

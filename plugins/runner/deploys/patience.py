@@ -1,5 +1,8 @@
 """`Patience`: how long a member that serves nothing waits before it runs a job by itself.
 
+To *catch up* is to run the job of the last successful deploy without being asked. On a member that
+serves nothing, that is a *repair*. `CatchUp` has one `Patience` for each service.
+
 Catching up has failed on n1, and then n2's instance turns critical for a moment. n2 gives the
 instance the job's `healthy_timeout` to recover before it runs the job too. Otherwise each such blip
 would take one more member out of use, with a job that is known to fail.

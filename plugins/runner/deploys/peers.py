@@ -1,5 +1,8 @@
 """`Peers`: asks the other members of a service where they stand with its wanted version.
 
+The *wanted* version is that of the last successful deploy. A member that has another *catches up*
+by running that deploy's job. A *place* is the right to stop serving for that purpose.
+
 Nobody watches members that catch up by themselves, so they need brakes of their own: at most
 `at_once` of them stop serving at a time, and none does after the job has failed on another. Members
 that serve nothing go before those; their attempts are *repairs*. A repair waits for the others too
@@ -43,6 +46,7 @@ class DeployStanding(StrEnum):
     WAITING = "waiting"
     """It serves, and waits for a place."""
     CLAIMING = "claiming"
+    """It has claimed a place, and is asking the others."""
     WORKING = "working"
     """It has stopped serving in order to catch up."""
     REPAIRING = "repairing"
@@ -262,6 +266,7 @@ class Peers:
         )
 
     async def _ask(self, member: str) -> RepairPosition | None:
+        """Return a member's position, or None if it is silent; older releases get older topics."""
         agent = self._agent
         before = self._known.get(member)
         question = self._service, self.deploy
@@ -291,6 +296,7 @@ class Peers:
 
 
 def _is_eventful(position: RepairPosition) -> bool:
+    """Whether a member is running the job, or has failed at it."""
     return position.is_repairing or position.standing in (
         DeployStanding.WORKING,
         DeployStanding.FAILED,

@@ -1,5 +1,7 @@
 """`StoredDeploy`: all that is known of one deploy. Any two copies of a record merge into one.
 
+A member's *part* is its share of the deploy, and its *entry* says how far it has come with that.
+
 Merging gives the same result in any order and however often it is repeated, so members that have
 exchanged their records agree. docs/spec/deploys.md has the rules.
 
@@ -137,6 +139,9 @@ class StoredDeploy(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 def _rank(entry: Entry) -> tuple[object, ...]:
-    """An end outranks a step, and what a member says of itself outranks what others conclude."""
+    """Return a sort key by which the greater of two entries for one member prevails.
+
+    An end outranks a step, and what a member says of itself outranks what others conclude.
+    """
     is_failure = entry.step in (Step.FAILED, Step.SKIPPED)
     return entry.step.is_final, entry.count, is_failure, entry.text, entry.step, entry.is_older

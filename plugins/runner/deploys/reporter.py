@@ -1,5 +1,8 @@
 """`Reporter`: writes this member's entry in the record of a deploy, and makes it known.
 
+The *record* has an *entry* for each member's *part* in the deploy. A *catch-up* is a later run of
+the same job that a member does alone, because it lacks that version.
+
 n7 is one of 100 members in a deploy. It stores each of its steps, and lists the current one in the
 cluster's status. But it sends an event only when it has finished, or has been at work for long.
 Every member hears every event, so the steps of all 100 would crowd out the reports for which the

@@ -1,5 +1,10 @@
 """`Deploys`: chooses the members of a rolling deploy, and starts this member's own rollout.
 
+In a deploy, each member of the *roster* in turn takes a service out of use with a *withdrawal*,
+runs a job, and returns the service: that is its *rollout*. Every member keeps a *record* of the
+deploy. A *catch-up* is a rollout that a member does alone, to get the last successful version.
+*Exceptions* are the members that a request leaves out (`serfctl run -except`).
+
 n1 takes part in a deploy of version 2 when the request for version 3 comes. It refuses that
 request, and reports a failure, which stops the second deploy on the remaining members too.
 Otherwise two deploys would drain the same service, and leave its members with different versions.
@@ -355,10 +360,12 @@ class Deploys:
         return Reporter(self._agent, self._store, record, self._announcer)
 
     def _is_target(self, member: Member, job: Job) -> bool:
+        """Whether a deploy with this job includes a member, provided that its tags match."""
         has_instance = bool(self._agent.catalog.services_of(member, job.drain))
         return has_instance or job.everywhere or self._is_left_without_instance(member, job)
 
     def _is_left_without_instance(self, member: Member, job: Job) -> bool:
+        """Whether a deploy keeps the service withdrawn on a member that has no instance of it."""
         if member.name != self._agent.name:
             return is_left_without_instance(member, job.drain)
         service = job.drain.lower()  # this member needs no tag, for which there may be no room
@@ -402,6 +409,7 @@ class Deploys:
         return rivals
 
     def _state(self, run: str, name: str) -> DeployState:
+        """Return this member's answer to a status poll about a run of the job with this name."""
         for rollout in self._rollouts:
             if rollout.run.id == run and not rollout.is_catch_up:
                 return rollout.state
@@ -453,6 +461,7 @@ class Deploys:
                     self._outcomes.deploy_failed(record.job, cause, is_problem=not is_withdrawn)
 
     def _report_interrupted(self, trust: Trust) -> None:
+        """Announce the deploys that a crash has interrupted, once this member trusts its view."""
         while trust and self._interrupted:
             run, (entry, is_drained) = self._interrupted.popitem()
             # Without a count, `serfctl run` does not wait for an answer that will never come.

@@ -1,4 +1,9 @@
-"""Decides what the failure of one member's part in a deploy means. `host_rollout.py` acts."""
+"""Decides what the failure of one member's part in a deploy means. `host_rollout.py` acts.
+
+In its *part*, a member withdraws a service from use, runs the job, and returns the service. A
+*catch-up* is a part that it does alone, with `converge`, to get the last successful version. A
+*reader* is something that routes to the service's instances.
+"""
 
 from dataclasses import dataclass
 from enum import Enum, auto

@@ -1,5 +1,8 @@
 """`RolloutSlot`: waits until this member may do its part of a rolling deploy.
 
+The *roster* has the sorted names of the deploy's members. A member *reports* the end of its part in
+a user event; the *status poll* asks it directly.
+
 No member coordinates a deploy. `Slots` orders the members by their reports, as for any job with
 `at_once`, and a `StatusPoll` makes up for the reports that will never come.
 
@@ -112,6 +115,7 @@ class RolloutSlot:
             is_far_off = self._is_large and len(before) > slot.at_once
             pause = WATCH_INTERVAL if is_far_off else ASK_INTERVAL
             await slot.changes.until(lambda: slot.verdict.called, pause)
+        # Then wait until all know of the deploy, and for the repairs that go first.
         unready = set(slot.unfinished)
         repairing: set[str] = set()
         places = slot.at_once if is_repair else 1
@@ -162,6 +166,7 @@ class RolloutSlot:
         return answers
 
     def _had_part(self, name: str) -> bool:
+        """Whether a member is known to have begun its part in this deploy."""
         if name in self._slot.taking_part:
             return True
         # In a large deploy, no event says that a member has begun, but its withdrawal does.
@@ -173,6 +178,7 @@ class RolloutSlot:
         return healths == {"maint"} or is_left_without_instance(member, service)
 
     def _conclude(self, member: str, state: DeployState | None) -> None:
+        """Update the slot from a member's answer to the poll; `state` is None if it was silent."""
         if state is DeployState.ABSENT:
             why = f"{self._why_chosen(member)}, but not this job with `drain`"
             self._end_for(member, why, ok=True)

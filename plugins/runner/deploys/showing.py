@@ -43,7 +43,10 @@ class Showing:
         self._store = store
         self._is_target = is_target
         self._reported: dict[str, tuple[ServiceDeploys, Callable[[], None]]] = {}
+        """By service, what serfd was last given, and the function that retracts it."""
         self._expected: dict[str, Callable[[], None]] = {}
+        """For each service that serfd was told to expect, the function that ends the
+        expectation."""
 
     def update(self) -> None:
         """Report each service anew whose records or version have changed, and what should run."""

@@ -85,6 +85,7 @@ class Stability:
         return f"an instance of {self._service} on {name} has {what} after its deploy"
 
     def _fault(self, name: str) -> Fault | None:
+        """Return what is wrong with a member's instances, if anything, and note what it serves."""
         member = self._agent.member(name)
         instances = self._agent.catalog.instances([member] if member else [], self._service)
         # A member that is gone still has the tags and instances that it last announced.

@@ -1,7 +1,11 @@
 """The steps of one member's part in a rolling deploy: their order, their times, and their names.
 
-`Step` is the truth. Events, the status poll, withdrawals, records and `serfctl deploys` each have
-released words of their own for it, and all conversions are here.
+A member drains a service with a *withdrawal* (an order that keeps it out of use), runs the job,
+checks the service, and returns it to the *readers*, which route to its instances.
+
+The code works with `Step`. Events, the status poll (a direct question to a member), withdrawals,
+records and `serfctl deploys` each have words of their own for it, which must stay compatible with
+earlier releases. All conversions are here.
 """
 
 from collections.abc import Collection, Mapping

@@ -1,7 +1,9 @@
 """`Withdrawals`: the services that rolling deploys have taken out of use on this member.
 
-serfd stores each withdrawal with its run and its step, so no crash can leave an instance withdrawn
-without saying why.
+A *withdrawal* is one order for maintenance. Its *scope* is a service, an instance or the whole
+member. serfd's registry stores each withdrawal with its run and its step, so no crash can leave an
+instance withdrawn without saying why. A step in `ENDINGS` means that the deploy has failed or was
+interrupted.
 
 A deploy's job removes n2's only instance, and then fails. n2 keeps the service withdrawn, and sets
 a tag that says so. The others would otherwise see a member without the service, and not count n2
@@ -184,13 +186,15 @@ class Withdrawals:
         withdrawals = [withdrawal for withdrawal in self._all() if withdrawal.step != HELD]
         services = set(map(self._service_of, withdrawals))
         missing = {service for service in services if service and not self.instances(service)}
-        retried = {
+        in_progress = {
             self._service_of(withdrawal)
             for withdrawal in withdrawals
             if withdrawal.step not in ENDINGS
         }
         self._left = {
-            key: left for key, left in self._left.items() if self._service_of(left[0]) in retried
+            key: left
+            for key, left in self._left.items()
+            if self._service_of(left[0]) in in_progress
         }
         self._left |= {
             withdrawal.scope: (withdrawal, self._explain(withdrawal))
@@ -242,6 +246,7 @@ class Withdrawals:
     def _list_problems(
         self, left: Iterable[tuple[Withdrawal, Explanation]], missing: set[str]
     ) -> None:
+        """List a problem for each withdrawal in `left`; `missing` services have no instance."""
         problems = []
         for withdrawal, (why, retried, output) in left:
             name = withdrawal.scope.name

@@ -1,6 +1,7 @@
 """`OldHolder`: accounts for the time in which a member with serfd 0.2.0 had a job with `once`.
 
-Such a member knows no leases, and leaves no watermark that says how far it has got.
+The holder of a job's lease runs the job, and leaves a *watermark*: the time up to which all
+scheduled runs are dealt with. A member with 0.2.0 knows no leases, and leaves none.
 
 n3 runs 0.2.0, is elected at 10:00:00, and answers for the last time at 10:05:00. It makes up
 nothing, so what was due before 10:00:00 is missed. What was due in between has run. For a moment
@@ -28,7 +29,11 @@ class OldHolder:
         raise_mark: Callable[[float, int], None],
         skip_up_to: Callable[[float, str], None],
     ) -> None:
-        """The three functions are the methods of `OnceJob` that have these names."""
+        """Take three methods of `OnceJob`.
+
+        `date_of(at, now)` converts a reactor time to seconds since 1970. `raise_mark(mark, since)`
+        raises the watermark. `skip_up_to(until, why)` reports the runs up to `until` as missed.
+        """
         self._agent = agent
         self._name = name
         self._lease = lease

@@ -1,5 +1,9 @@
 """`OnceJob`: each occurrence of a job runs on one member, or is logged as missed.
 
+An *occurrence* is a time at which the job is due. *Voters* are the members that grant the job's
+lease. Before each run, the holder has them confirm the lease, and *announces* the occurrence to
+them. An *unfit* member asks to be passed over. In names, the watermark is called `mark`.
+
 The member that holds the job's lease runs the occurrences, and leaves the time up to which all are
 dealt with as the lease's watermark. The next holder goes on from there. If a holder cannot know
 whether an earlier one has run an occurrence, it reports that occurrence as missed, so that none
@@ -41,6 +45,7 @@ class _Saved(Struct):
     mark: Annotated[int, Meta(ge=0, lt=2**36)]
     members: list[str] = msgspec.field(name="witnesses")
     since: Annotated[int, Meta(ge=0, lt=2**36)] = 0
+    """The date at which the watermark began; it says nothing about earlier occurrences."""
 
 
 @dataclass

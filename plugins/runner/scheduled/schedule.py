@@ -1,4 +1,8 @@
-"""`Schedule`: makes a run of each occurrence of a job, and reports those that are missed."""
+"""`Schedule`: makes a run of each occurrence of a job, and reports those that are missed.
+
+An *occurrence* is a time at which a job is due. A job with `once` runs only on the member that
+holds its lease, so its `OnceJob` has the timer and calls `begin`.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
@@ -115,6 +119,7 @@ class Schedule:
         self._agent.later(min(at - now, CLOCK_CHECK), self._plan, name, job, at, last)
 
     async def _run_after_boot(self, name: str) -> None:
+        """Run an `@reboot` job, unless its file shows that it has run since the machine booted."""
         agent = self._agent
         boot = BOOT_ID.read_bytes()
         path = job_file(agent, name, "boot")

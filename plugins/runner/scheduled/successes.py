@@ -1,6 +1,8 @@
 """`Successes`: ends the problem of a job with `once` when another member has run it with success.
 
 Only a member that has such a problem asks, so a cluster without problems sends nothing.
+
+Such a job runs on the *holder* of its lease, which may change between runs.
 """
 
 from collections.abc import Callable, Mapping
@@ -49,6 +51,7 @@ class Successes:
         self._plan(0)
 
     def _troubled(self) -> list[str]:
+        """Return the names of the jobs whose failed or missed run is still a problem here."""
         return [name for name in self._once if self._outcomes[name].troubled_at]
 
     def _plan(self, delay: float = SUCCESS_INTERVAL) -> None:
@@ -70,6 +73,7 @@ class Successes:
                 self._outcomes.resolve(name, f"has succeeded on {member}")
 
     def _members_to_ask(self, name: str, round_number: int) -> list[str]:
+        """Return the job's holder, and `OTHERS_ASKED` members that change with each round."""
         me = self._agent.name
         owner = self._once[name].owners.owner(name)
         holder = me if owner is None else owner.name
