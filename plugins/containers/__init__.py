@@ -81,6 +81,7 @@ class Plugin:
         self._review = Timer.in_plugin(agent, self._publish)
         self._problems = ProblemSet(agent.report_problem)
         self._faults: Mapping[str, str] = {}
+        """What is wrong with each container, by its name, as last logged."""
         self._outage = ""
         self._refused: Mapping[str, str] = {}
         """The registry's reasons for leaving instances out, by their ids."""
@@ -130,6 +131,7 @@ class Plugin:
             return ""
 
     def _load_records(self) -> None:
+        """Restore the records of crashes from before a reload, or else from `crashes.json`."""
         agent = self._agent
         try:
             path = agent.state_dir / "crashes.json"
@@ -154,6 +156,7 @@ class Plugin:
             self._file.save_soon()
 
     def _own_change(self, _: object) -> None:
+        """Publish again if this node's address has changed, or its shutdown has begun or ended."""
         own = self._agent.me.ip, self._is_shutting_down()
         if own != (self._address, self._was_shutting_down):
             self._address, self._was_shutting_down = own
@@ -168,6 +171,7 @@ class Plugin:
         )
 
     def _publish(self) -> None:
+        """Register the instances of the containers as they are now, and report their faults."""
         follower = self._follower
         faults: dict[str, str] = {}
         if follower.containers is not None:
@@ -226,6 +230,7 @@ class Plugin:
         }, faults
 
     def _provide(self, offers: Mapping[str, Offer], *, check_ports: bool) -> None:
+        """Give the registry these instances; `check_ports` adds a TCP check to those without."""
         instances = {key: offer.provided(check_port=check_ports) for key, offer in offers.items()}
         refused = self._agent.registry.provide(self._agent.plugin, instances)
         if check_ports and refused.keys() - self._refused.keys():

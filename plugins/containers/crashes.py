@@ -154,6 +154,7 @@ class Crashes:
     def _of_running(
         self, container: Container, before: CrashRecord | None, now: float
     ) -> CrashRecord:
+        """Return the verdict on a running container: `looping` or `running`."""
         run = container.run
         if before is not None and run.restarts > 1:
             if before.began_at == run.began_at:
@@ -167,6 +168,10 @@ class Crashes:
     def _of_ended(
         self, container: Container, before: CrashRecord | None, signs: StopSigns, now: float
     ) -> CrashRecord | None:
+        """Return the verdict on a container that does not run; None if it ended too long ago.
+
+        That is an end before the plugin first kept records. `before` is the previous verdict.
+        """
         run = container.run
         if before is None and run.status != "restarting" and run.ended_at < self._since:
             return None

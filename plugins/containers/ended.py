@@ -1,4 +1,8 @@
-"""`Ended`: the details of the labelled containers that exist but do not run."""
+"""`Ended`: the details of the labelled containers that exist but do not run.
+
+The plugin needs them to tell crashes from stops. The *follower* keeps up with the container engine.
+*The list* is the engine's list of running containers, and a *comparison* is one reading of it.
+"""
 
 from collections.abc import Collection
 
@@ -27,6 +31,7 @@ class Ended:
         self.removed: list[str] = []
         """The ids that the engine no longer has. Whoever acts on them empties the list."""
         self._surveyed: Collection[str] = ()
+        """The ids that `surveyed` was last given."""
 
     def left_the_list(self, container: Container) -> None:
         """Note that the engine no longer lists a container, which ran with these details."""

@@ -278,9 +278,10 @@ class Engine:
         return [_event("container", _decoded(line, responses.EventLine)) for line in lines]
 
     async def _is_stopped_by_user(self, container: Container) -> bool:
-        """Whether Podman has marked an ended container so, and had not while it still served.
+        """Whether an ended container has Podman's mark `StoppedByUser`, and lacked it before.
 
-        The mark of a SIGHUP stays for the whole run, long after its event was asked for.
+        Any `podman kill` sets that mark, even with SIGHUP, and it stays for the whole run. So the
+        mark is also read, and remembered, when a container is first seen running.
         """
         began_at, was_marked = self._first_marks.get(container.id, (None, False))
         is_known = began_at == container.run.began_at
@@ -310,6 +311,7 @@ class Engine:
         return not settings.networks and bool(settings.ip)  # Podman 3 names no default network
 
     async def _forwards(self, name: str) -> bool:
+        """Whether ports can be published from the Podman network with this name."""
         path = f"/networks/{quote(name, safe='')}"
         network = await self._optional(path, responses.NetworkDetails) or responses.NetworkDetails()
         if network.driver in ("macvlan", "ipvlan"):
@@ -320,6 +322,7 @@ class Engine:
         return True
 
     async def _gateway_of(self, ip: str) -> str:
+        """Return the subnet of the bridge network whose gateway is `ip`; empty if none is."""
         if ip not in EVERYWHERE and ip not in self._gateways:
             networks = await self._optional("/networks", list[responses.NetworkDetails]) or ()
             subnets = (
@@ -454,6 +457,7 @@ def _container(identity: str, details: responses.Details, *, is_podman: bool) ->
 
 
 def _wanted_bindings(details: responses.Details) -> dict[str, list[Binding]]:
+    """Return the bindings that a container asks for; the port is 0 if the engine chooses."""
     host = details.host_config
     exposed = details.config.exposed_ports or () if host.publish_all_ports else ()
     return {port: [Binding("", 0)] for port in exposed} | {

@@ -4,6 +4,10 @@ An event only causes a comparison with the engine's whole list, and the details 
 read again. So it does not matter in which order events come, what they claim, or which were missed
 while a connection was down. The exceptions are the events of a stop, which the engines show nowhere
 else. Each new connection therefore asks for the past ones.
+
+Besides such *comparisons*, a *look* reads one container's details, a *poll* reads Podman's list to
+notice a stop, and a *survey* lists the containers that do not run. Times are on the reactor's clock
+unless stated otherwise.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -61,6 +65,7 @@ class Follower:
         answers."""
         self.ended = Ended()
         self.signs = StopSigns()
+        """The engine's events that tell a deliberate stop from a crash."""
         self._recall_since = inf
         """From when on to ask Podman for past events, in seconds since 1970."""
         self._survey_at = inf
@@ -135,6 +140,7 @@ class Follower:
         return float(self._agent.reactor.seconds())
 
     async def _stay_connected(self, engine: Engine, interval: float) -> None:
+        """Follow the engine until cancelled, reconnecting with growing pauses."""
         failures = 0
         while True:
             began = self._now
@@ -183,11 +189,11 @@ class Follower:
             self._stale = {*self._listed}
             self._looks.clear()
             self._compare_at = self._survey_at = self._now
-            following = LAG
+            pause_after_comparison = LAG
             while not ended:
                 if self._compare_at <= self._now and self._comparisons.take(self._now):
-                    self._compare_at = self._now + following
-                    following = interval
+                    self._compare_at = self._now + pause_after_comparison
+                    pause_after_comparison = interval
                     awaited, self._awaited = self._awaited, {}
                     signalled = {*self.signs.unconfirmed}
                     await self._compare(engine)
@@ -247,6 +253,7 @@ class Follower:
             self._wake()
 
     def _happened(self, event: EngineEvent) -> None:
+        """Note an engine's event, and plan the comparison or look that it calls for."""
         action, container, signal, _ = event
         self.signs.note(event)
         if action == "cleanup" and container in self.ended.containers:
@@ -304,6 +311,7 @@ class Follower:
             self._pause.callback(result=False)
 
     async def _look_at(self, engine: Engine, container: str) -> None:
+        """Read one container's details, and plan a comparison if they have changed."""
         if later := self._looks.pop(container)[1:]:
             self._looks[container] = later
         known = self.containers or {}
@@ -367,6 +375,7 @@ class Follower:
                     self._compare_at = min(self._compare_at, self._now + RETRY.pause(lists))
 
     async def _compare(self, engine: Engine) -> None:
+        """Read the engine's list, and the details of the containers that have changed."""
         listed = await self._list(engine)
         self._agent.metrics.count("comparisons")
         changed = {

@@ -21,6 +21,7 @@ class Offer(NamedTuple):
     container: Container
     endpoint: Endpoint
     table: Mapping[str, Any]
+    """The instance's settings, with the keys of [services.ID]."""
     crash: Crash | None
 
     def provided(self, *, check_port: bool) -> ProvidedInstance:
@@ -98,6 +99,7 @@ def offers_of(
 
 
 def _declared(container: Container, ports: Ports, *, registrator: bool) -> list[Declared]:
+    """Return the instances that serfd's labels declare, or else those of registrator."""
     is_one_off = container.labels.get("com.docker.compose.oneoff") == "True"
     if is_one_off and not (container.published and container.is_running):
         return []  # `docker compose run` copies a service's labels, but not its ports
@@ -117,6 +119,7 @@ def _declared(container: Container, ports: Ports, *, registrator: bool) -> list[
 
 
 def _completed(declared: Declared, node: str) -> Mapping[str, Any]:
+    """Return an instance's settings, with its endpoint's port and address as defaults."""
     ip = declared.endpoint.ip
     port = declared.endpoint.announced_port
     return {"port": port, "address": "" if ip == node else ip, **declared.table}

@@ -1,4 +1,4 @@
-"""The labels `serfd.*`, as tables with the keys of [services.ID]."""
+"""Turns a container's labels `serfd.*` into instances: tables with the keys of [services.ID]."""
 
 import re
 from collections.abc import Callable, Mapping
@@ -24,7 +24,7 @@ from .values import (
 
 _LABEL = re.compile(r"serfd\.(?:([0-9]+)\.)?(.*)", re.DOTALL)
 _LATER = {field.name: field.type for field in msgspec.structs.fields(later_fields(ServiceSettings))}
-"""The type of each further field of an instance. Its label has the same name."""
+"""By name, the type of each instance field that older releases lack. Its label has that name."""
 _KEYS = ("service", "port", "id", "address", "tags", "weight", "warning_weight", *_LATER)
 _KINDS = ("http", "https", "tcp", "grpc", "ttl")
 _FREE_TEXT = ("meta.", "check.headers.", "check.body", "check.expect")
@@ -42,8 +42,8 @@ class Declared(NamedTuple):
 def declared_by_labels(container: Container, ports: Ports) -> list[Declared] | None:
     """Return an instance for `serfd.service`, and one for each `serfd.PORT.service`.
 
-    None: the container has no label of serfd's. A container cannot remove a label of its image, so
-    an empty value stands for that.
+    Returns None if the container has no label of serfd's. A container cannot remove a label of its
+    image, so an empty `service` declares nothing.
     """
     groups: dict[str, dict[str, str]] = {}
     for label, value in container.labels.items():
@@ -62,6 +62,7 @@ def declared_by_labels(container: Container, ports: Ports) -> list[Declared] | N
 
 
 def _instance(container: Container, port: str, values: Mapping[str, str], ports: Ports) -> Declared:
+    """Build one instance from the labels `serfd.KEY` or `serfd.PORT.KEY`, given by KEY."""
     name = container.name
     prefix = f"serfd.{port}." if port else "serfd."
     for key, value in values.items():
@@ -112,7 +113,10 @@ def _later(prefix: str, key: str, text: str) -> object:
 
 
 def _check(prefix: str, values: Mapping[str, str], endpoint: Endpoint) -> dict[str, Any]:
-    """Only the keys that are named here: no label may run a command or read a file."""
+    """Return the check that the labels `check.*` describe; empty if there is none.
+
+    Only the keys that are named here are allowed: no label may run a command or read a file.
+    """
     check: dict[str, Any] = {}
     for key, value in values.items():
         if not value and key != "grpc" and not key.startswith("headers."):
@@ -158,6 +162,7 @@ def _list(_: str, value: str) -> list[str]:
 
 
 def _below(prefix: str, values: Mapping[str, str]) -> dict[str, str]:
+    """Return the values whose keys begin with `prefix`, by the rest of the key."""
     return {key[len(prefix) :]: values[key] for key in sorted(values) if key.startswith(prefix)}
 
 

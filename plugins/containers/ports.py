@@ -22,7 +22,8 @@ class Endpoint(NamedTuple):
     """0, with an empty `protocol`, for an instance without a port."""
     protocol: str
     announced_port: int
-    """It differs from `port` if the instance is announced at the container's own address."""
+    """The instance's port in the catalog. It differs from `port` if the instance is announced at
+    the container's own address."""
 
     def __str__(self) -> str:
         return f"[{self.ip}]:{self.port}" if ":" in self.ip else f"{self.ip}:{self.port}"
@@ -32,7 +33,7 @@ class Ports:
     """The ports of one container, each named like `80/tcp`."""
 
     def __init__(self, container: Container, running: Mapping[str, Container], node: str) -> None:
-        """`node` is this node's IP address."""
+        """`node` is this node's IP address; `running` finds a container that shares its network."""
         self._node = node
         kind, _, other = container.network.partition(":")
         owner = running.get(other, container) if kind == "container" else container

@@ -1,4 +1,7 @@
-"""registrator's labels and variables, `SERVICE_*`, with the rules of its Consul backend."""
+"""Reads instances from the labels and variables `SERVICE_*` of Gliderlabs' registrator.
+
+It follows the rules of registrator's Consul backend, so that existing containers work unchanged.
+"""
 
 import re
 from collections.abc import Mapping
@@ -77,6 +80,7 @@ def _base_of(image: str) -> str:
 
 
 def _check(values: Mapping[str, str], endpoint: Endpoint) -> dict[str, Any]:
+    """Return the check that the values `check_*` describe; empty if there is none."""
     for key in ("check_script", "check_cmd"):
         if key in values:
             raise LabelError(

@@ -1,4 +1,4 @@
-"""The values of labels. One that is doubtful is understood or named, and never misread."""
+"""Parses the values of container labels. A doubtful one raises LabelError, and is never guessed."""
 
 import re
 from collections.abc import Mapping
@@ -12,7 +12,7 @@ TRUTH: Mapping[str, bool] = {
     **dict.fromkeys(("true", "yes", "on", "1"), True),
     **dict.fromkeys(("false", "no", "off", "0"), False),
 }
-"""By the word in lower case."""
+"""The truth value of each accepted word, in lower case."""
 
 
 class LabelError(ValueError):
@@ -43,7 +43,10 @@ def split_tags(text: str) -> list[str]:
 
 
 def printable(label: str, value: str) -> str:
-    """Return the value. The registry would refuse it too, but show it."""
+    """Return the value; raise LabelError, without showing it, if it has a control character.
+
+    The registry would refuse such a value too, but would show it in the error.
+    """
     if not is_printable(label + value):
         raise LabelError(f"{label[:80]!r} contains a line break or another control character")
     return value
