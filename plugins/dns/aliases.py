@@ -11,7 +11,10 @@ _TYPE_AND_CLASS_SIZE = 4
 
 
 class Aliases(NamedTuple):
-    """They are the first records of an answer, so later ones can point to the names in them."""
+    """A chain of encoded CNAME records.
+
+    They are the first records of an answer, so later ones can point to the names in them.
+    """
 
     target: Name
     """The name at which the chain ends."""

@@ -1,4 +1,8 @@
-"""`Responder`: answers DNS queries about the members of the cluster."""
+"""`Responder`: answers DNS queries about the members of the cluster.
+
+`Server` passes each query in. `Zone` finds the members behind a name, `Records` encodes them, and
+this module caches the result. *Recursors* are other DNS servers, which are asked for outside names.
+"""
 
 from collections.abc import Sequence
 from random import Random
@@ -174,6 +178,7 @@ class Responder:
         return self._if_trusted(found)
 
     def _if_trusted(self, found: Found) -> Found:
+        """Return `found`, or SERVFAIL if the settings ask for that while the view is distrusted."""
         if self._fails_if_isolated and not self._agent.trust and found.code != Code.REFUSED:
             return SERVFAIL
         return found
@@ -197,6 +202,7 @@ class Responder:
     # The members.
 
     def _changed(self, _: object = None) -> None:
+        """Let the cache expire soon if a member or service that it depends on has changed."""
         if self._zone.has_changed():
             pause = RENEWAL_PAUSE * min(self._zone.examined, 5 * HOSTS_MAX)
             self._expires_at = min(self._expires_at, self._renewed_at + pause)

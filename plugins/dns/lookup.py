@@ -1,4 +1,4 @@
-"""`Lookup`: asks the recursors one question, until one of them answers."""
+"""`Lookup`: asks the recursors (upstream DNS servers) one question, until one of them answers."""
 
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -39,7 +39,7 @@ class Lookup:
             recursor: Exchange(reactor, recursor, question, self._exchange_ended)
             for recursor in recursors
         }
-        """Those that may still answer."""
+        """The exchanges with the recursors that may still answer."""
         self._turns = deque(self._exchanges)
         self._last_asked: Address | None = None
         self._deadline = Timer(reactor, self._end)

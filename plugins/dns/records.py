@@ -1,4 +1,8 @@
-"""`Records`: the records of every name in the served domains."""
+"""`Records`: the records of every name in the served domains.
+
+`Zone` finds the *group* behind a name: its *hosts*, each a member or an instance of a service. This
+module encodes their records for `Responder`. A *recursor* is an upstream DNS server.
+"""
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
@@ -25,7 +29,7 @@ from .zone import Host, Zone, reverse_address
 
 ADDRESSES = (Kind.A, Kind.AAAA)
 SAME = reference(0)
-"""The question's name."""
+"""A compression pointer to the question's name."""
 _NS = encode_labels([b"ns"])
 _HOSTMASTER = encode_labels([b"hostmaster"])
 _TOPS = ((b"node",), (b"service",), (b"tag",))
@@ -53,7 +57,7 @@ class Found(NamedTuple):
     aliases: Sequence[bytes] = ()
     """The CNAME records before `answers`."""
     unfinished: Aliases | None = None
-    """The same, if they end at a name that only a recursor can look up."""
+    """The chain of `aliases`, if it ends at a name that only a recursor can look up."""
     is_own: bool = True
     """Whether the question's name is one of serfd's."""
 
@@ -141,7 +145,10 @@ class Records:
         return Code.NXDOMAIN
 
     def _addresses(self, group: Sequence[Host], aliases: Aliases, kind: int) -> Found:
-        """A CNAME must stand alone, so a host name counts only if no host has an IP address."""
+        """Return a group's address records, or follow a CNAME to one of its host names.
+
+        A CNAME must stand alone, so a host name counts only if no host has an IP address.
+        """
         direct = [host for host in group if host.kind in ADDRESSES]
         if group and not direct:
             target = self._target(self._order(group)[0], self._domain_of(aliases.target))
@@ -243,6 +250,6 @@ class Records:
 
 
 def _has_srv(host: Host) -> bool:
-    """A declared service has a record even without a port, as in Consul."""
+    """Whether a host gets an SRV record; as in Consul, a declared service needs no port."""
     service = host.service
     return service is not None and (service.port > 0 or service in host.member.services)

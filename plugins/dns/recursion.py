@@ -1,4 +1,8 @@
-"""`Recursion`: which queries need a recursor, and what becomes of its reply."""
+"""`Recursion`: which queries need a recursor, and what becomes of its reply.
+
+A *recursor* is an upstream DNS server. *Aliases* are a chain of CNAME records. `Found` holds the
+records that serfd itself has for a query.
+"""
 
 from twisted.internet.defer import Deferred
 
@@ -39,6 +43,7 @@ class Recursion:
         return asked.addCallback(self._completed, aliases, kind)
 
     def _forwarded(self, reply: Reply | None, request: Request) -> Found | Reply:
+        """Return the reply as it is, unless its aliases lead to a name that serfd must resolve."""
         if reply is None:
             return SERVFAIL
         if request.kind in ADDRESSES:
@@ -48,7 +53,7 @@ class Recursion:
         return reply
 
     def _completed(self, reply: Reply | None, aliases: Aliases, kind: Kind) -> Found:
-        """Of the reply, only the records that the chain leads to are taken."""
+        """Complete serfd's chain of aliases from a reply, taking only the records it leads to."""
         if reply is None:
             return SERVFAIL
         aliases = self._followed(reply, aliases)

@@ -1,4 +1,4 @@
-"""Queries to recursors, and their replies: checked, searched for addresses, or passed on."""
+"""Encodes queries to recursors (upstream DNS servers), and checks, searches or relays replies."""
 
 import struct
 from collections.abc import Iterator

@@ -103,6 +103,7 @@ class Server(Factory):
         return host == self._host or self._machine.has(host)
 
     def _may_ask(self, host: str) -> bool:
+        """Whether a client is in `allowed`; if not, count it and log it now and then."""
         if _is_in(self._allowed, host):
             return True
         self._agent.metrics.count("strangers")

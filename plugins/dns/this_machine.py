@@ -16,7 +16,7 @@ _IFA_LOCAL = 2
 
 
 class ThisMachine:
-    """A local client may send from any address of the machine, not only from the one it asks."""
+    """Knows this machine's IP addresses, since a local client may send from any of them."""
 
     def __init__(self, seconds: Callable[[], float]) -> None:
         """`seconds` is the clock."""

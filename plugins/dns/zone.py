@@ -133,6 +133,7 @@ class Zone:
         return size <= NAME_SIZE_MAX and all(map(_HOST_LABEL.fullmatch, name.split(".")))
 
     def _find(self, labels: list[str]) -> Group:
+        """Match a name's labels against the forms that this module's docstring lists."""
         match labels:
             case [] | ["node" | "service" | "tag" | "addr"]:
                 return ()
@@ -170,13 +171,14 @@ class Zone:
         return () if name in self._alive.grouped(_other_names) else None
 
     def _member(self, name: str) -> Member | None:
-        """Of names that differ only in case, the one in lower case is found."""
+        """Return the member with this lower-case name; of several, prefer the exact match."""
         self.used.add(name)
         members = self._alive.by_name
         others = () if name in members else self._alive.grouped(_other_names).get(name, ())
         return members.get(min((other for other in others if other.lower() == name), default=name))
 
     def _service(self, name: str, tag: str = "") -> Group:
+        """Return the healthy instances of a service; with `tag`, only those that have it."""
         catalog = self._agent.catalog
         self.used.add(name)
         members = self._alive.grouped(catalog.names_of).get(name, {}).values()
@@ -199,13 +201,14 @@ class Zone:
         return [host for host, own_tag in tags if own_tag == tag] or (() if is_above else None)
 
     def _is_above_service(self, name: str) -> bool:
+        """Whether the name of some service ends in `.NAME`, so that this name must exist."""
         catalog = self._agent.catalog
         self.used.add(None)
         names = (*catalog.named, *self._alive.grouped(catalog.names_of))
         return any(service.endswith(f".{name}") for service in names)
 
     def _tagged(self, labels: Sequence[str]) -> Group:
-        """`web.role` returns the members with the tag role=web; `role` only exists."""
+        """Return the members with these tags: role=web for `web.role`, and none for `role`."""
         self.used.add(None)
         index = self._alive.grouped(self._tags_of)
         backwards = labels[::-1]
