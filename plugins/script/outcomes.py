@@ -1,4 +1,4 @@
-"""Tells the host what a user event's scripts have done, for `serfctl event -wait`.
+"""Tells serfd what a user event's scripts have done, for `serfctl event -wait`.
 
 The end of the hook says nothing about that: it gets every event, and may not wait for its scripts.
 """

@@ -1,4 +1,8 @@
-"""`ScriptQueues`: queues of scripts that show their backlog in `serfctl plugins` and `status`."""
+"""`ScriptQueues`: queues of scripts that show their backlog in `serfctl plugins` and `status`.
+
+The base class starts the runs within the limits. The *host* is the part of serfd that calls the
+plugin's hooks, and the *mailbox* is its queue of events for this plugin.
+"""
 
 import logging
 from collections.abc import Callable, Coroutine
@@ -44,6 +48,8 @@ class ScriptQueues(RunQueues[Run]):
         return self._has_postponed_event
 
     async def _timed(self, run: Run) -> None:
+        """Run a script, and note it as overdue if it takes too long."""
+
         def note_overdue() -> None:
             self._overdue.append(run)
             self._review_backlog(dropped=0)
@@ -63,6 +69,7 @@ class ScriptQueues(RunQueues[Run]):
             run.ended.callback(None)
 
     def _review_backlog(self, *, dropped: int) -> None:
+        """Tell the host of waiting and dropped runs, and list the scripts that block others."""
         added = self.waiting - self._counted
         if added or dropped:
             self._counted += added
@@ -72,6 +79,7 @@ class ScriptQueues(RunQueues[Run]):
         self._problems.replace(map(self._problem, filter(self._holds_up_others, self._overdue)))
 
     def _holds_up_others(self, run: Run) -> bool:
+        """Whether a waiting run or a postponed event is blocked by this overdue run."""
         in_queue = sum(overdue.queue == run.queue for overdue in self._overdue)
         return self._has_postponed_event or any(
             len(self._overdue) >= self.limits.running

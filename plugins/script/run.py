@@ -61,6 +61,7 @@ class Run(QueuedRun):
 
     @property
     def _may_be_passed(self) -> bool:
+        """Whether a run in `after` is not over, so that later runs of the queue may go first."""
         while self.after and self.after[-1].is_over:
             self.after.pop()
         return bool(self.after)

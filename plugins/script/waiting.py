@@ -1,4 +1,8 @@
-"""`Waiter`: with `wait`, lets an event's hook last as long as its scripts, and fail with them."""
+"""`Waiter`: with `wait`, lets an event's hook last as long as its scripts, and fail with them.
+
+serfd delivers the event of a failed hook again. So a `Progress` notes for which *parts* of the
+event (members, instances or a payload) each script has succeeded, and `Receipts` keeps it on disk.
+"""
 
 import hashlib
 from collections.abc import Sequence
@@ -18,7 +22,7 @@ LOOK_AGAIN = 0.5
 
 
 class Waiter:
-    """Runs one script at a time. When an event is repeated, those that have succeeded are not."""
+    """Runs one script at a time. For a repeated event, it skips those that have succeeded."""
 
     def __init__(self, agent: Agent, queues: ScriptQueues, invoker: Invoker) -> None:
         self._agent = agent
@@ -28,7 +32,7 @@ class Waiter:
         self._pid_file = str(folder / "script.pid") if folder else ""
         self._receipts = Receipts(agent, folder)
         self._progress: Progress | None = None
-        """That of the latest event with scripts; None before the first."""
+        """The progress of the latest event with scripts; None before the first."""
         self._is_stopping = False
         agent.at_stop(self._note_stop)
 
