@@ -316,6 +316,7 @@ class Figures(Collector):
         yield from ProcessCollector(registry=None).collect()
 
     def _find_own(self, found: "Found") -> None:
+        """Add the figures that come from the agent's state: members, problems, stats, plugins."""
         put = found.put
         put("serfd_build_info", (self._version, platform.python_version()), 1)
         for status in (Status.ALIVE, Status.LEAVING, Status.LEFT, Status.FAILED):
@@ -335,6 +336,7 @@ class Figures(Collector):
             put("serfd_plugin_busy_seconds_total", (plugin.name,), plugin.seconds)
 
     def _find_metrics(self, found: "Found") -> None:
+        """Add the daemon's counters, gauges and samples that `METRICS` lists."""
         numbers = {**self._counters, **self._gauges}
         for name, family in _OF_METRICS.items():
             if name in self._samples:
@@ -355,6 +357,7 @@ class Figures(Collector):
                     found.put(family.name, (name.removeprefix(parent),), value)
 
     def _find_plugins_own(self, found: "Found") -> None:
+        """Add the metrics that plugins have recorded under names of their own."""
         for name, value in self._counters.items():
             if name.startswith(_PLUGINS):
                 found.put("serfd_plugin_counted_total", _plugins_own(name), value)

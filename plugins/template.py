@@ -77,7 +77,7 @@ POLL_INTERVAL = 5.0
 """Seconds between two checks whether the template itself, or a backend's address, has changed."""
 
 WORD_MAX = 100
-"""Characters of a word, without the number that distinguishes it from others."""
+"""The most characters that the filter `word` returns, not counting a number that it appends."""
 UNNAMED_SHOWN_MAX = 8
 """Services that the warning about those missing from the setting `service` lists."""
 
@@ -124,6 +124,7 @@ class ShownInstance(dict[str, Any]):
 
 _ATTRIBUTES = frozenset(dir(ShownInstance))
 _LATER_FIELDS = later_fields(Service).__struct_fields__
+"""The names of the instance fields that older releases lack; templates get them as they are."""
 
 
 class Original:
@@ -449,6 +450,7 @@ class Sandbox(TimedSandbox):
         return super().call(context, function, *args, **kwargs)
 
     def _entry(self, mapping: Labels | Services, name: str) -> Any:
+        """Return `mapping[name]`; if a method has that name too, a value that can be called."""
         value = mapping.get(name)
         if name.startswith("_") or not hasattr(mapping, name):
             return self.undefined(obj=mapping, name=name) if value is None else value
@@ -617,6 +619,7 @@ class Template:
         return found
 
     def _label(self, original: Original) -> str:
+        """Return a word that names an instance uniquely, for the `label` of a backend."""
         member = original.instance.member.name
         instance = original.instance.service.id
         if original.has_siblings:
@@ -643,6 +646,7 @@ class Template:
         self._logged = found
 
     def _text(self, variables: Mapping[str, object]) -> str:
+        """Render the template within the limits of time and size."""
         parts: list[str] = []
         length = 0
         self._environment.deadline = time.monotonic() + RENDER_TIME_MAX
@@ -710,7 +714,7 @@ def printable(text: str) -> str:
 
 
 class Words:
-    """The words of one rendering, each of which stands for one value."""
+    """Turns values into *words*: safe identifiers that are unique within one rendering."""
 
     def __init__(self) -> None:
         self._words: dict[Hashable, str] = {}

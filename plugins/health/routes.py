@@ -55,7 +55,7 @@ def answer_request(request: HttpRequest, checks: NodeChecks) -> HttpAnswer | Non
 
 
 def answer_query(query: Query, checks: NodeChecks) -> str:
-    """Return the checks that are not passing; `NAME STATUS NOTE` reports a status instead."""
+    """Return the checks that are not passing, or record a payload `NAME STATUS NOTE`."""
     text = query.payload.decode("utf-8", "replace").strip()
     if not text:
         return checks.summary()

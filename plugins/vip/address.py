@@ -1,4 +1,11 @@
-"""One virtual address: taken, renewed, announced and released."""
+"""One virtual address: taken, renewed, announced and released.
+
+The member that *holds* the address has a *lease* on it, which the *voters* among the members grant.
+`OwnedResource` says whether this node should have the address, and its `Holder` calls `_take` or
+`_release`. A *standby* is a candidate that does not hold it. With `follows`, a *follower* runs
+where another resource, its *leader*, runs. To *linger* is to let connections end before the address
+moves.
+"""
 
 import errno
 import math
@@ -161,6 +168,7 @@ class VirtualAddress:
         self._holder.want(is_wanted=self._resource.is_wanted)
 
     def _check_carrier(self) -> None:
+        """Poll the interface; this node is fit to hold the address only with a steady carrier."""
         if self.owners.is_closed:
             self._missing_interface.set(None)
             return
@@ -215,6 +223,7 @@ class VirtualAddress:
     # Steps.
 
     async def _take(self) -> None:
+        """Add the address, unless it is configured otherwise here or a neighbour answers for it."""
         interface = self.settings.interface
         try:
             found = kernel.find(self._address)
@@ -228,6 +237,7 @@ class VirtualAddress:
             raise HolderError(self._explained(error)) from None
 
     async def _release(self) -> None:
+        """Remove the address, after waiting for its connections if `linger` is set."""
         linger = Linger(self._agent, self._name, self._address.ip)
         seconds: float = self.settings.linger
         needs_lease = self.settings.linger_needs_lease
@@ -284,6 +294,7 @@ class VirtualAddress:
     # While the address is here.
 
     def _renew(self) -> None:
+        """Extend the address's lifetime in the kernel, or give it up if that has run out."""
         if not self._resource.is_wanted:
             return  # it is about to be released
         pause = _now() - self._renewed_at

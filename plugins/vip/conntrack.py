@@ -80,7 +80,7 @@ def _attribute(kind: int, value: bytes) -> bytes:
 
 
 def _is_open(tcp: Mapping[int, bytes]) -> bool:
-    """A connection is over once the client has acknowledged the server's end, as in FIN-WAIT-2."""
+    """Whether a connection is open: it is over once the client has acked the server's end."""
     if not tcp:
         return False
     state = tcp[_TCP_STATE][0]

@@ -21,7 +21,7 @@ LABEL = b":serfd\0"
 LABEL_SIZE_MAX = 16
 """Bytes of an address's label in the kernel, with the final NUL."""
 ROUTE_METRIC = 1 << 30
-"""Of the route to an IPv4 address's subnet; any route of the machine's own is better."""
+"""The metric of the route to an IPv4 address's subnet; any route of the machine's own is better."""
 
 _LINK = struct.Struct("=BxHiLL")
 _ADDRESS = struct.Struct("=BBBBL")

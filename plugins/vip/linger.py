@@ -112,7 +112,7 @@ class Linger:
             _ = self._agent.run(argv, timeout=PROGRAM_TIME_MAX).addErrback(lambda _: None)
 
     async def _has_connections(self, timeout: float) -> bool:
-        """Raises HolderError."""
+        """Whether a local or forwarded connection to the address is open. Raises HolderError."""
         agent = self._agent
         looking = agent.in_thread(conntrack.forwarded, self._ip).addTimeout(timeout, agent.reactor)
         _ = looking.addCallbacks(self._found, self._not_found)
@@ -121,7 +121,7 @@ class Linger:
         return bool(sockets or self._forwarded)
 
     async def _end_connections(self) -> None:
-        """Raises HolderError."""
+        """Kill the local connections, and stop tracking forwarded ones. Raises HolderError."""
         agent = self._agent
         # Their end will not pass here, so for days every later move would wait for them.
         forgetting = agent.in_thread(conntrack.forget, self._ip, self._forwarded)
@@ -133,7 +133,7 @@ class Linger:
         self._forwarded = forwarded
 
     def _not_found(self, failure: Failure) -> None:
-        """The last look stands, and the sockets are still waited for."""
+        """Log, only once, that forwarded connections cannot be listed; the last list stays."""
         if not self._is_blind:
             self._is_blind = True
             self._failed(HolderError(f"cannot list forwarded connections: {failure.value!r}"))
