@@ -1,9 +1,13 @@
 """`OneCaller`: the lease of `keep_in_step`, and how all members wait for its holder's calls.
 
+`keep_in_step` calls a plugin's function to update something outside of serfd. With a quorum, only
+the *holder* of a lease, which the *voters* grant, makes these calls. A *drain* takes a member or an
+instance out of service, and waits until the other members *confirm* that they have applied it.
+
 n1 holds and is drained. If n2 confirmed the drain because it does not hold, and n1 because it holds
 no longer, the drain would end before n2, the new holder, has removed n1's instance. So each member
 confirms only when the holder, whichever that is by then, has succeeded with the change.
-docs/spec/draining.md has the questions.
+docs/spec/draining.md describes the messages.
 """
 
 import logging
@@ -38,19 +42,24 @@ class _Question(Struct, frozen=True, array_like=True):
     instance: str
     is_withdrawn: bool
     digest: int
-    """Of what the change is about, as the asker sees it."""
+    """A hash of the health of that member or instance, as the asker sees it."""
     session: int = 0
     needed: int = 0
-    """These two repeat the last answer."""
+    """With `session`, repeated from the last `_Answer`, so that later changes do not prolong the
+    wait."""
 
 
 class _Answer(Struct, frozen=True, array_like=True):
+    """The holder's answer to a `_Question`."""
+
     why: str
     """Why the change is not applied yet; empty if it is."""
     is_stuck: bool = False
+    """Whether further waiting will probably not help."""
     session: int = 0
     """Identifies the instance of the plugin whose runs `needed` counts."""
     needed: int = 0
+    """The number of the holder's first call that has the change."""
 
 
 class OneCaller:
@@ -209,6 +218,7 @@ class OneCaller:
     # Giving up.
 
     def _judge_fitness(self, *, has_succeeded: bool = False) -> None:
+        """Apply `give_up_after`: a node whose calls keep failing lets other members go first."""
         giving_up = self._giving_up
         is_failing = self._is_failing
         giving_up.note(is_trying=is_failing, has_succeeded=has_succeeded, has_failed=is_failing)
@@ -277,6 +287,7 @@ class OneCaller:
         return _Answer("") if is_excused else answer
 
     def _judge(self, question: _Question) -> _Answer:
+        """Answer a question from this node's own calls; only the holder's calls can confirm."""
         if not self._progress.can_change(question.member):
             return _Answer("")  # 0.6.0 asks about such drains too
         if not self.is_held:

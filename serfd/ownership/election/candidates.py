@@ -1,5 +1,10 @@
 """`Candidates`: what membership says about who votes on a resource, and who should hold it.
 
+A *key* names a resource. Its *voters* are the members that grant the lease on it, and its
+*candidates* are those that may hold it; a *witness* only votes. A candidate has *settled* once it
+has been a member for `settle` seconds, and is *unfit* while it cannot serve the key. `Owners`
+passes the result of `view` to each lease, and uses `elected` for keys without one.
+
 Say twenty members have a resource's tags, and the quorum is 3. Each of them sorts the twenty by the
 resource's key, and so picks the same five voters, and the same candidate to go first. If n1 and n2
 picked different voters, each could get a quorum of its own.
@@ -18,7 +23,7 @@ from serfd.ownership.election.voter_index import VoterIndex
 from serfd.ownership.protocol.values import View
 
 VOTERS = 5
-"""The first so many members for a key vote on it; more if the quorum is a majority of more."""
+"""How many members vote on a key: this many, or more if the quorum is a majority of more."""
 
 
 def key_text(key: str | bytes) -> str:
@@ -124,7 +129,11 @@ class Candidates:
     def view(
         self, key: str, *, is_fit: bool, last_owner: str, chosen: str = "", is_held: bool = False
     ) -> View:
-        """Return the voters and candidates for a key. The two flags are about this node."""
+        """Return the voters and candidates for a key.
+
+        `is_fit` and `is_held` say whether this node can serve the key, and whether it holds it.
+        `last_owner` is the last other owner, and `chosen` the target of an operator's move.
+        """
         me = self._agent.name
         elected = self.elected(key)
         order = rank(key, self._rules.prefer, self._index.hashes)
@@ -199,7 +208,7 @@ class Candidates:
         return voters
 
     def _sticking(self, key: str, able: frozenset[str]) -> frozenset[str]:
-        """Return the members that have a key's sticky tag."""
+        """Return those of `able` that keep a key under `sticky`: they have the tag `own-KEY`."""
         if not self._terms.is_sticky:
             return frozenset()
         sticking = able & self._index.with_tag(STICKY + key)

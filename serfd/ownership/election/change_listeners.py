@@ -2,7 +2,8 @@
 
 Such a function asks `Owners.mine` for its keys, and starts or stops their resources itself. Asking
 *declares* a key. The plugin never sees the lease of a declared key, so this class tells that lease
-when the resource may be running, as a `Holder` does for other leases.
+when the resource may be running, as a `Holder` does for other leases. A *lease* is the right to run
+the resource, which other members, the *voters*, grant on request.
 
 Say n1 wins a lease, and its function is still starting the resource when n2 asks for a handover. n1
 keeps its request with the voters until a later call of the function has stopped the resource. If n1

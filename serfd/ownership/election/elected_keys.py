@@ -1,8 +1,11 @@
 """`ElectedKeys`: keeps the daemon informed about keys without a lease, which membership assigns.
 
-Say n1 owns such a key, and is drained. It sets the tag `unfit-KEY`, so all members elect n2
-instead. No votes could tell them that n1 wants to give the key up. If the tag has no room, or there
-is no other candidate, n1 reports why it keeps the key.
+A *key* names a resource. Without a lease, each member computes its owner from the member list. The
+daemon needs these keys for `serfctl owner` and for a *drain*, which frees a node for maintenance.
+
+Say n1 owns a key without a lease, and is drained. It sets the tag `unfit-KEY`, so all members elect
+n2 instead. No votes could tell them that n1 wants to give the key up. If the tag has no room, or
+there is no other candidate, n1 reports why it keeps the key.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -23,14 +26,18 @@ _NO_LEASE = "it has no lease, because its `Owners` have no quorum"
 
 
 class _Key(NamedTuple):
+    """What is known about one key."""
+
     session: int
+    """The random number under which the key is reported to the daemon."""
     unfollow: Callable[[], None]
     owner: str
     since: float | None
+    """When `owner` got the key, on the reactor's clock; None if this node did not see that."""
 
 
 class ElectedKeys:
-    """Such a key cannot be moved. A drain gives it up by the tag `unfit-KEY`."""
+    """Reports the keys of one `Owners`, which no operator can move, and follows drains."""
 
     def __init__(
         self,
@@ -52,7 +59,7 @@ class ElectedKeys:
         self._minds_maintenance = rules.minds_maintenance
 
     def update(self, owners: Mapping[str, str] | None = None) -> None:
-        """Report the keys that the plugin has dealt with, and their owners; by default the same."""
+        """Report these keys with their owners, and withdraw others; None repeats the last ones."""
         agent = self._agent
         if owners is None:
             owners = {name: key.owner for name, key in self._keys.items()}
@@ -105,6 +112,7 @@ class ElectedKeys:
             self._changed()
 
     def _why_kept(self, name: str, tags: Mapping[str, str]) -> str:
+        """Return why this drained node keeps a key; empty while it may still be taken over."""
         if UNFIT + name not in tags:
             return f"its tags have no room for {UNFIT}{name}"
         is_settled = UNFIT + name in self._agent.tags and not self._has_newcomer()

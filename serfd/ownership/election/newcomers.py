@@ -1,7 +1,8 @@
 """`Newcomers`: which members have not yet been in the cluster for `settle` seconds.
 
-A member that has been there for so long has *settled*. Until then, its better place in the order
-is no reason to move a resource, so a member that keeps restarting does not disturb the holder.
+A member that has been there for so long has *settled*. For each resource, `Candidates` puts the
+members in an *order*, best one first. A better place is no reason to move the resource to a member
+that has not settled, so a member that keeps restarting does not disturb the holder.
 
 Say n2 holds, and n1, which comes first in the order, crashes a few seconds after each start. n1
 never settles, so n2 keeps the resource. Otherwise each start of n1 would move the resource, and
@@ -27,6 +28,7 @@ class Newcomers:
         self._joined: dict[str, float] = {}
         """When other members joined, without those that were there from the start."""
         self._awaits_others = False
+        """Whether this node has been waiting to meet its cluster."""
         self._met_at = -math.inf
         """When this node met the cluster, if it has had to wait for it."""
 

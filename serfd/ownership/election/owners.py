@@ -459,6 +459,7 @@ class Owners:
             self._plan(0)
 
     def _is_elected(self, key: str | bytes) -> bool:
+        """Whether membership elects this node for `key`, regardless of any lease."""
         self._note_sticky(key_text(key))
         return self._elected_here(key) == self._agent.name
 

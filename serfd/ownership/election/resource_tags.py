@@ -1,5 +1,8 @@
 """`ResourceTags`: sets this node's tags `own-KEY` and `unfit-KEY`, as far as there is room.
 
+A *key* names a resource. `unfit-KEY` tells the other members that this node cannot serve it, and
+`own-KEY` that this node owns it and should keep it. A member's tags are limited to 512 bytes.
+
 Say n1 comes first for a key without a lease, but cannot serve it. n1 sets `unfit-KEY`, so all
 members elect n2. Without the tag, they would go on electing n1. With `sticky`, n2 then sets
 `own-KEY`, so that the key does not move back when n1 has recovered.
@@ -93,13 +96,15 @@ class ResourceTags:
             is_released: whether this node has given up all its keys.
             is_booting: whether it is unfit for all keys until its checks pass after a shutdown.
         """
-        due = {STICKY + key: sticks(key) for key in list(self.sticky_keys)}
-        due |= {UNFIT + key: not (is_fit or is_released) for key, is_fit in self._is_fit.items()}
+        is_needed = {STICKY + key: sticks(key) for key in list(self.sticky_keys)}
+        is_needed |= {
+            UNFIT + key: not (is_fit or is_released) for key, is_fit in self._is_fit.items()
+        }
         drain = self._drain_tags(is_booting=is_booting)
-        drain = {tag: is_due for tag, is_due in drain.items() if not due.get(tag)}
-        due |= drain
-        wanted = {tag: DRAINED if tag in drain else "1" for tag in due if due[tag]}
-        await self._apply(wanted, unwanted=[tag for tag in due if not due[tag]])
+        drain = {tag: is_due for tag, is_due in drain.items() if not is_needed.get(tag)}
+        is_needed |= drain
+        wanted = {tag: DRAINED if tag in drain else "1" for tag in is_needed if is_needed[tag]}
+        await self._apply(wanted, unwanted=[tag for tag in is_needed if not is_needed[tag]])
 
     def close(self) -> None:
         """End the problem about missing tags, and want none of them any more."""
@@ -132,7 +137,8 @@ class ResourceTags:
         old = [tag for tag in unwanted if tag in tags]
         new = dict[str, str]()
         for tag, value in wanted.items():
-            # Votes stand in for these, but nothing does for the sign that this node has problems.
+            # A lease's votes can replace its `unfit-KEY`, so that tag leaves room for the one
+            # which shows that this node has problems.
             is_dispensable = tag in leased and tag.startswith(UNFIT) and value != DRAINED
             spared = TAGS_SPARED if is_dispensable else 0
             if tag not in tags and agent.tags_room({**new, tag: value}, delete=old) >= spared:
@@ -149,6 +155,7 @@ class ResourceTags:
                 await agent.update_tags(new, delete=old, store_first=False)
 
     def _report(self, missing: Collection[str]) -> None:
+        """List the `missing` tags as a problem, or end that problem if there are none."""
         if not missing:
             self._problem.set(None)
             return

@@ -1,4 +1,8 @@
-"""`ElectionRules`: the settings of one `Owners`, and the functions that check them."""
+"""`ElectionRules`: the settings of one `Owners`, and the functions that check them.
+
+An `Owners` picks one member for each *key*, the name of a resource. With a *lease*, that member
+needs the votes of a quorum. *Candidates* vote and may hold the lease; *witnesses* only vote.
+"""
 
 import math
 import re

@@ -1,4 +1,9 @@
-"""`VoterIndex`: the members that may vote on the keys of one `Owners`, grouped by their state."""
+"""`VoterIndex`: the members that may vote on the keys of one `Owners`, grouped by their state.
+
+`Owners` picks one member for each *key*, the name of a resource, among the members that match its
+setting `tags`. *Witnesses* are named in the settings: they vote, but never own a key. `Candidates`
+reads the groups to choose each key's voters.
+"""
 
 from collections.abc import Callable
 
@@ -9,7 +14,7 @@ from serfd.ownership.election.rendezvous import hash_of
 from serfd.ownership.election.rules import HEALTH, ElectionRules
 
 DRAINED = "drained"
-"""The value of such a tag if the member is drained."""
+"""The value of a tag `unfit-KEY` that a member sets because it is drained or booting."""
 AILING = ("critical", "maint")
 """The values of the tag `health` on a member that does not serve."""
 
@@ -79,6 +84,7 @@ class VoterIndex:
         return self._matches_but_health(member) and (HEALTH in member.tags or has_tags(member))
 
     def _facts(self, name: str) -> object:
+        """Return what the index knows about a member, to compare before and after a change."""
         groups = [
             name in group for group in (self.hashes, self.candidates, self.unwell, self.failed)
         ]

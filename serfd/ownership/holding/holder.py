@@ -3,6 +3,9 @@
 `Owners` decides which member owns a resource. A `Holder` carries that out on this node in steps:
 each step takes or releases the resource, and is repeated until it succeeds. `HolderState` decides
 which step is next.
+
+The *lease* is this node's right to run the resource, and the next owner waits until it is given
+back or expires. `gained` and `lost` are the operator's programs that start and stop the resource.
 """
 
 import math
@@ -181,6 +184,7 @@ class Holder:
                 raise
 
     def _abandon(self) -> None:
+        """Tell the lease that the step in progress may outlast serfd, so that others wait."""
         if self._state.is_busy:
             self._state.abandon()
             self._use_lease()
@@ -204,6 +208,7 @@ class Holder:
             self._start()
 
     async def _work(self) -> None:
+        """Take steps until the resource is as wanted, or a failed step must wait for a retry."""
         state = self._state
         if not self._has_begun:
             self._has_begun = True
@@ -314,6 +319,7 @@ class Holder:
             self._problem.set(replace(problem, is_outage=True))
 
     def _use_lease(self) -> None:
+        """Tell the lease what may be running on this node, and call `stepped`."""
         if self._lease is not None:
             is_starting = self._state.is_starting
             self._lease.use(

@@ -1,4 +1,8 @@
-"""`Circumstances`: what the reports about a lease need to know beyond the protocol's state."""
+"""`Circumstances`: what the reports about a lease need to know beyond the protocol's state.
+
+A *lease* is a member's right to run a resource. The member asks for it by sending *ballots* to the
+resource's *voters*.
+"""
 
 import math
 

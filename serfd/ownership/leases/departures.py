@@ -1,5 +1,8 @@
 """`Departures`: since when the voters of a lease that have left the cluster have been gone.
 
+A member needs the votes of a quorum of *voters* to hold a resource. Each voter remembers the
+members' *requests* for the lease until they expire, but forgets them if it crashes.
+
 Say the quorum is 2 of 3. n2 restarts after a crash, and then n1 leaves. n2 may have forgotten a
 request, so a new holder would normally need the votes of all three. But n1 stopped before it left,
 and n2 and n3 remember all that has happened since, so their votes suffice
@@ -19,7 +22,7 @@ class Departures:
         """`member` finds a member by its name."""
         self._member = member
         self._former: dict[str, float] = {}
-        """Until when each was a voter."""
+        """For each former voter, the time until which it was a voter."""
 
     def note_voters(
         self, now: float, before: Collection[str], after: Collection[str], *, most: int

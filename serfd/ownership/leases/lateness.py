@@ -1,5 +1,8 @@
 """`Lateness` and `Workload`: how long a lease should wait before it repeats its ballot.
 
+A lease asks its voters with a *ballot*, and repeats that at short intervals until their *votes*
+arrive. A *step* is one turn of a lease's work, and a *term* is how long a grant of the lease lasts.
+
 Votes are late when a daemon lacks CPU. If a hundred leases then repeat their ballots at each step,
 they take the rest of it, and no vote arrives in time to count. `Lateness` notices that a voter is
 short of CPU, and `Workload` that this process is, even before any other voter has answered.
@@ -11,7 +14,7 @@ from serfd.ownership.protocol.state import LeaseState
 from serfd.wire.ballots import Vote
 
 PATIENCE = 3
-"""How many of the last round trips pass before a ballot is repeated."""
+"""After a late vote, a ballot is repeated only after this many times that vote's round trip."""
 BOOKING = 4
 """How many times its duration a step books. A step causes about as much work again in the voters
 and the plugin, so leases that only repeat their ballots leave half of the CPU time free."""
@@ -26,6 +29,7 @@ class Lateness:
         """The last ballot that another voter has answered."""
         self._round_trip = 0.0
         self._until = -math.inf
+        """Until when `_round_trip`, the seconds that the last vote took, slows the ballots down."""
 
     def note_vote(self, now: float, vote: Vote) -> None:
         """Take in a vote that has arrived."""
@@ -45,8 +49,9 @@ class Lateness:
 class Workload:
     """Measures the time that the steps of all leases in this process take.
 
-    Each step books `BOOKING` times its duration. While the bookings reach into the future,
-    the leases pause for that long, so their repeated ballots leave time for reading the votes.
+    Each step *books*, or sets aside, `BOOKING` times its duration after the earlier bookings. While
+    the bookings reach into the future, the leases pause for that long, so their repeated ballots
+    leave time for reading the votes.
     """
 
     def __init__(self) -> None:

@@ -1,7 +1,12 @@
 """`Lease`: what plugins and the rest of this package use of one lease.
 
-Its methods pass an input to the `Session`, which decides, and then let the `LeaseDriver` take
-a step. In each step the driver calls back, and the lease tells its users what has changed.
+A lease lets one member at a time, the *holder*, run a resource. The member sends *ballots* to the
+resource's *voters*, one of which is on its own node, and holds while a quorum of them grants its
+*request*. A *candidate* is a member that may hold. A *user* is an object on this node that starts
+and stops the resource, such as a `Holder`.
+
+The methods of `Lease` pass an input to the `Session`, which decides, and then let the `LeaseDriver`
+take a step. In each step the driver calls back, and the lease tells its users what has changed.
 """
 
 import math
@@ -377,6 +382,7 @@ class Lease:
     # Calls from the daemon and the driver.
 
     def _ordered(self, order: Order) -> None:
+        """Apply an order of the daemon: a drain, a move to this node, or the end of a failure."""
         if self._session.set_drained(self._now(), is_drained=order.is_drained):
             self._driver.step()
         if order.chosen_for:
@@ -396,6 +402,7 @@ class Lease:
         self.mark_heard()  # a plugin may replace this function at any time
 
     def _note_holder(self) -> None:
+        """Update `granted_until` and `last_holder`, and call `moved` if there is news for it."""
         if self.terms.quorum:  # a follower has none until it has found its leader
             # When `fail_after` shortens the term, the next ballot shortens the earlier requests.
             latest = self._now() + self.terms.term

@@ -1,5 +1,10 @@
 """`LeaseDriver`: runs a `Session` on a plugin's clock, and carries its ballots and votes.
 
+A `Session` makes the decisions of one lease, the right to run a resource. It asks the lease's
+voters with *ballots*, which they answer with *votes*. The holder must *renew* the lease within each
+*term*. A *standby*, which waits while another member holds, asks all voters now and then, in a
+*survey*.
+
 An input from `Lease`, a vote or the timer causes a *step*. A full step makes the transitions that
 are due, tells the lease's users, and sends ballots. While the holder only renews its lease,
 `Routine` replaces most full steps by cheaper ones (leases.md §2, "The short path").
@@ -99,6 +104,7 @@ class LeaseDriver:
             self._workload.note_steps(began, self._now(), most=self._state.known.terms.term)
 
     def _voted(self, vote: Vote) -> None:
+        """Take in a vote, and take a full step unless it only confirms what is known."""
         now = self._now()
         due = self._state.due
         self._lateness.note_vote(now, vote)
@@ -161,6 +167,7 @@ class LeaseDriver:
             self.step(is_timed=True)
 
     def _renew_all(self, now: float) -> None:
+        """Renew each lease of this process whose renewal is due soon, to share packets."""
         # An early renewal only prolongs a lease. Half of the pause is enough for all leases with
         # one term to fall into step, and a short term at most doubles the renewals of a long one.
         for driver in list(self._at_rest):
@@ -169,6 +176,7 @@ class LeaseDriver:
                 driver.step(is_timed=True)
 
     def _survey_all(self, now: float) -> None:
+        """Likewise, let each standby whose survey is due soon ask its voters now."""
         for driver in list(self._at_rest):
             if driver._state.surveys_at - driver._state.known.terms.survey / 2 <= now:
                 driver._state.survey_early()

@@ -1,4 +1,10 @@
-"""What `serfctl status` says about a resource: no holder, too few or many voters, settings."""
+"""What `serfctl status` says about a resource: no holder, too few or many voters, settings.
+
+The resource's *holder* has a lease, for which a quorum of *voters* must grant its *request*.
+*Candidates* are voters that may hold, and *witnesses* only vote. *Rivals* are members whose
+requests come before this node's. A *follower* runs wherever another resource, its *leader*, does.
+Votes carry a *digest* of the voter's settings. `LeaseStatus` calls `update` as the lease changes.
+"""
 
 import math
 import shlex
@@ -93,6 +99,7 @@ class LeaseProblems:
             self._too_old.add(name)
 
     def _update_outage(self, now: float, state: LeaseState) -> float:
+        """Report a lack of a holder that outlasts a failover; return when to look again."""
         unheard_until = self._unheard_until(now, state)
         self._last_candidates = state.known.view.order or self._last_candidates
         # A follower has no candidate while its leader has no holder, which the leader reports.
@@ -158,7 +165,7 @@ class LeaseProblems:
         return math.inf
 
     def _update_spare(self, now: float, state: LeaseState) -> float:
-        """The holder warns if it has just a quorum, unless it warns of a witness already."""
+        """As the holder, warn if no voter is to spare, unless a silent witness is reported."""
         known = state.known
         terms = state.known.terms
         is_judged = state.phase is Phase.HOLDING and 1 < terms.quorum < terms.members
@@ -288,6 +295,7 @@ class LeaseProblems:
         return NodeProblem(kind, cause, remedy, is_outage=is_outage, due_to=due_to)
 
     def _differing_settings(self, state: LeaseState) -> NodeProblem | None:
+        """Return a problem for the first voter that has other settings, or lacks the resource."""
         known = state.known
         own = state.known.terms.digest
         for name in known.view.voters if state.is_involved() else ():
@@ -315,6 +323,7 @@ class LeaseProblems:
 
 
 def _lacks_holder(state: LeaseState) -> bool:
+    """Whether, as far as this node can tell, no member holds the resource."""
     if state.known.view.is_closed or state.holder:
         return False
     if state.phase is Phase.IDLE:  # its voters know more, if there are any
@@ -343,6 +352,7 @@ def _unwilling(state: LeaseState, *, is_drained: bool) -> list[str]:
 
 
 def _differences(own: bytes, other: bytes) -> str:
+    """Return the names of the settings in which two digests differ, joined by commas."""
     if own == other:
         return ""
     starts = range(0, min(len(own), len(other)), _DIGEST_SIZE)

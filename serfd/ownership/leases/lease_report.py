@@ -1,4 +1,9 @@
-"""`LeaseReport`: keeps the daemon informed about one lease, for `serfctl owner` and for a drain."""
+"""`LeaseReport`: keeps the daemon informed about one lease, for `serfctl owner` and for a drain.
+
+The lease's *holder* runs the resource. The members that may hold are its *candidates*, and they ask
+its *voters* with *ballots*. An operator can *move* the resource to a chosen member, or *drain* a
+member, which then hands over what it holds. Both arrive here as an `Order`.
+"""
 
 import math
 from collections.abc import Callable
@@ -13,7 +18,7 @@ from serfd.problems import printable
 
 
 class LeaseReport:
-    """Reports only what has changed."""
+    """Builds the `Report` of one lease, and passes it to the daemon whenever it has changed."""
 
     def __init__(
         self, agent: PluginAgent, name: str, key: bytes, session: Session, facts: Circumstances
@@ -32,6 +37,7 @@ class LeaseReport:
         self._last: Report | None = None
         self._holder = ""
         self._since: float | None = None
+        """When `_holder` began to hold; None if this node did not see that."""
         self._has_known_holder = False
 
     def open(self, number: int, ordered: Callable[[Order], None]) -> None:
@@ -118,6 +124,7 @@ class LeaseReport:
         return tuple(name for name in voters if name in heard and heard[name].asked_at >= recent)
 
     def _hindrance(self, members: View) -> str:
+        """Return why the resource cannot be moved to this node; empty if it can."""
         older = self._state.older
         me = self._known.name
         if self._facts.leader:
@@ -141,6 +148,7 @@ class LeaseReport:
         return ""
 
     def _is_last_resort(self, members: View) -> bool:
+        """Whether this node could take the resource, but should only if no other member can."""
         me = self._known.name
         is_candidate = me in self._known.view.order and members.may_begin and not members.is_closed
         return is_candidate and me in members.unfit
@@ -154,6 +162,7 @@ class LeaseReport:
         return drained_at if is_known else drained_at + known.terms.term / 2
 
     def _why_kept(self) -> str:
+        """Return why this drained node still holds; empty if a successor is expected."""
         others = [name for name in self._known.view.order if name != self._known.name]
         if not others:
             return "it has no other candidate"

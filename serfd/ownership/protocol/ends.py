@@ -1,9 +1,14 @@
 """The ends of requests that a member passes on to voters that have missed them.
 
-Without these, a successor waits until such a request expires. An end cannot cause two holders,
-because it names a ballot, and a voter ends only requests with a lower number. n2 gives the lease
-back and later takes it again: the old end, if n1 passes it on late, leaves the new request standing
-(leases.md §2, `ended`).
+A member *requests* a lease with numbered *ballots*, and each voter keeps the request until a later
+ballot ends it or it expires. An *end* names such a later ballot by member, session and number; a
+new *session* begins when the member's plugin starts or replaces the lease. A vote names the
+*rivals*, whose requests the voter still keeps.
+
+Unless a lost end is passed on, a successor waits until the request expires. An end cannot cause two
+holders, because it names a ballot, and a voter ends only requests with a lower number. n2 gives the
+lease back and later takes it again: the old end, if n1 passes it on late, leaves the new request
+standing (leases.md §2, `ended`).
 """
 
 from serfd.ownership.protocol.knowledge import Knowledge

@@ -1,5 +1,10 @@
 """`Knowledge`: the votes that a member has heard about one resource; it draws no conclusions.
 
+A member sends numbered *ballots* to the resource's *voters*, one of which is on its own node. A
+ballot either requests the lease, which is to *bid*, or only asks who has requested it. Each answer,
+a *vote*, names the *rivals* whose requests came first; without any, it is a *grant*. A *term* is
+how long a grant lasts.
+
 Say n1 merely asks who holds, and n3 names no rival. Then n3 grants the request of n2. When n1 bids,
 it begins a new *round*, in which only votes on its later ballots count. Otherwise n1 would take the
 old vote of n3 for a grant, and both could hold.

@@ -1,7 +1,8 @@
 """What members of 0.2.0 and 0.3.0 do with a resource (docs/spec/leases.md, "Older releases").
 
-Both take a resource when membership elects them. One of 0.3.0 bids for the lease first; one of
-0.2.0 knows no leases. A mistake here shows only during an upgrade.
+Both take a resource when membership *elects* them: when they come first by the member list alone.
+One of 0.3.0 first *bids*, or sends the voters a request for the lease; one of 0.2.0 knows no
+leases. A mistake here shows only during an upgrade.
 
 Say membership elects n1, which runs 0.2.0, and n2 runs this release. n1 starts the resource without
 a request, so all voters would grant the lease to n2, and both would run it. n2 sees the release in

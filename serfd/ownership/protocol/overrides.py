@@ -1,7 +1,8 @@
 """`Overrides`: how a move and a drain change the order that membership gives the candidates.
 
-The *order* lists the candidates for a resource, best one first. It says who requests a free lease
-first, and who may ask the holder to hand over. Suppose that it is n1, n2, n3, and that n1 holds.
+The *order* lists the candidates for a resource, best one first. The holder has a *lease*, which it
+requests from the *voters* with *ballots*. The order says who requests a free lease first, and who
+may ask the holder to hand over. Suppose that it is n1, n2, n3, and that n1 holds.
 
 - A *move* sends the resource to a member that the operator names. That member is *chosen*. If n3 is
   chosen, its ballots say so, and the order becomes n3, n1, n2 on every voter. n3 asks n1 to hand

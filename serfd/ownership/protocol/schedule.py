@@ -1,5 +1,9 @@
 """`Schedule`: when a member repeats its ballot, and which voters get it.
 
+A *ballot* requests a lease from the voters, ends that request, or only asks who has one. A
+*standby* waits while another member holds, and only now and then asks all voters, in a *survey*. A
+*term* is how long a lease lasts without a renewal, and a *step* is a small fraction of it.
+
 Say n1 has stopped the resource and ends its request, but that ballot is lost on the way to n3. n1
 repeats it until n3 confirms it, or until the request has expired. Otherwise n3 would keep the
 request, and go on refusing the next holder.
@@ -69,7 +73,11 @@ class Schedule:
         return others
 
     def next_ballot(self, phase: Phase, *, is_calm: bool) -> float:
-        """Return when a ballot is due if nothing changes. A calm holder renews less often."""
+        """Return when a ballot is due if nothing changes.
+
+        A holder that `is_calm` has its last ballot granted and expects no handover: it renews less
+        often.
+        """
         known = self._known
         terms = self._known.terms
         if phase is Phase.HOLDING:
@@ -82,7 +90,10 @@ class Schedule:
         return self._after(SLOW_STEPS * terms.step if is_slow else terms.step, phase)
 
     def _after(self, pause: float, phase: Phase) -> float:
-        """Return when a pause ends. Patience lets neither a request nor a round lapse."""
+        """Return when a pause after the last ballot ends.
+
+        `patience` may prolong it, but not so far that a request or the votes so far would expire.
+        """
         term = self._known.terms.term
         longest = term - term / RENEWALS if phase is Phase.LOOKING else term / RENEWALS
         return self._known.sent_at + max(pause, min(self.patience, longest))

@@ -1,8 +1,12 @@
 """`Session`: one plugin's lease on one resource, from the plugin's start to its stop.
 
-It turns what the lease's users, membership, the operator and the voters say into inputs of
+The lease is the right to run the resource. The member *requests* it with *ballots* to the *voters*,
+and a quorum's grant lasts for one *term*. *Users* are the objects that start and stop the resource.
+The *overrides* are an operator's moves and drains.
+
+A session turns what the lease's users, membership, the operator and the voters say into inputs of
 `LeaseState`, and decides when the users are told of a change. `LeaseDriver` runs it on an agent,
-and `tests/lease_search` on the machines of the search.
+and `tests/lease_search` on simulated machines.
 """
 
 import math
@@ -18,7 +22,8 @@ from serfd.ownership.protocol.values import Phase, Terms, View, Work
 from serfd.wire.ballots import Ballot, Release, Vote
 
 FAIL_AFTER_SHARE = 0.85
-"""Of `fail_after`, the longest term: the request then expires as the failure becomes known."""
+"""The longest term, as a share of the setting `fail_after`. A failed holder's request then expires
+at about the time when its failure becomes known."""
 
 
 class Change(Enum):
@@ -43,7 +48,7 @@ class Session:
         self.state = LeaseState(name, key, number, terms)
         self.overrides = Overrides(self.state)
         self.term = terms.term
-        """As it is configured; `fail_after` may shorten the one in effect."""
+        """The configured term in seconds; `fail_after` may shorten the one in effect."""
         self.witnesses = witnesses
         self.members = View()
         """What membership says; the state gets it as the overrides have changed it."""
@@ -53,6 +58,7 @@ class Session:
         self._stuck_until: dict[object, float] = {}
         self._has_acted: dict[object, bool] = {}
         self._is_superseded = False
+        """Whether this session is closed, and a later one on this node is in charge."""
         self._told: bool | None = None
         """Whether the users were last told that the lease is held; None before they are told."""
         self._decided_by = math.inf
@@ -232,7 +238,10 @@ class Session:
         return self.overrides.apply(now, view)
 
     def _may_win_soon(self, now: float) -> bool:
-        """What may run here from before the start is not stopped only to be started again."""
+        """Whether this member may be about to win, so that the users' first notice should wait.
+
+        Otherwise a resource that still runs from before would be stopped only to be started again.
+        """
         state = self.state
         if state.phase is Phase.HOLDING or now >= self._decided_by or not state.is_wanted:
             return False

@@ -1,5 +1,11 @@
 """`Succession`: who bids for a free lease and when, and who may ask a holder for it.
 
+A member *bids* by requesting the lease from the voters; a *rival* is a member whose request came
+first. The *order* lists the candidates, best one first. A candidate is *unfit* while it cannot
+serve the resource, has *given up* if its starts kept failing, and is *chosen* if an operator moves
+the resource to it. A *term* is how long a lease lasts without a renewal; a *step* is a fraction of
+it.
+
 Say the quorum is 2 of 3, the order is n1, n2, n3, and n1 fails while it holds. n2 and n3 see at
 about the same time that the lease is free. n2 bids first, and n3 waits a step longer. If both bid
 at once, each could get only its own vote, and they would have to try again.
@@ -16,7 +22,7 @@ from serfd.ownership.protocol.values import STEPS
 from serfd.wire.ballots import Role, Vote
 
 PLACES_MAX = 3
-"""Steps for which a candidate lets others go first."""
+"""The most steps for which a candidate lets better ones bid first."""
 
 
 class Succession:
@@ -253,9 +259,11 @@ class Succession:
         return sorted(view.order, key=lambda name: (name in view.unfit, name in new))
 
     def _has_leftovers(self) -> bool:
+        """Whether a voter still keeps a request from an earlier run of this member's plugin."""
         return any(vote.leftovers for vote in self._known.votes.values())
 
     def _is_outdated(self, vote: Vote) -> bool:
+        """Whether a vote is from an earlier round, or names a holder that has just let go."""
         known = self._known
         is_just_back = known.now < self.given_back_at + known.terms.step
         is_overtaken = is_just_back and vote.holder == self.last_holder

@@ -1,5 +1,9 @@
 """`Fitness`: whether this node would serve a resource, judged by its checks and its starts.
 
+The member that holds the resource's lease runs the program `gained` to start it. An *unfit* node
+holds only if no other candidate can. `OwnedResource` judges a *group*, a *leader* and the resources
+that follow it, as a whole.
+
 Say n1 holds, but its `gained` keeps failing. After `give_up_after`, n1 counts as unfit for `REST`,
 so n2, which is fit, takes over. Otherwise n1 would keep the lease, because it is alive and answers,
 and the resource would run nowhere.
@@ -216,7 +220,7 @@ class Fitness:
         self._changed()
 
     def _read_checks(self) -> None:
-        """A check keeps its last result while a reload replaces its plugin."""
+        """Update `_passes`. A check keeps its last result while a reload replaces its plugin."""
         self._unknown = []
         for name in self._passes:
             try:

@@ -1,5 +1,10 @@
 """`OwnedResource`: says when this node should run a resource, which may be part of a group.
 
+A plugin such as `owner` or `vip` creates one for each configured resource, and lets its `Holder`s
+start and stop it as `is_wanted` says. The resource runs only under a *lease*, which a quorum of
+*voters* grants to one of the *candidates*. `gained` and `lost` are the programs that start and stop
+it.
+
 A group is a *leader* and the resources that follow it, directly or through others. Each has a lease
 of its own, so a member that knows nothing of the group is still excluded from each part. A follower
 has the leader's voters, and its only candidate is the member on which what it follows has started.
@@ -99,8 +104,10 @@ class OwnedResource:
             self._lease.set_leader(settings.follows)
         self._lease.when_abandoned(self._abandoned)
         self._is_out_of_time = False
+        """Whether the plugin is ending, so that the resource no longer waits for its followers."""
         self._holders: list[Holder] = []
         self._reported: bool | None = None
+        """`is_wanted` at the last call of `changed`; None before the first."""
         self._is_fit: bool | None = None
         self._supervision: Supervision | None = None
         self._has_told_fitness = False
@@ -280,6 +287,7 @@ class OwnedResource:
         return self.granted_until + (self._lease.terms.allowance - self._stop_time) / 2
 
     def _parts(self) -> "list[OwnedResource]":
+        """Return this resource, and all that follow it directly or through others."""
         return [self, *(part for follower in self._followers for part in follower._parts())]
 
     # Inputs.
@@ -292,6 +300,7 @@ class OwnedResource:
         self._update()
 
     def _view_changed(self) -> None:
+        """List or unlist this resource in `Groups` as its plugin starts or stops, and update it."""
         resources = self._groups.resources
         if self.owners.is_closed and self in resources:
             resources.remove(self)
@@ -348,6 +357,7 @@ class OwnedResource:
                     successor._update()
 
     def _find_followed(self) -> None:
+        """Attach this resource to the one that `follows` names; a running one stays where it is."""
         before = self._followed
         found = None
         if not self.owners.is_closed:
@@ -410,6 +420,7 @@ class OwnedResource:
         )
 
     def _report(self) -> None:
+        """Call `changed` if `is_wanted` has changed, and wake those that wait in `settled`."""
         is_wanted = self.is_wanted
         # At the start, what may still run here is not stopped only to be started again.
         is_open = self._reported is None and (self._lease.is_undecided or self._is_held_back())
@@ -489,6 +500,7 @@ class OwnedResource:
             await self._agent.sleep(LOOK_INTERVAL)
 
     def _look_for_split(self, splits: Splits) -> None:
+        """Repeat `gained` whenever a partition has healed, for as long as this holding lasts."""
         if splits is not self._splits:
             return
         agent = self._agent

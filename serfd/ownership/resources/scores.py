@@ -1,8 +1,10 @@
 """`Scores`: a program says which candidate should start a resource that has no holder.
 
-The member that wins the lease starts nothing yet. It has all candidates run the program, and passes
-the lease to the best one by a move. Only the lease proves that the last holder has stopped, so only
-its winner can ask for scores that the last holder no longer changes. See docs/spec/leases.md.
+The program is the setting `rank`. The member that wins the resource's *lease*, the right to run it,
+starts nothing yet. It has all candidates run the program, and passes the lease to the best one by
+an *offer*: it invites that candidate to ask for a handover, as after an operator's move. Only the
+lease proves that the last holder has stopped, so only its winner can ask for scores that the last
+holder no longer changes. See docs/spec/leases.md.
 
 Say the program prints how far a replica has got, and the primary n1 fails. n2 wins the lease, but
 n3 has the higher score, so n2 passes the lease to n3. By the order alone, n2 would start, and the
@@ -133,6 +135,7 @@ class Scores:
             _cancel(self._comparison.questions.popitem()[1])
 
     def _go_on(self) -> None:
+        """Advance the comparison: ask for scores, offer the lease to a better member, or decide."""
         comparison = self._comparison
         now = self._agent.reactor.seconds()
         if comparison is None:
@@ -204,7 +207,7 @@ class Scores:
         _ = asked.addCallback(partial(self._answered, comparison, member))
 
     def _answered(self, comparison: _Comparison, member: str, answer: bytes | NoAnswer) -> None:
-        """An older release, or a member without the program, has no score."""
+        """Record a candidate's score. It has none with an older release, or no program."""
         del comparison.questions[member]
         if answer is NoAnswer.SILENT or (
             answer is NoAnswer.ABSENT and self._is_starting_up(member)
@@ -226,6 +229,7 @@ class Scores:
     # Each candidate.
 
     async def _reply(self, winner: str, ask: _Ask) -> bytes | NoAnswer:
+        """Answer the lease's winner with this node's score, or accept its offer of the lease."""
         view = self._lease.view
         run = self._runs.get(winner)
         if self._agent.name not in view.order or winner not in view.voters:

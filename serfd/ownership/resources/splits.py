@@ -1,5 +1,9 @@
 """`Splits`: tells a holder without a quorum when another member may have held too, and has stopped.
 
+The holder of a resource keeps asking the other members, its *voters*, several times in each *term*,
+the duration of its lease. Their votes name any other member that holds or requests the resource.
+`OwnedResource` runs the program `gained` again after each split.
+
 n1 and n2 are separated, and both tell a provider to send an address to them. When they meet, n2
 lets go, but the provider has heard n2 last. n1 need not ever see n2's request: n2 may have been
 quicker, or have crashed. So every voter that was out of touch counts.
@@ -16,6 +20,8 @@ SILENCE = 2.4 / RENEWALS
 
 
 class _Contact(NamedTuple):
+    """When a voter was last asked and answered, and its daemon's uptime in that vote."""
+
     at: float
     uptime: float
 
@@ -28,6 +34,7 @@ class Splits:
         self._since = now
         self._last = dict.fromkeys(voters, _Contact(now, 0.0))
         self._is_in_doubt = False
+        """Whether another member may have held since the last split was reported."""
 
     def has_healed(
         self, now: float, voters: Collection[str], heard: Mapping[str, Heard], term: float

@@ -1,4 +1,9 @@
-"""`Supervision`: notices when a resource dies on its holder, and starts it again."""
+"""`Supervision`: notices when a resource dies on its holder, and starts it again.
+
+While this node holds the resource, it is *tested* at intervals: serfd runs the setting `check`, a
+program, and looks at the resource's systemd unit, if it has them. `OwnedResource.watch` sets this
+up.
+"""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -169,6 +174,7 @@ class Supervision:
         )
 
     async def _round(self) -> None:
+        """Test the resource once, start it again if that is due, and schedule the next test."""
         self._testing = self._agent.as_task(self._test())
         try:
             error, start_unit = await self._testing
@@ -226,6 +232,7 @@ class Supervision:
             self.condition = UNTESTED
 
     def _fault(self, error: str) -> NodeProblem | None:
+        """Return the problem of a `check` that keeps failing, or of a failing unit; else None."""
         subject = subject_of(self._agent, self._name)
         unit = self._unit.name
         state = self._unit.state
