@@ -1,8 +1,9 @@
 """The pings of `serfctl doctor`, on both ends. `serfd.features.doctor` draws the conclusions.
 
-They use the field `Exam`, which other agents skip before they send an ordinary ack. It is padding,
-which serfd returns; or on a stream, it asks for `Facts` and for a call back: acks over UDP and a
-ping over TCP, with the same number, to the address at which the asking member is listed.
+They use the extra field `Exam`, which other agents skip before they send an ordinary ack. The field
+has either padding, which serfd returns, or on a stream a question for `Facts` and for a *call
+back*. To call back, a node sends acks over UDP and a ping over TCP, all with the question's number,
+to the address at which it lists the asker. That tests the opposite direction.
 """
 
 from collections.abc import Callable
@@ -28,6 +29,7 @@ CALLS_RATE = 4.0
 CALLS_BURST = 16.0
 """Calls back per second, for all members together."""
 CALL_PACKETS = 2
+"""Acks over UDP in one call back."""
 STREAM_TIMEOUT = 8.0
 """Seconds until a ping's stream is closed. It needs two round trips, and more after a loss."""
 STREAM_PADDING = 2000
@@ -40,6 +42,7 @@ _QUESTION = b"\x01"
 _PADDING_MIN = 32
 """From this length on, the header of a byte string has a fixed size."""
 _ACK_SHORTER = len(encode(Ping(0, "", exam=b"x"))) - len(encode(Ack(0, b"x")))
+"""Bytes by which an ack is shorter than a ping with the same padding."""
 
 
 class Way(Enum):
@@ -163,6 +166,7 @@ class Examiner:
             self._context.effects.append(Notify(partial(self._awaited[seq], what)))
 
     def _call_back(self, ping: Ping) -> bool:
+        """Call the asker back if it is a member and the rate allows it; return whether it did."""
         peer = self._listed(ping.source_node)
         if peer is None or not lives_at(peer, ping.source_addr, ping.source_port):
             return False
@@ -175,6 +179,7 @@ class Examiner:
         return True
 
     def _padded(self, seq: int, size: int) -> Ping:
+        """Return a ping that makes a datagram of `size` bytes, or the smallest padded one."""
         least = len(encode(Ping(seq, "", exam=bytes(_PADDING_MIN)))) + self._overhead
         return Ping(seq, "", exam=bytes(_PADDING_MIN + max(0, size - least)))
 

@@ -33,6 +33,7 @@ class _Open(NamedTuple):
     """A question whose answer is awaited."""
 
     topic: bytes
+    """Where the question goes on the other member: a plugin's name, perhaps with a suffix."""
     question: Question
     answered: Answered | None
 
@@ -128,6 +129,7 @@ class Questions:
         self._deliver(topic, Question(peer.name, payload, ping.seq))
 
     def _deliver(self, topic: bytes, question: Question) -> None:
+        """Pass a question to its plugin, or send the empty answer if this node lacks that."""
         if (questioner := self._questioners.get(topic)) is not None:
             self._context.effects.append(Notify(partial(questioner.asked, question)))
         # A plugin's topic is its name, alone or followed by a space and more.

@@ -1,7 +1,9 @@
 """A headcount: whether others have died, or this node is cut off together with a few neighbours.
 
-Without it, two nodes behind a flapping uplink would confirm each other's accusations of the whole
-cluster, and their verdicts would fail healthy members when the link is back.
+Before `Watcher` declares a silent member failed without hearing from all of that member's other
+watchers, it pings random members and counts the answers. Without that, two nodes behind a flapping
+uplink would confirm each other's accusations of the whole cluster, and their verdicts would fail
+healthy members when the link is back.
 """
 
 import math

@@ -1,4 +1,9 @@
-"""What a node makes of the failures that it sees: who flaps, and whether many die together."""
+"""What a node makes of the failures that it sees: who flaps, and whether many die together.
+
+A member is *lost* when it is suspected or declared failed, and many losses in a short time are a
+*wave*. A member *flaps* if it keeps failing and coming back; this node then refuses to watch its
+heartbeats.
+"""
 
 import math
 

@@ -1,5 +1,10 @@
 """The evidence that a member with `fail_after` has gone silent, and when it is declared failed.
 
+Such a member sends heartbeats to two of its three *watchers*, and keeps *reserves* to replace them.
+In an *inquiry*, one node asks another for how long the member has ignored its pings. In a
+*headcount*, it pings random members to see whether it is cut off itself. `Watcher` sends the
+messages.
+
 Times are shares of the member's `fail_after`, counted from its last heartbeat:
 
     0.28   the next heartbeat is due
@@ -114,10 +119,12 @@ class Monitor:
         self.heard_at = -math.inf
         """When the member's last heartbeat, or its last answer to a ping, arrived."""
         self.pings_until = -math.inf
+        """The time after which this node stops pinging the silent member."""
         self.kept_until = -math.inf
         """The time until which this node, as a reserve or deputy, keeps this record of the
         member."""
         self.may_accuse = role is MonitorRole.WATCHER
+        """Whether this node sends inquiries about the member, and so may declare it failed."""
         self.seq: int | None = None
         """The sequence number of all pings since the last heartbeat; None before the first."""
         self.evidence: Evidence | None = None

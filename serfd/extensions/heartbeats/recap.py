@@ -1,5 +1,8 @@
 """After a wave of failures, each node repeats the verdicts to two neighbours.
 
+A *wave* is the failure of many members in a short time, a *verdict* is the rumour that one of them
+is dead, and a *recap* is the repetition. `Watcher` reports each failure here.
+
 While half of a cluster is dead, half of all gossip is lost, and among many verdicts and survivors
 some miss each other. Such a survivor would wait for its next state exchange and then for a whole
 suspicion. The neighbours are those that follow by name, so that nobody is left out by chance.
@@ -47,7 +50,11 @@ class Recap:
         self._due_by = math.inf
 
     def add(self, peer: Peer, *, is_wave: bool) -> None:
-        """A member has failed. If it is the first of a wave, that only shows later."""
+        """Remember a failed member, and schedule a recap if it is part of a wave.
+
+        Other failures are kept too, because the first ones of a wave are not yet recognized as
+        such.
+        """
         self._failed.renew(peer, None)
         if is_wave:
             now = self._context.time.now

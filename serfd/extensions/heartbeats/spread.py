@@ -1,4 +1,8 @@
-"""Which members should watch a node: those that are least likely to die with it, or together."""
+"""Which members should watch a node: those that are least likely to die with it, or together.
+
+A node with `fail_after` sends heartbeats to its *watchers*, which notice when it dies. `Heartbeats`
+chooses them with `spread`.
+"""
 
 import math
 from collections.abc import Collection, Sequence
@@ -11,7 +15,8 @@ SAME_MACHINE = 6
 SAME_ZONE = 3
 SAME_DISTANCE = 2
 SAME_NETWORK = 1
-"""How much each sign counts that two nodes share their fate. Zones replace the last two signs."""
+"""How much each sign that two nodes would fail together adds to their `closeness`. If both state a
+zone, that replaces the signs of similar round trips (`SAME_DISTANCE`) and of a common network."""
 NETWORK_SIZE_V4 = 3
 NETWORK_SIZE_V6 = 8
 """Bytes that the addresses of one network have in common."""

@@ -1,7 +1,14 @@
 """`Voter`: what one node remembers about leases, and how it answers ballots.
 
-For each key it keeps the members' requests in the order of their arrival, and answers a ballot with
-the members whose requests come first. `serfd.ownership.protocol` draws the conclusions.
+A *lease*, identified by a *key*, is the right to run a resource. With a *ballot*, a member
+*requests* it for some seconds, or with a duration of 0 ends the request or only asks. The voter
+keeps the requests in the order of their arrival, and its *vote* names the members whose requests
+come first. `serfd.ownership.protocol` draws the conclusions.
+
+A member begins a new *session* when its plugin starts or replaces the lease; ballots are numbered
+within it. A session on this node is *in charge* if it knows what runs here and its plugin goes on.
+A *move* sends the resource to a *chosen* member. The *watermark*, or `mark`, says how far the
+holders have got with their work.
 """
 
 import math
@@ -38,6 +45,8 @@ class TableFullError(Exception):
 
 
 class _Request(NamedTuple):
+    """The last ballot of one session, as the voter keeps it. The request expires at `until`."""
+
     number: int
     until: float
     is_holding: bool = False
@@ -94,6 +103,8 @@ class _Renewal(NamedTuple):
 
 
 class _Entry(Struct):
+    """All that the voter knows about one lease."""
+
     requests: dict[tuple[str, int], _Request] = {}
     """The requests for the lease by member and session, oldest first. Ended requests stay, so that
     their ballot numbers reveal outdated ballots."""
@@ -296,6 +307,7 @@ class Voter:
         return not request.is_refused
 
     def _entry(self, now: float, key: bytes) -> _Entry:
+        """Return a key's entry; a new one may evict the least recent. Raises TableFullError."""
         entries = self._entries
         if key not in entries and len(entries) >= KEYS_MAX:
             oldest = next(iter(entries))
@@ -348,6 +360,7 @@ class Voter:
     def _record(
         self, now: float, entry: _Entry, member: str, ballot: Ballot, before: _Request
     ) -> None:
+        """Store a ballot as its session's request; only a renewal keeps its place in line."""
         own = (member, ballot.session)
         duration = min(ballot.duration, DURATION_MAX)
         is_renewal = before.until > now and duration > 0
