@@ -14,8 +14,9 @@ from typing import NamedTuple, TypeAlias
 from serfd.effects import Address
 
 _Place: TypeAlias = int
-"""A message's length above the bits of its number. The highest goes first: longer ones, then newer
-ones. So a queue of thousands compares only integers, and changes mostly at the end of its lists."""
+"""A message's sort key: its length in the high bits, and its serial number in the low ones. The
+highest is sent first: longer messages, then newer ones. So a queue of thousands compares only
+integers, and changes mostly at the end of its lists."""
 _NUMBER_BITS = 48
 _age = ((1 << _NUMBER_BITS) - 1).__and__
 """Sorts places by the time their messages were added, the oldest first."""
@@ -26,12 +27,13 @@ MULTIPLIER_MIN = 4
 """The lowest retransmit multiplier. Serf's local profile has 2; with that, a tenth of all messages
 miss a member."""
 LARGE_CLUSTER = 1000
+"""With this many members or more, `retransmit_limit` adds no extra transmits."""
 TRACKED_MAX = 64
 """Other members up to which the queue remembers the targets of each message."""
 
 PASSED_MAX = 256
-"""Messages that the target has already got after which no further ones are looked for. With a full
-queue, each ping would otherwise cost milliseconds."""
+"""How many messages that the target already has are skipped before the search for one packet ends.
+With a full queue, each ping would otherwise cost milliseconds."""
 
 
 class Target(NamedTuple):
@@ -206,7 +208,7 @@ class BroadcastQueue:
     def _choose_for(
         self, target: Target, limit: int, overhead: int, count: int
     ) -> tuple[list[_Place], list[_Place]]:
-        """Likewise, of those that the target may get. Also take out those that came from it."""
+        """Like `_choose`, for one target. Return those to send, and those that came from it."""
         taken: list[_Place] = []
         known: list[_Place] = []
         passed = 0

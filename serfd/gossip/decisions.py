@@ -1,4 +1,8 @@
-"""The decisions of the member table about rumours (spec/gossip 5)."""
+"""The decisions of the member table about rumours (spec/gossip 5).
+
+A *rumour* is an alive, suspect or dead message about a member. `MemberTable` returns one of these
+values for each, and `Rumours` carries it out. A member has *ended* if it has failed or left.
+"""
 
 from typing import NamedTuple, TypeAlias
 

@@ -1,4 +1,8 @@
-"""`Delegate`: all that the gossip layer asks of the layer above, and reports to it."""
+"""`Delegate`: all that the gossip layer asks of the layer above, and reports to it.
+
+The gossip layer is SWIM, as in HashiCorp's memberlist. The layer above is Serf's, which adds tags,
+events and queries. A *handle* is a value by which it recognizes a message that it has queued.
+"""
 
 from collections.abc import Collection, Generator, Hashable, Sequence
 from typing import NamedTuple, Protocol
@@ -10,7 +14,7 @@ from serfd.wire.swim_messages import Alive
 
 
 class Listing(NamedTuple):
-    """The members in the layer above's part of a state, which remembers them long after gossip."""
+    """The members in Serf's part of a peer's state. Serf remembers them longer than gossip."""
 
     names: dict[str, int]
     """The members in any status, as keys. The receiver may change it."""

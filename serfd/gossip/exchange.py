@@ -60,6 +60,7 @@ class Fetch:
         self.request = request
         self.over = over
         self.answer: bytes | None = None
+        """The peer's answer; None if there is none, as from an agent that has only acked."""
         self.is_acked = False
 
 

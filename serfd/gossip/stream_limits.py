@@ -1,7 +1,8 @@
 """How many streams peers have open, and how many bytes these hold.
 
-Both have a limit for all hosts together, and a smaller one for each host: with the total alone, one
-host could keep all others out.
+A *stream* is a TCP connection. Each accepted one needs a *place*, and may have to *give way*, that
+is, be closed for another. Places and bytes both have a limit for all hosts together, and a smaller
+one, the *share*, for each host: with the total alone, one host could keep all others out.
 """
 
 from collections import Counter, OrderedDict
@@ -19,7 +20,7 @@ ACCEPTED_SHARE = 384
 SILENT = 1.0
 """Seconds without a byte after which a stream gives way to a new one if no place is free."""
 GREEDY = 16
-"""Places of a host from which on it loses one, silent or not, to a host that has none."""
+"""A host with this many places loses one, silent or not, to a host that has none."""
 
 ALWAYS_HELD_MAX = 256 << 10
 """Bytes that each stream may hold, regardless of the others."""
