@@ -1,7 +1,8 @@
 """Ballots and votes, the two messages about leases (docs/spec/leases.md).
 
 A *lease* is the right to run a resource. A member requests it with a *ballot*, and each *voter*
-answers with a *vote*. That names the *rivals*, the members whose requests have come first.
+answers with a *vote*. That names the *rivals*, the members whose requests have come first. The
+member that a quorum grants is the *holder*. A *candidate* is a voter that may hold.
 
 A ballot travels in an extra field of a ping, and the vote in its ack. Both are arrays, and a reader
 ignores elements beyond those that it knows, so a later release may only append optional fields.
@@ -77,7 +78,7 @@ class LocalRole(Struct, frozen=True):
     is_in_charge: bool = False
     """Whether the lease knows what runs on this machine, and its plugin goes on."""
     is_unfit: bool = False
-    """As in the vote."""
+    """Whether this candidate cannot serve the resource now, and no tag says so."""
 
 
 class Ballot(Struct, frozen=True):
@@ -154,7 +155,9 @@ class Vote(Struct, frozen=True):
     holder: str = ""
     """Another member whose last ballot said that it holds."""
     settings: bytes = b""
+    """A digest of the voter's settings for the resource."""
     leftovers: tuple[Leftover, ...] = ()
+    """The asking member's requests from its other sessions that the voter still keeps."""
     ended: tuple[Ended, ...] = ()
     """Other members' last ballots, if they request nothing now. From another node's voter, only
     those of the member that the ballot `waits_for`."""

@@ -1,4 +1,10 @@
-"""What members exchange for a drain; docs/spec/draining.md describes the formats."""
+"""What members exchange for a drain; docs/spec/draining.md describes the formats.
+
+A *drain* takes a member or its instances out of service, and *waits* until every *reader* has
+applied that. A reader is a member that routes by the catalog of services, for example through a
+generated file. Each member says which services it reads in a *trailer* after its tags: the bytes
+`READS_NOTHING`, and then a short hash of each name.
+"""
 
 from collections.abc import Collection
 from enum import IntEnum
@@ -15,6 +21,7 @@ NAMED_MAX = 8
 
 _HASH_SIZE = 2
 _ALL = bytes(_HASH_SIZE)
+"""The hash that stands for all services."""
 READS_ALL = READS_NOTHING + _ALL
 
 
@@ -90,8 +97,9 @@ class Counted(Struct, frozen=True, array_like=True, tag=4):
     """The answer to `Count`."""
 
     staying: int
+    """Healthy instances that no drain is about to withdraw."""
     claimed: int
-    """Those for which a drain is counting too."""
+    """Healthy instances that a drain has claimed: it is counting too, in order to withdraw them."""
 
 
 Message: TypeAlias = Apply | Progress | Count | Counted

@@ -1,8 +1,9 @@
 """The msgpack dialect of Go peers: maps with string keys, one raw type for strings and bytes.
 
-Every raw is read as bytes and turned into a string field by field, because only the name of a field
-says which of the two it is. A message becomes `Fields`; the typed readers take one field out of it
-and raise a WireError that names the message and the field. Sources: spec/gossip 2.1, spec/serf 1.
+A *raw* is a value of that type. Every raw is read as bytes and turned into a string field by field,
+because only the name of a field says which of the two it is. A message becomes `Fields`; the typed
+readers take one field out of it and raise a WireError that names the message (`what`) and the
+field. Sources: spec/gossip 2.1, spec/serf 1.
 
 msgspec would be faster, but it cannot read this dialect: for a field of type `bytes` it refuses a
 raw in the string form, which is the only one that old agents write; it refuses strings that are not

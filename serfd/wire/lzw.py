@@ -24,6 +24,7 @@ _BLOCK = 512
 """Compressed bytes in one integer; shifting longer integers costs more than the loop saves."""
 
 _FIRST = slice(1)
+"""Selects the first byte of a string, as bytes."""
 
 _START = [bytes((literal,)) for literal in range(256)] + [b"", b""]
 """The table after a clear, with empty strings at the two codes that are not data."""
@@ -119,6 +120,7 @@ class Decompressor:
         self._room = limit
         self._bits = 0
         self._count = 0
+        """How many bits of input wait in the integer `_bits`, the earliest lowest."""
         self._clear()
 
     def feed(self, data: bytes) -> bytes:

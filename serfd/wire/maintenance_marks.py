@@ -1,8 +1,11 @@
-"""How a member says that no person wants its maintenance to last (spec/draining 5).
+"""How a member says that its maintenance should end without a person (spec/draining 5).
 
 MessagePack can write a short string with a header of one byte or of three, and every decoder reads
 both alike. The *mark* is the long header on one half of the tag health=maint. So it is no tag for
 Serf or for any release of serfd, and it needs less room than the tag needs to become `critical`.
+
+The mark `expected` means that the maintenance is due to a shutdown or a deploy, or is ending.
+`overdue` means that such maintenance has outlasted the setting `return_timeout`.
 """
 
 from serfd.events import Unattended

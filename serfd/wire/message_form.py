@@ -1,7 +1,7 @@
 """How a message is written: a type byte, and a msgpack map whose fields a table lists.
 
-A real agent sorts the fields by name, and leaves out some empty ones or writes nil for them. A
-`Form` does the same, so that every message has exactly the bytes of a real agent.
+A *real agent*, HashiCorp's Serf, sorts the fields by name, and leaves out some empty ones or writes
+nil for them. A `Form` does the same, so that every message has exactly the bytes of a real agent.
 """
 
 from collections.abc import Callable
@@ -80,6 +80,7 @@ def _encoder(number: int | None, fields: tuple[Field, ...]) -> Callable[[Message
     keys = tuple(fields[at].key.encode() for at in by_key)
     in_order: Callable[[MessageT], tuple[object, ...]]
     in_order = itemgetter(*by_key) if len(fields) > 1 else tuple
+    # Positions in the sorted fields; `omitted` runs backwards, so that deletions shift none of it.
     nil = [at for at, of in enumerate(by_key) if fields[of].if_empty is IfEmpty.NIL]
     omitted = [at for at, of in enumerate(by_key) if fields[of].if_empty is IfEmpty.OMITTED]
     omitted.reverse()

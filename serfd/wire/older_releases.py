@@ -1,4 +1,8 @@
-"""Puts service definitions into the forms that members of older releases can read."""
+"""Puts service definitions into the forms that members of older releases can read.
+
+A node's *definitions* are a MessagePack array with one *row* for each of its service instances. A
+row is an array too, whose items are its *columns*.
+"""
 
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping
@@ -25,6 +29,7 @@ EXCERPT_ROWS_MAX = DEFINITIONS_MAX - 64
 0.5.0. The rest of `DEFINITIONS_MAX` is left for a header and the entry `WHOLE_KEY`."""
 WARNING_WEIGHT_KEY = "serfd~warning_weight"
 WHOLE_KEY = "serfd~whole"
+"""The key in `meta` of an excerpt's last instance that has the hash of the whole definitions."""
 
 
 _EIGHT_COLUMNS = b"\x98"

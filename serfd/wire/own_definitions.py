@@ -1,4 +1,9 @@
-"""`OwnDefinitions`: this node's instances, encoded. A change encodes only those that differ."""
+"""`OwnDefinitions`: this node's instances, encoded. A change encodes only those that differ.
+
+An *instance* is this node's offer of a service. The *definitions* are all of them without their
+health, one *row* each. Gossip carries only their *digest*, a hash by which other members fetch
+them.
+"""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -74,6 +79,7 @@ class OwnDefinitions:
         return changed
 
     def _check(self) -> None:
+        """Raise CommandError if two instances have one id, or the definitions are too large."""
         if len(self._rows) < len(self.services):
             [(twice, _)] = Counter(service.id for service in self.services).most_common(1)
             raise CommandError(f"two instances have the same id, {twice[:40]!r}")

@@ -227,7 +227,8 @@ def decode_tags(meta: bytes) -> dict[str, str]:
 
 
 READS_NOTHING = b"\xc1\x01"
-"""Begins the trailer after a member's tags, which says what it reads (spec/draining 1)."""
+"""Begins the trailer after a member's tags, which lists the services that it routes by, so that
+drains wait for it. Alone, it lists none (spec/draining 1)."""
 
 
 def after_tags(meta: bytes) -> bytes:

@@ -1,6 +1,9 @@
 """The wire formats of services: the tag `svc~`, and the definitions whose digest it carries.
 
-docs/spec/services.md describes the formats.
+A member's *definitions* list its service instances, one *row* each, without their health. They are
+too long for gossip, so the tag has only their *digest*, a hash by which other members fetch them.
+Releases before 0.5.0 get an *excerpt* of long definitions. docs/spec/services.md describes the
+formats.
 """
 
 from binascii import a2b_base64, b2a_base64
@@ -196,6 +199,7 @@ def _header_size(meta: bytes) -> int:
 
 
 def _service(row: Row) -> Service:
+    """Turn a row into an instance, checking its text and address. Raises WireError."""
     instance, name, port, address, tags, meta, weight, checks, plain = astuple(row)
     later = _later_values(instance, plain) if plain else {}
     text = "".join((instance, name, *tags, *meta, *meta.values(), *checks))
@@ -211,7 +215,7 @@ def _service(row: Row) -> Service:
         raise WireError(f"the instance {instance[:40]!r} has the reserved key {WHOLE_KEY!r}")
     if len(text) + len(tags) + len(checks) <= _SHARED_MAX:
         instance, name, tags, checks = map(_one_copy, (instance, name, tags, checks))
-    own_meta, with_warning = unpack_warning_weight(meta)
+    own_meta, warning_weight = unpack_warning_weight(meta)
     return Service(
         id=instance,
         name=name,
@@ -220,7 +224,7 @@ def _service(row: Row) -> Service:
         tags=tags,
         meta=own_meta,
         weight=weight,
-        warning_weight=with_warning,
+        warning_weight=warning_weight,
         checks=checks,
         **later,
     )
@@ -236,4 +240,5 @@ def _later_values(instance: str, plain: Mapping[str, Any]) -> dict[str, Any]:
 
 @lru_cache(maxsize=1024)
 def _one_copy(value: Hashable) -> Any:
+    """Return a recent value that equals this one, so that both share their memory."""
     return value

@@ -11,6 +11,7 @@ from serfd.errors import WireError
 INSTANCES_MAX = 256
 """The most instances of services that one node may have."""
 DIGEST_SIZE = 15
+"""Bytes of the hash that identifies a node's definitions."""
 
 _Name: TypeAlias = Annotated[str, Meta(min_length=1, max_length=255)]
 _U16: TypeAlias = Annotated[int, Meta(ge=0, le=65_535)]

@@ -1,6 +1,9 @@
 """Requests for definitions of services, and their answers: compressed, and only what has changed.
 
-docs/spec/services.md describes the formats.
+A member's *definitions* list its service instances, and are requested by their *digest*, a hash.
+With each digest, the asker names a *base*: older definitions that it has. The answer may then be a
+*difference*, a list of *pieces* (the array's header and its rows), in which a piece that the base
+has too is only a number. docs/spec/services.md describes the formats.
 """
 
 import zlib
@@ -22,6 +25,7 @@ PLAIN_MAX = 512
 NO_BASE = bytes(DIGEST_SIZE)
 
 _SEPARATOR = b"\xff" * DIGEST_SIZE
+"""Stands between the wanted digests and their bases in a request."""
 _PIECES_MAX = 1 + INSTANCES_MAX
 _UNPACKED_MAX = WHOLE_MAX + 8 * _PIECES_MAX
 """Bytes of an unpacked difference: the largest definitions, and a header for each piece."""
@@ -112,6 +116,7 @@ def _difference(definitions: bytes, base: bytes | None) -> bytes:
 
 
 def _applied(difference: bytes, base: bytes | None) -> list[bytes]:
+    """Return the pieces that a difference and its base stand for. Raises WireError."""
     decompressor = zlib.decompressobj()
     try:
         unpacked = decompressor.decompress(difference, _UNPACKED_MAX)

@@ -1,7 +1,10 @@
 """The messages of `fail_after`. Each travels in the field `Watch` of a ping.
 
-Other agents skip that field and merely ack the ping. serfd does not ack it. 0.3.0 skips the fields
-that are left out when empty, and never sends them (spec/heartbeats 2).
+A member with `fail_after` sends heartbeats to its *watchers*, which declare it failed if it falls
+silent. Its *reserves* are backup watchers, and a *deputy* pings it only at another node's request.
+
+Other agents skip `Watch` and merely ack the ping; serfd does not ack it. serfd 0.3.0 ignores the
+fields marked `OMITTED` below, and never sends them (spec/heartbeats 2).
 """
 
 from itertools import islice
@@ -35,6 +38,7 @@ class Offer(NamedTuple):
     can_reserve: bool = False
     """Whether the sender can also be a reserve and a deputy."""
     zone: str = ""
+    """The sender's failure domain, if it has one."""
 
 
 class Inquiry(NamedTuple):
