@@ -1,4 +1,4 @@
-"""Asks the plugins of a configuration what they need, without building them."""
+"""Asks the plugins of a configuration which permissions they need, without building them."""
 
 import inspect
 from functools import partial
@@ -31,6 +31,7 @@ def declared_needs(config: Config) -> Reasons:
 
 
 def _ask(plugin: Prepared, needs: Needs) -> None:
+    """Call the plugin's hook `needed_permissions`, if it has one, without an instance."""
     for attribute in dir(plugin.definition):
         options = hook_options(inspect.getattr_static(plugin.definition, attribute))
         if options is not None and (options["specname"] or attribute) == NEEDED_PERMISSIONS:

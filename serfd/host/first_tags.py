@@ -1,4 +1,8 @@
-"""`FirstTags`: sets the tags that plugins return from their hook `first_tags`."""
+"""`FirstTags`: sets the tags that plugins return from their hook `first_tags`.
+
+`PluginHost` calls it before the node gossips, and at a reload for new or changed plugins. A
+*drop-in* is a plugin whose file lies in `drop_in_dir`; its failure stops neither start nor reload.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 
@@ -23,7 +27,7 @@ class FirstTags:
         self._results: dict[str, Mapping[str, str]] = {}
         """By the name of the plugin; empty for a plugin without the hook."""
         self.drop_in_answered: Callable[[LoadedPlugin, str], None] = lambda plugin, why: None
-        """Gets each dropped plugin that was asked, and why it has failed; empty if it has not."""
+        """Gets each drop-in that was asked, and why it has failed; empty if it has not."""
 
     async def set(self, plugins: Sequence[LoadedPlugin], *, blocking: bool) -> None:
         """Ask these plugins for tags, and change them all together.
@@ -41,9 +45,9 @@ class FirstTags:
             why = ""
             try:
                 results[plugin.name] = await self._ask(plugin, blocking=blocking)
-                more = tags | dict(self._changed(plugin.name, results[plugin.name]))
-                self._check(plugin.name, more, delete=self._abandoned(results))
-                tags = more
+                merged = tags | dict(self._changed(plugin.name, results[plugin.name]))
+                self._check(plugin.name, merged, delete=self._abandoned(results))
+                tags = merged
             except SerfdError as error:
                 if not plugin.found.is_drop_in or is_signal(error):
                     raise

@@ -1,6 +1,7 @@
 """`PluginPorts`: the ports at which one plugin listens.
 
-Clients call the plugin's protocols, whose errors and time count like those of its hooks.
+It carries out `agent.listen` and `agent.listen_udp`. Each callback of the plugin's protocols runs
+through a `Step`, so that its errors and its time count like those of a hook.
 """
 
 from collections.abc import Callable

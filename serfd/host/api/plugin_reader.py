@@ -1,6 +1,8 @@
 """`PluginReader`: runs a plugin's function for each change that a drain waits for.
 
-It lives in the plugin's process, and reaches the daemon's `Readers` as any plugin could.
+A *drain* puts service instances into maintenance, and waits until every *reader*, such as a plugin
+that configures a proxy, has applied that. The daemon's `Readers` hands each such request to this
+class as a numbered *job*, and gets the outcome back. The class lives in the plugin's process.
 """
 
 import asyncio
@@ -60,7 +62,7 @@ class PluginReader:
             self._running.popitem()[1].cancel()
 
     def _asked(self, job: int, member: str, request: Apply | None) -> None:
-        """Begin a job; without a request, nobody waits for it any longer."""
+        """Begin a job for a change of `member`; without a request, cancel that job."""
         if request is None:
             running = self._running.pop(job, None)
             if running is not None:
@@ -77,6 +79,7 @@ class PluginReader:
         _ = running.addErrback(lambda failure: failure.trap(CancelledError, asyncio.CancelledError))
 
     async def _run(self, job: int, change: MaintenanceChange) -> None:
+        """Call the plugin's function until it succeeds, and then report the job as applied."""
         has_failed = False
         while True:
             try:

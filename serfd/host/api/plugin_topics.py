@@ -1,4 +1,8 @@
-"""`PluginTopics`: the questions that one plugin asks, and those that it answers."""
+"""`PluginTopics`: the questions that one plugin asks, and those that it answers.
+
+A *question* goes straight to one member, and is repeated until its answer comes. A `Topic` names a
+kind of question, and has the encodings for it and its answer. The `Carrier` sends the packets.
+"""
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
@@ -31,9 +35,9 @@ def name_on_the_wire(plugin: str, topic: str) -> str:
 
 
 class PluginTopics:
-    """A plugin answers from its start until it has stopped.
+    """Asks and answers for one plugin, from its start until it has stopped.
 
-    That is longer than its timers last. While it works off its mailbox, `ABSENT` would be a lie.
+    That is longer than its timers last: while it handles its last events, it is not `ABSENT`.
     """
 
     def __init__(self, carrier: Carrier, plugin: str) -> None:
@@ -85,6 +89,7 @@ class PluginTopics:
         self._subscriptions.serve(caller)
 
     def _own(self, topic: Topic[Q, A]) -> Topic[Q, A]:
+        """Return the topic under the plugin's name, with encodings that check each message."""
         name = name_on_the_wire(self._plugin, topic.name)
         return Topic(name, _checked(topic.question, "question"), _checked(topic.answer, "answer"))
 
@@ -127,7 +132,7 @@ class _Replies:
 
 
 def _checked(encoding: Encoding[T], what: str) -> Encoding[T]:
-    """Refuse at the sender what the receiver would drop, and so would look like silence."""
+    """Return an encoding that raises ValueError for a message that the receiver would drop."""
 
     def encode(value: T) -> bytes:
         try:

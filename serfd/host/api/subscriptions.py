@@ -40,10 +40,14 @@ class Caller(Protocol):
 
 
 Step: TypeAlias = Callable[[Caller], Deferred[object]]
+"""What a timer does when it is due: it calls a plugin's function through the `Caller`."""
 
 
 class Subscriptions:
-    """They begin in the order in which they were added."""
+    """Keeps subscriptions: functions that begin something, and return the function to end it.
+
+    They begin when the plugin runs, in the order in which they were added, and end when it stops.
+    """
 
     def __init__(self) -> None:
         self.caller: Caller | None = None
@@ -132,6 +136,8 @@ class Failures:
 
 
 class _Timer:
+    """The subscription for one timer. Only a repeated timer counts its failures."""
+
     def __init__(
         self, owner: Subscriptions, delay: float, step: Step, *, is_repeated: bool
     ) -> None:

@@ -1,6 +1,10 @@
 """`Bridge`: one end of the calls between the daemon and a child. It has no socket.
 
-Both ends can `tell` and `ask`. Only the child can also wait for a result.
+A *child* is the process of a plugin with `own_process`. Both ends can `tell` (call and forget) and
+`ask` (get a Deferred). Only the child can also block for a result, with `call` and `get`.
+
+Plain values are copied. Any other object is *lent*: it travels as a number, and the other end uses
+it through a `Remote`, which *releases* it when garbage collected.
 """
 
 import logging
@@ -23,7 +27,8 @@ HELD_MAX = 100_000
 """The most objects, subscriptions and unfinished commands that one end keeps for the other."""
 
 _TELL, _ASK, _CALL, _GET, _SETTLE, _CANCEL, _RELEASE = range(7)
-"""The kinds of messages. The child waits for the reply to `_CALL` and `_GET`."""
+"""The kinds of messages. The child waits for the reply to `_CALL` and `_GET`. `_SETTLE` brings the
+result of a Deferred, `_CANCEL` cancels one, and `_RELEASE` gives back a lent object."""
 _VALUE, _RAISED, _METHOD, _PENDING, _FAILED = range(5)
 """The kinds of replies; the last two stand for a Deferred."""
 _ROOT = 1
@@ -52,10 +57,15 @@ class Bridge:
         """Objects by number, each with how often it was sent and not released."""
         self._proxies: WeakValueDictionary[int, Remote] = WeakValueDictionary()
         self.released: deque[list[int]] = deque()
+        """The number of each collected `Remote` and how often it was received, until that is
+        sent."""
         self._call_ids = count()
         self._awaited: dict[int, Deferred[Any]] = {}
+        """By call id, the results that this end expects."""
         self._working: dict[int, Deferred[Any]] = {}
+        """By call id, the Deferreds whose results the other end expects."""
         self._subscriptions: dict[object, Callable[[], object]] = {}
+        """The functions that end what the other end has subscribed to; `close` calls them."""
         self._why_closed = ""
         self.other: Any = self._resolve(_ROOT)
         """The root of the other end."""
@@ -156,6 +166,7 @@ class Bridge:
     def _carry_out(
         self, kind: int, call_id: int, target: int, name: str, args: list[Any], kwargs: Any
     ) -> tuple[int, object]:
+        """Call or read an attribute of a lent object; return the reply's kind and value."""
         if len(self._lent) + len(self._working) + len(self._subscriptions) > HELD_MAX:
             raise UnavailableError(f"more than {HELD_MAX} commands and subscriptions are open")
         found = getattr(self._lent[target][0], name)
@@ -178,7 +189,11 @@ class Bridge:
         return _VALUE, list(result) if isinstance(result, Iterator) else result
 
     def _follow(self, call_id: int, work: "Deferred[Any]") -> tuple[int, object]:
-        """A refusal is known at once; a result comes behind all that listeners were told."""
+        """Return the first reply for a Deferred, and send its result when it fires.
+
+        A failure that is there already is that reply. Any other result follows as `_SETTLE`, and so
+        arrives after all that the call has told the other end's listeners.
+        """
 
         def ended(result: object) -> None:
             if self._working.pop(call_id, None) is None:
@@ -210,6 +225,7 @@ class Bridge:
     # Objects that are not copied. One that returns home has a negative number.
 
     def _refer(self, value: object) -> int:
+        """Lend an object, and return the number under which it travels."""
         if isinstance(value, Remote) and value._bridge is self:
             return -value._number
         if self._exchange and not (callable(value) or type(value).__module__.startswith("serfd.")):
@@ -219,6 +235,7 @@ class Bridge:
         return id(value)
 
     def _resolve(self, number: int) -> object:
+        """Return the object for a received number: a proxy, or one of this end's own."""
         if number < 0:
             return self._lent[-number][0]
         proxy = self._proxies.get(number)

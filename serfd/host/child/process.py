@@ -1,4 +1,10 @@
-"""`ChildProcess`: a plugin's own process and the sockets to it, as the daemon holds them."""
+"""`ChildProcess`: a plugin's own process and the sockets to it, as the daemon holds them.
+
+That process is the *child*. The socket `up` carries its messages and the replies that it waits for,
+`down` what the daemon sends unasked, and `ports` the sockets that the daemon binds for it. A pipe
+brings its Python stack at a crash, and is its *lifeline*: the kernel kills the child when the
+daemon's end of that pipe closes.
+"""
 
 import fcntl
 import os
@@ -48,10 +54,12 @@ class Process(Protocol):
 
 
 Spawn = Callable[[str, object, Ended], Process]
+"""Starts a process, given the plugin's name, the daemon's object that it may call, and an
+`Ended`."""
 
 
 class ChildProcess:
-    """The daemon never waits for it while the reactor runs."""
+    """Starts one child and carries its messages. A running reactor never waits for those."""
 
     def __init__(self, reactor: Any, name: str, root: object, ended: Ended) -> None:
         """Start the process, which can use `root`. Raises OSError."""

@@ -1,4 +1,9 @@
-"""A child's copy of the members. Within one step of a hook, members and trust belong together."""
+"""A copy of the member list in a *child*, the process of a plugin with `own_process`.
+
+The daemon's `MemberFeed` tells the child that something has changed, and the child's `Replica`
+fetches an `Update` at its next read. *Trust*, which says whether the list may be acted on, comes in
+the same update, so the two always agree. A `Watch` calls a function when members change.
+"""
 
 from collections.abc import Callable, Iterable
 from threading import RLock
@@ -18,10 +23,12 @@ class Update(NamedTuple):
     """What has changed since the last update."""
 
     members: dict[str, Member | None]
+    """The changed members by name; None for one that is no longer listed."""
     trust: Trust
     version: int
     rules: tuple[ServiceRule, ...]
     reloads: int
+    """Grows with each reload of the daemon, after which `rules` and the next field may differ."""
     serves_when_all_fail: bool
 
 
@@ -79,6 +86,7 @@ class Replica:
         self._lock = RLock()
         self._members: dict[str, Member] = {}
         self._untaken: dict[str, None] = {}
+        """The names of the changed members that `take_changed` has yet to return."""
         self._last: Update
         self._reloads = 0
         self._watches: Watches | None = None

@@ -1,9 +1,11 @@
-"""The entries of a `Logbook`. Times are in seconds since 1970.
+"""The entries of a `Logbook`, which records what has become of one plugin's events.
 
-A running daemon of 0.14.0 may import today's `host/triage/` and `host/once/` beside its own
-logbook, which holds plain tuples with the same fields. So those folders unpack or rebuild each
-named tuple that they read, and import `Occasion` and `Failure` from `logbook.py`, where that daemon
-has its own classes.
+Times are in seconds since 1970. A `key` numbers an event in the plugin's queue, its *mailbox*.
+
+After an upgrade, a daemon of 0.14.0 that still runs may import today's `host/triage/` and
+`host/once/` beside its own logbook, which holds plain tuples with the same fields. So those folders
+unpack or rebuild each named tuple that they read, and import `Occasion` and `Failure` from
+`logbook.py`, where that daemon has its own classes.
 """
 
 from bisect import bisect_right
@@ -28,6 +30,7 @@ class Occasion(msgspec.Struct, frozen=True):
 
 
 Logged: TypeAlias = Pending | Occasion
+"""What a logbook lists: an event from the mailbox, or an `Occasion`."""
 Ending: TypeAlias = Literal["handled", "skipped", "replaced"]
 
 

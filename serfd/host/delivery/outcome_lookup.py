@@ -1,4 +1,9 @@
-"""Finds out what has become of a user event in one plugin, when a member asks for `event -wait`."""
+"""Finds out what has become of a user event in one plugin, when a member asks for `event -wait`.
+
+`serfctl event -wait` names the event by a *digest*, whose first 8 bytes are its Lamport time. The
+event is sought in the plugin's queue (its *mailbox*), then in the notes on recent outcomes, and
+last in the node's `EventIntake`, which knows the events that it has emitted or coalesced away.
+"""
 
 from functools import partial
 
@@ -94,6 +99,7 @@ class _Lookup:
         return "; ".join([failure.error, *errors] if failure else errors)
 
     def _is_meant(self, event: object) -> bool:
+        """Return whether this is the event that is being sought."""
         if not isinstance(event, UserEvent) or event.ltime != self._ltime:
             return False
         return event_digest(event) == self._digest

@@ -26,7 +26,7 @@ class OutcomeNote(Struct, gc=False):
 
 
 class OutcomeNotes:
-    """Is kept in memory only: after a restart, nobody can vouch for an earlier run."""
+    """The notes of one plugin, in memory only: after a restart, nobody can vouch for them."""
 
     def __init__(self, seconds: Callable[[], float]) -> None:
         """`seconds` is a monotonic clock."""
@@ -34,6 +34,7 @@ class OutcomeNotes:
         self._notes: BoundedMap[tuple[int, str, bytes], OutcomeNote] = BoundedMap(NOTES_MAX)
         # Nearly every event ends here, and a whole note would add a tenth to its CPU time.
         self._returned: deque[UserEvent] = deque(maxlen=NOTES_MAX)
+        """The latest events whose hook has returned, in place of notes; `_returned_at` has when."""
         self._returned_at: deque[float] = deque(maxlen=NOTES_MAX)
 
     def __iter__(self) -> Iterator[OutcomeNote]:
@@ -62,7 +63,7 @@ class OutcomeNotes:
         self._notes[_key_of(event)] = OutcomeNote(event, state, detail, self._seconds())
 
     def keep(self, note: OutcomeNote) -> None:
-        """Let a note be the last to make room, because somebody is waiting for its event."""
+        """Make a note the last to be evicted, because somebody is waiting for its event."""
         self._notes.renew(_key_of(note.event), note)
 
     def age_of(self, note: OutcomeNote) -> float:
@@ -70,7 +71,7 @@ class OutcomeNotes:
         return self._seconds() - note.time
 
     def lose_runs(self) -> None:
-        """Note that the process has ended which would have reported the end of running scripts."""
+        """Mark running scripts as unknown, because the process that would report them has ended."""
         for note in self._notes.values():
             if note.state is OutcomeState.RUNNING:
                 note.state = OutcomeState.UNKNOWN

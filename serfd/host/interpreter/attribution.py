@@ -49,7 +49,7 @@ OWNER: ContextVar[Owner | None] = ContextVar("owner", default=None)
 
 
 class Author(Protocol):
-    """A plugin, as code that no hook has called is charged to it."""
+    """A plugin, as the party that is charged for its code when no hook has called that code."""
 
     name: str
 

@@ -2,6 +2,9 @@
 
 Twisted's asyncio reactor is the reverse, and would make every packet of the node pass through
 asyncio. A guest costs nothing while no plugin uses it, and also runs on a simulated clock.
+
+Plugins' coroutines run on it. Each callback has an `Owner`, the plugin and hook call for which it
+works, which times it and gets its errors. *Stock* means asyncio's own, unmodified loop or task.
 """
 
 import asyncio
@@ -43,13 +46,15 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
         self.authors = Authors()
         """The plugins that use this loop."""
         self._owner: Owner | None = None
-        """That of the callback which is running."""
+        """The owner of the callback that is running."""
         self._due: list[_Callback] = []
         self._next_run: IDelayedCall | None = None
         self._timers: dict[int, IDelayedCall] = {}
         self._afterwards: list[Callable[[], object]] = []
+        """The functions that `after_step` has been given during the running callback."""
         self._blocking: asyncio.AbstractEventLoop | None = None
         self._is_eager = False
+        """Whether `at_once` is collecting callbacks, so that they need no timer of the reactor."""
         self._is_stock = True
         """Whether code of the stock loop runs that expects a loop at rest."""
         self._sockets = _Sockets(self._watch_sockets, self._read_sockets)
@@ -59,7 +64,10 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
         self.set_default_executor(Executors())
 
     def at_once(self, act: Callable[[], T]) -> T:
-        """Call `act`, and then what it has scheduled: a coroutine resumes as soon as in Twisted."""
+        """Call `act`, and then at once the callbacks that it has scheduled; return its result.
+
+        So, as in Twisted, a coroutine resumes without waiting for the next iteration.
+        """
         outer = self._due, self._is_eager
         self._due = []
         self._is_eager = True
@@ -202,6 +210,7 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
         return _Callback(asyncio.Handle(function, args, self, context), function, args, context)
 
     def _find_owner(self) -> Owner | None:
+        """Return the running callback's owner, or else one for the nearest plugin on the stack."""
         if self._owner is not None and asyncio._get_running_loop() is self:
             return self._owner
         for frame, author in self.authors.on_stack(sys._getframe(1)):
@@ -229,7 +238,7 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
         self.at_once(partial(process_events, self._sockets.select(0)))
 
     def _run(self, callback: _Callback) -> None:
-        """Run a callback, maybe inside another, with asyncio's functions for third-party loops."""
+        """Run a callback, maybe inside another, with this loop as asyncio's running loop."""
         if callback.handle.cancelled():
             return
         running = switch_to(self)

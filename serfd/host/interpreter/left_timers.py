@@ -178,5 +178,6 @@ def _is_pending(timer: _OneShot) -> bool:
 def _call_last(
     timer: threading.Timer, function: Callable[..., object], /, *args: object, **kwargs: object
 ) -> None:
+    """Cancel a timer that might repeat, and call its function one last time."""
     timer.cancel()
     function(*args, **kwargs)

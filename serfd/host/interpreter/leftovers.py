@@ -51,11 +51,14 @@ class Leftovers:
         self._reactor = reactor
         self._problems = ProblemSet(report)
         self._live: set[Origin | None] = set()
+        """The imports and instances of plugins that are in use. None stands for no plugin's
+        code."""
         self._stopped: set[str] = set()
         """The names of the users' plugins that this reload has stopped."""
         self._timers: LeftTimers
         """The timers of those plugins, from `take_stock` until `clear`."""
         self._found: dict[FrameType | LoopingCall, _Leftover] = {}
+        """The leftovers, each under its `LoopingCall` or the frame in which its thread works."""
         self._next_look = Timer(reactor, self._look)
 
     def take_stock(

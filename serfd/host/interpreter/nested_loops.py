@@ -31,6 +31,11 @@ def allow_inside_guest() -> None:
 
 
 def _pausing(run: Callable[..., Any], take_over: Any = None) -> Callable[..., Any]:
+    """Wrap a function that runs a loop, so that the plugins' loop is not running meanwhile.
+
+    `take_over`, if given, first moves tasks from the plugins' loop to the other one.
+    """
+
     @wraps(run)
     def nested(*args: Any, **options: Any) -> Any:
         loop = asyncio._get_running_loop()

@@ -23,7 +23,7 @@ _log = logging.getLogger("serfd.plugins")
 
 
 class OwnMessages(logging.Handler):
-    """Passes what a plugin's code logs below WARNING to serfd's log; `Others` passes the rest."""
+    """Passes what plugins log below WARNING to serfd's log; the handler `Others` does the rest."""
 
     wanted = logging.WARNING
     """The lowest level that `basicConfig` has been given in this process."""
@@ -77,6 +77,8 @@ def prepare_for_plugins() -> None:
 
 
 def _taking_level(configure: Callable[..., None]) -> Callable[..., None]:
+    """Wrap `basicConfig`, so that its `level` applies to the code of plugins."""
+
     @wraps(configure)
     def basic_config(**options: Any) -> None:
         configure(**options)

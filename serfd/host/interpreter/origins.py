@@ -29,10 +29,11 @@ _ATTRIBUTE = "_serfd_origin"
 _STARTED_AT = "_serfd_started_at"
 
 _LOADING: ContextVar[Origin | None] = ContextVar("loading", default=None)
+"""The origin of the import or `__init__` that is running, if any."""
 of_pools: dict[str, Origin] = {}
-"""The instances that run, by the value that `CURRENT_POOL` has in their hooks."""
+"""The origin of each running plugin, by its thread pool's name: `CURRENT_POOL` in its hooks."""
 looping_calls: WeakSet[LoopingCall] = WeakSet()
-"""Those that have an origin."""
+"""The `LoopingCall`s that users' plugins have started."""
 
 
 def follow_file(module: str, plugin: str) -> Origin | None:
@@ -129,6 +130,8 @@ def _log_unhandled_end(loop: LoopingCall, ended: Any, plugin: str) -> None:
 
 
 def _recording(original: Callable[..., object]) -> Callable[..., object]:
+    """Wrap `Thread.start` or `LoopingCall.start`, so that it notes the origin on the object."""
+
     @wraps(original)
     def start(self: Any, *args: object, **kwargs: object) -> object:
         origin = _current()

@@ -1,5 +1,8 @@
 """Records the files in plugins' folders that this process writes, which are no edits of a user.
 
+A reload replaces a plugin if a file in its folder has changed, but should not if the plugin has
+only written its own data there.
+
 Python's audit events name each file that is opened, renamed or removed. The hook for them is added
 only when a user's plugin that is a folder is loaded.
 """

@@ -35,7 +35,8 @@ class PluginCode:
     imported: Origin | None = None
     """The import of a user's file. An installed package, which stays loaded, has none."""
     authors: WeakKeyDictionary[Any, tuple[object, str]] = field(default_factory=WeakKeyDictionary)
-    """Each `Author` with its `Authors` and its module; the newest comes last."""
+    """For each plugin with code here (an `Author`), its daemon's `Authors` and its module's name.
+    The newest comes last."""
 
 
 _NO_PLUGIN = PluginCode()

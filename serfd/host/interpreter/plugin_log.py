@@ -114,6 +114,8 @@ def logs_unawaited_failures(kind: C) -> C:
 
 
 def _watching(method: Callable[..., "Deferred[Any]"]) -> Callable[..., "Deferred[Any]"]:
+    """Wrap a method, so that its Deferred's failure is logged if unhandled for `UNAWAITED_TIME`."""
+
     @wraps(method)
     def call(agent: Any, /, *args: object, **kwargs: object) -> "Deferred[Any]":
         result = method(agent, *args, **kwargs)
@@ -143,7 +145,7 @@ def _watching(method: Callable[..., "Deferred[Any]"]) -> Callable[..., "Deferred
 
 
 def if_unawaited(waiting: "Deferred[None]", clock: IReactorTime, call: Callable[[], None]) -> None:
-    """Call a function if a Deferred fires while nothing waits for it, or has kept it to do so."""
+    """Call a function if a Deferred fires while nothing awaits it or keeps a reference to it."""
     kept = ref(waiting)
 
     def fired(_: None) -> None:

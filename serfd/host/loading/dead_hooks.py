@@ -1,4 +1,8 @@
-"""Finds functions that look like hooks, but that serfd never calls."""
+"""Finds functions that look like hooks, but that serfd never calls.
+
+The results are warnings for the plugin's author. A function is *marked* if it has `@hookimpl`. A
+plugin's *definition* is its class `Plugin`, or else its module.
+"""
 
 import ast
 import inspect
@@ -73,6 +77,7 @@ def _encloses_hook(function: FunctionType, name: str, depth: int = 4) -> bool:
 
 
 def _unmarked(definition: Definition, names: Iterable[str]) -> Iterator[str]:
+    """Yield a warning for each function that has one of these hooks' names, but no mark."""
     for name in sorted(names):
         function = inspect.getattr_static(definition, name, None)
         if not inspect.isroutine(function) or hook_options(function) is not None:
@@ -85,6 +90,7 @@ def _unmarked(definition: Definition, names: Iterable[str]) -> Iterator[str]:
 
 
 def _outside(definition: Definition, module: ModuleType) -> Iterator[str]:
+    """Yield a warning for the marked functions and methods that are not in the definition."""
     if definition is not module:
         for name, value in vars(module).items():
             if _is_marked(value) and _is_from(value, module):
@@ -98,7 +104,10 @@ def _outside(definition: Definition, module: ModuleType) -> Iterator[str]:
 
 
 def _defined_twice(scope: ast.Module | ast.ClassDef) -> Iterator[str]:
-    """Look only at unconditional definitions, as those in `if` and `try` are alternatives."""
+    """Yield a warning for each hook that a later function, or a second mark, overrides.
+
+    Only unconditional definitions count, as those in `if` and `try` are alternatives.
+    """
     marked_at: dict[str, int] = {}
     for node in scope.body:
         if isinstance(node, ast.ClassDef):

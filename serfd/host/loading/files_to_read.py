@@ -1,4 +1,4 @@
-"""Lists what the daemon reads at its start, so that root can see whether serfd's user may."""
+"""Lists what the daemon reads at its start; `serfctl permissions` checks that serfd's user may."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""A quick look at the installed packages, which spares most starts `importlib.metadata`.
+"""Finds the plugins that installed packages offer, without `importlib.metadata` if there are none.
 
 Importing that module and letting it parse every package takes a tenth of the daemon's start.
 """
@@ -56,6 +56,7 @@ def is_found_after_restart(module: str) -> bool:
 
 
 def _may_have(place: str, group: bytes) -> bool:
+    """Return whether an entry of `sys.path` may have a package with entry points in `group`."""
     try:
         names = os.listdir(place)
     except OSError:

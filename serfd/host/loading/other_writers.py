@@ -1,4 +1,7 @@
-"""Finds out whether other users can change code that this process is about to run."""
+"""Finds out whether other users can change code that this process is about to run.
+
+serfd refuses a plugin in `drop_in_dir` if they can, since they could then run code as serfd's user.
+"""
 
 import errno
 import grp

@@ -1,5 +1,8 @@
 """`CatchUp`: asks what has become of this member's failed user events while it was away.
 
+With a plugin's option `once`, one member handles each event for all, and a *receipt* records that.
+The `Logbook` lists the events that have failed here, and the `Ledger` has the receipts.
+
 The deploy v1 fails on all members, and n2 goes down. Then a retry of v1 succeeds on n1, or v2 does.
 n2 misses that news, and without asking would list v1 as failed for ever.
 """
@@ -70,6 +73,7 @@ class CatchUp:
         _ = Deferred.fromCoroutine(self._ask())
 
     async def _ask(self) -> None:
+        """Ask the members that have joined and a few random ones; repeat while doubts remain."""
         known = sorted(self._ledger.peers.known)
         members = self._unasked.union(self._agent.random.sample(known, min(len(known), TOLD_MAX)))
         self._unasked = set()

@@ -1,5 +1,8 @@
 """`Outlook`: what this node sees of the members for `once`, and whether it may believe that.
 
+With a plugin's option `once`, one member calls the hook for each event, after asking the others.
+The plugin's `Gate` learns here whom to ask. `Sightings` keeps each change of a member as an `Item`.
+
 The cable of n1 is pulled, and n1 sees n2 and n3 fail. It has nobody left to ask, so it would report
 two healthy members as failed. It therefore waits while it is in doubt. But it may really be the
 only one left, so it acts when no member has come or gone for `ALONE_TIME`.
@@ -91,7 +94,7 @@ class Outlook:
         return bool(self._stored or doubt)
 
     def _without_own_update(self, event: MemberEvent) -> MemberEvent:
-        """Leave out this starting node, which builds up its tags in steps that no other sees."""
+        """Return an update without this starting node, whose early tags no other member sees."""
         others = {member.name: member for member in event.members}
         own = others.pop(self._agent.name, None)
         if own is not None:

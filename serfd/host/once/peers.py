@@ -47,7 +47,7 @@ class Peers:
             self.known.discard(member)
 
     def note_will(self, member: str, *, declines: bool) -> None:
-        """Note whether a member would take over this node's next event."""
+        """Note whether a member `declines` to take over this node's next event."""
         if declines and member in self.known:
             self._declining.add(member)
         else:

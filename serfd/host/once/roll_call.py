@@ -3,6 +3,9 @@
 Nobody has seen those fail, so no event says so. This node cannot tell a power cut of all from its
 own crash, during which others may have reported a failure. It therefore asks a few members as soon
 as it has met them, since they too may be gone when the time to return is over.
+
+The `Gate` of a plugin with `once` begins a roll call if the last daemon has ended abruptly. The
+report is a made-up `member-failed` event, which one member then handles like any other.
 """
 
 from collections.abc import Callable
@@ -46,6 +49,7 @@ class RollCall:
         return tuple(member for member in absentees if member.name not in self._reported)
 
     def _look(self) -> None:
+        """Report the absent members if that is due; until then, look again after `PAUSE`."""
         absent = self._absent()
         if not absent:
             return

@@ -1,5 +1,8 @@
 """`CallerStanding`: what follows for this member from the failures of its own hook. It has no I/O.
 
+With a plugin's option `once`, the members compete for each event with *claims*, and the winner
+calls its hook. A hook *postpones* its event by raising `RetryLater`.
+
 The hook of n1 hangs until its timeout, while that of n2 works. If n1 kept winning the claims, each
 event would wait for that timeout. So after a failure, n1 lets the others go first. If n2 keeps
 succeeding with the events that have failed on n1, the fault is on n1, whose status then says so.
@@ -23,6 +26,7 @@ class CallerStanding:
 
     def __init__(self) -> None:
         self._yields = 0
+        """For how many more events this member lets the others go first."""
         self._failed: BoundedMap[bytes, set[bytes]] = BoundedMap(MAILBOX_SIZE)
         """The events that have failed here, each with the other members on which it has too."""
         self._outdone = 0

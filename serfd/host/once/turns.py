@@ -1,5 +1,8 @@
 """Puts the user events of all members into the order of their Lamport times.
 
+With a plugin's option `once`, one member handles each event. It first *claims* the event by asking
+the others, whose answers use these functions. A *receipt* records that an event was handled.
+
 n1 and n2 have the events 4, 5 and 6 waiting, and n3 joins and gets only 7. It claims 7. The others
 name older events, and n3 waits unless it has their receipts, in which case the others only lag.
 

@@ -1,5 +1,8 @@
 """`Call`: one delivery of a change of members, with the scripts that it has queued.
 
+With the option `resync_members`, a plugin's `Resync` repeats the member events that have failed, so
+it must know when each call has ended, and for which members it has failed.
+
 The hook of the plugin `script` queues two scripts for the join of n2, and returns at once. Later,
 one of them fails. If the call had ended with the hook, the join would count as handled, and would
 never be repeated.
@@ -22,13 +25,14 @@ class Call:
         """The key under which `Resync` follows each of the event's members, in the same order."""
         self._ended = ended
         self._open = 1
-        """The hook, and each script that has not ended."""
+        """How many parts of the call have yet to end: the hook, and each script."""
         self.failed: set[str] = set()
         """The names of the members for which the hook or a script has failed."""
         self.result = DONE
         """How the hook has ended, once it has."""
         self.additions = 0
-        """`ResyncRecord.additions` when the call began."""
+        """The counter `ResyncRecord.additions` when the call began. It tells which states of
+        members were recorded later."""
 
     def change_of(self, member: Member) -> object:
         """Return a value that is equal for two calls if one run of a script does for both.

@@ -1,5 +1,9 @@
 """`ResyncRecord`: every state of the members that one plugin may hold, in a file if possible.
 
+It serves the option `resync_members`. A *state* is a member's address with its tags and services,
+and the plugin *may hold* it from the first call that has it until a call takes it away. That is an
+update, or an *end*: `member_leave` or `member_failed`. `Resync` makes up those calls.
+
 A plugin on n1 adds n2 to a load balancer. Then n1 is down for an hour, and n2 leaves meanwhile. No
 event will ever tell n1 of that. But its record still has n2, so the plugin gets an end for it.
 Without the file, n2 would stay in the load balancer for ever.
@@ -113,6 +117,7 @@ class ResyncRecord:
         self._forgotten: dict[Place, Row] = {}
         """The rows that stay in the file only until the next delayed write."""
         self._unwritten: set[Place] = set()
+        """The new places that the file lacks."""
         for row in (self._file.read(Stored) or Stored()).members:
             member = _member_in(row)
             if self.find(member) is None:

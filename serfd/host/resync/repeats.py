@@ -4,7 +4,7 @@ A join of n2, n3, n4 and n5 fails, because the hook cannot cope with n5. The nex
 two members, and then about one. If the same call were repeated, n5 would keep the other three off
 the plugin's list for ever.
 
-A pure class; all times are monotonic seconds.
+`Resync` uses it for the option `resync_members`. A pure class; times are monotonic seconds.
 """
 
 from collections.abc import Hashable, Mapping, Sequence
@@ -82,7 +82,11 @@ class Repeats:
         self._failures.pop(key, None)
 
     def next_call(self, members: Mapping[Hashable, Member], now: float) -> Sequence[Member]:
-        """Return those of `members` that a call may be about now, in the order of `rank`."""
+        """Return those of `members` that a call may be about now.
+
+        Members without failures come at once. The others wait for `due_at`, and are sorted by
+        `rank`.
+        """
         if new := [member for key, member in members.items() if key not in self._failures]:
             return new[:TOGETHER_MAX]
         if not members or now < self.due_at:

@@ -1,6 +1,7 @@
 """The notes with which `serfctl status` points to a plugin's events that wait for a person.
 
-They are derived from the logbook at each request, so they last exactly as long as their cause.
+They are derived at each request from the plugin's `Logbook`, which lists its failed events, and
+from the `Triage` that judges those. So they last exactly as long as their cause.
 """
 
 from collections.abc import Iterator
