@@ -1,6 +1,8 @@
 """Works out which permissions a configured command needs when serfd runs it without root.
 
-These are the systemd units that it controls, and anything that cannot be granted.
+It serves `serfctl permissions`. A call of `systemctl` needs a polkit rule for a `UnitVerb`. An
+`Obstacle` is a need that cannot be granted, with advice, and `Unknown` is a program that serfd
+cannot judge. "The unit" is serfd's own systemd unit, which sandboxes the command.
 """
 
 import os
@@ -25,7 +27,9 @@ _WITH_VALUE = (
     "-s", "--signal", "--kill-who", "--kill-whom", "--kill-value", "--job-mode", "-p", "-P",
     "--property", "-t", "--type", "--state", "-n", "--lines", "-o", "--output",
 )  # fmt: skip
+"""systemctl's options that take the next word as their value."""
 _ELSEWHERE = re.compile("--user|-[HM].*|--(host|machine)(=.*)?")
+"""systemctl's options that address another manager than this machine's system manager."""
 _NEED_NOTHING = frozenset((
     ":", "[", "[[", "}", "true", "false", "test", "exit", "set", "cd", "export", "read", "wait",
     "fi", "for", "done", "echo", "printf", "sleep", "date", "hostname", "logger",
@@ -62,6 +66,7 @@ def needs_of(
 def _of_program(
     program: str, words: Sequence[str], arguments: Mapping[str, str]
 ) -> Iterator[UnitVerb | Obstacle | Unknown]:
+    """Yield the needs of one program, which is called with `words`."""
     name = os.path.basename(program)
     if os.path.dirname(program) == "/etc/init.d":
         words = [name, *words]
@@ -133,6 +138,7 @@ def _of_systemctl(
 
 
 def _parts(unit: str, arguments: Mapping[str, str]) -> tuple[str | Pattern, ...]:
+    """Split a unit's name into fixed text and a `Pattern` for each `{NAME}` in `arguments`."""
     parts: list[str | Pattern] = []
     for index, piece in enumerate(_PLACE.split(unit)):
         if index % 2:

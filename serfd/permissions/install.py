@@ -1,4 +1,8 @@
-"""Carries out a plan: writes the files for systemd and polkit, and gives paths to serfd's user."""
+"""Carries out a plan: writes the files for systemd and polkit, and gives paths to serfd's user.
+
+This is `serfctl permissions -install`. The `Plan` lists what the configuration needs beyond serfd's
+sandboxed systemd unit, and the `Machine` gives access to this host's files and users.
+"""
 
 import os
 import pwd

@@ -16,6 +16,7 @@ from serfd.permissions.values import (
 )
 
 _FIRST_OPEN_PORT = 1024
+"""The lowest port at which a process may listen without a capability."""
 
 Reasons: TypeAlias = dict[Permission | Unknown, list[str]]
 """Permissions, and programs whose needs are unknown, each with the reasons for it."""

@@ -1,4 +1,4 @@
-"""What the daemon needs by itself, without plugins."""
+"""Declares, for `serfctl permissions`, what the daemon needs by itself, without plugins."""
 
 from serfd.config.settings import Config
 from serfd.permissions.needs import Needs

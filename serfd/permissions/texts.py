@@ -1,4 +1,8 @@
-"""A plan as files for systemd and polkit, and as a report. No name can become syntax in them."""
+"""Renders a `Plan` of permissions as files for systemd and polkit, and as a report.
+
+It serves `serfctl permissions`. Names and reasons come from the configuration and from plugins, so
+they are escaped: none can become syntax in those files.
+"""
 
 import json
 import shlex
@@ -103,6 +107,7 @@ def _section(title: str, lines: Iterable[str]) -> str:
 
 
 def _drop_in(plan: Plan) -> str:
+    """Return the drop-in for serfd's systemd unit; empty if none is needed."""
     unit = ""
     service = ""
     if any(isinstance(granted, UnitVerb) for granted in plan.granted):
@@ -142,6 +147,7 @@ def _podman_drop_in(plan: Plan, user: str) -> str:
 
 
 def _rules(plan: Plan, user: str) -> str:
+    """Return the polkit rule, in JavaScript, for the units that serfd may control; or nothing."""
     cases = ""
     matcher = ""
     for permission, reasons in plan.granted.items():

@@ -1,4 +1,7 @@
-"""The kinds of permission. Each is checked when it is made, and raises ValueError."""
+"""The kinds of permission that serfd may need beyond its systemd unit, for `serfctl permissions`.
+
+A class with `__post_init__` checks its value when it is made, and raises ValueError.
+"""
 
 import re
 from typing import TypeAlias

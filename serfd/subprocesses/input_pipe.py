@@ -1,7 +1,8 @@
 """Puts a program's input into a pipe before the program starts.
 
 If serfd were killed between the start and the write, the program would take the end of the pipe for
-the end of its input. A durable script could then succeed without its event, and leave a receipt.
+the end of its input. A script could then succeed without its event, and a durable plugin would
+record that event as handled.
 """
 
 import fcntl

@@ -23,9 +23,9 @@ class Program(NamedTuple):
 
     pid: int
     deadline: float
-    """On the monotonic clock."""
+    """When its timeout is over, in monotonic seconds; infinite if it has none."""
     birth: str
-    """Empty if it had ended before anybody looked."""
+    """`BOOT_ID/START_TICKS` of the process; empty if it had ended before anybody looked."""
 
     @classmethod
     def started(cls, pid: int, timeout: float | None) -> "Program":
@@ -48,7 +48,7 @@ class Program(NamedTuple):
         return self._signal(signal.SIGTERM)
 
     def kill(self) -> bool:
-        """Likewise SIGKILL."""
+        """Send SIGKILL to its group; return whether that was possible."""
         return self._signal(signal.SIGKILL)
 
     def _signal(self, number: int) -> bool:
@@ -60,7 +60,7 @@ class Program(NamedTuple):
 
 
 class PidFiles:
-    """Reads and writes a file whenever it is asked."""
+    """Reads and writes pid files on disk, at each call and without a cache."""
 
     def remember(self, file: str, pid: int, timeout: float | None) -> None:
         """Note a program that has just started."""

@@ -1,4 +1,7 @@
-"""Finds the file that a handler gives to an interpreter, since that argument is no secret."""
+"""Finds the file that a handler's command line gives to an interpreter.
+
+serfd hides a command's arguments, which may be secrets, but it may show this one.
+"""
 
 import re
 

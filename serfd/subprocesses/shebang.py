@@ -1,4 +1,8 @@
-"""Scripts that were saved on Windows, whose `#!` line the kernel does not understand."""
+"""Copes with scripts that were saved on Windows, whose `#!` line the kernel does not understand.
+
+`run_process` uses it to run a script whose `#!` follows a byte order mark, and to explain the
+failure of one in UTF-16 or with CRLF line ends.
+"""
 
 import codecs
 import os
@@ -12,7 +16,7 @@ _LINE_MAX = 256
 _LEADING_PATH = re.compile(r"\s*('[^']*/[^']*'|[\w.+-]*/[\w./+:,@%-]*)(?:\s|$)")
 _SHELLS = re.compile(r"[/\s](a|ba|da|k|z)?sh(\s|$)")
 _SKIP_MARK = ("-c", 'eval "$(tail -c +4 "$0")"')
-"""A shell would take the mark for the start of a command."""
+"""Makes a shell run the script without its byte order mark, which it would take for a command."""
 
 
 def with_interpreter(argv: Sequence[str], line: bytes) -> Sequence[str]:
@@ -45,14 +49,18 @@ def script_of(argv: Sequence[str]) -> str:
 
 
 def read_interpreter(line: bytes) -> None:
-    """Wait for the disk of the interpreter in a `#!` line, so that the script's start need not."""
+    """Read the start of a `#!` line's interpreter, so that a slow disk does not stall the spawn."""
     words = line[2:].split()
     if line.startswith(b"#!") and words:
         first_line(os.fsdecode(words[0]))
 
 
 def _script(argv: Sequence[str]) -> tuple[int, str]:
-    """Return the argument that starts with the program, also behind `sh -c`, and its path."""
+    """Return the index of the argument that starts with the program, and the program's path.
+
+    Behind `sh -c`, that argument is a command line; the path is empty unless the line begins with
+    one.
+    """
     match argv:
         case ["/bin/sh", "-c", line, *rest]:
             at = 3 if rest and '-c "$0"' in line else 2
