@@ -28,6 +28,7 @@ from serfd.ctl.invocation import CommandFailure
 from serfd.ctl.pip import Pip, normalized
 
 FORMAT = 1
+"""The version of the format of requested.json."""
 _REQUESTED = "requested.json"
 _EXTRAS = re.compile(r"\[[\w ,.-]+\]")
 
@@ -85,7 +86,7 @@ class Generation:
 
 
 class Change:
-    """Builds the next generation. `changing` makes it."""
+    """Builds the generation `new` from the current one, `old`. Get one from `changing`."""
 
     def __init__(self, root: Path, pip: Pip) -> None:
         self._link = root / "current"
@@ -180,28 +181,29 @@ class Change:
                 entry = wanted | self._fetch(wanted["source"], fetched)[1]
             keep_wheel(entry["wheel"])
             entries[name] = entry
-        own = {name: package for name, package in requested.items() if name not in entries}
-        named = [
+        # The requested packages that serfd already brings along; only their extras are installed.
+        bundled = {name: package for name, package in requested.items() if name not in entries}
+        requirements = [
             f"{new.wheels / package['wheel']}{package['extras']}" for package in entries.values()
         ]
-        named += [
+        requirements += [
             package["wheel"].partition("-")[0] + package["extras"]
-            for package in own.values()
+            for package in bundled.values()
             if package["extras"]
         ]
-        if named:
-            where = ["--find-links", str(kept)] if kept.exists() else []
-            where += ["--no-index"] if is_offline else []
-            if libraries := self._pip.missing_libraries(named, where):
-                self._pip.fetch(libraries, new.wheels, where)
+        if requirements:
+            pip_options = ["--find-links", str(kept)] if kept.exists() else []
+            pip_options += ["--no-index"] if is_offline else []
+            if libraries := self._pip.missing_libraries(requirements, pip_options):
+                self._pip.fetch(libraries, new.wheels, pip_options)
         if wheels := sorted(new.wheels.glob("*.whl")):
             self._pip.unpack(wheels, new.site)
         # A package that serfd brings along stays requested, for `remove` and for a downgrade.
-        for package in own.values():
+        for package in bundled.values():
             keep_wheel(package["wheel"])
         record = new.folder / _REQUESTED
         record.touch(0o600)  # a URL may contain a password
-        record.write_text(json.dumps({"version": FORMAT, "packages": entries | own}, indent=2))
+        record.write_text(json.dumps({"version": FORMAT, "packages": entries | bundled}, indent=2))
         (new.folder / installation.BUILT_FOR).write_text(installation.environment())
 
 

@@ -1,4 +1,9 @@
-"""What `serfctl info`, `status`, `plugins` and `reload` print (spec/cli 2)."""
+"""What `serfctl info`, `status`, `plugins` and `reload` print (spec/cli 2).
+
+The functions format replies of the agent, which is the running daemon. `stats` is its reply to that
+RPC command, and `report` its reply to `problems`. A *finding* is one entry of that report: an error
+or a warning with its cause and remedy. `status` is the result of `status_of`.
+"""
 
 from __future__ import annotations
 
@@ -37,6 +42,7 @@ def info_json(stats: Mapping[str, Mapping[str, str]]) -> str:
 
 def report_of(client: Connection, stats: Mapping[str, Mapping[str, str]]) -> Any:
     """Return the agent's reply to `problems`; empty for Serf and serfd up to 0.2.0."""
+    # Only agents that know this command have the key `trust`.
     return client.call("problems") if "trust" in stats["serf"] else {}
 
 
@@ -91,6 +97,7 @@ def status_of(
 def _inferred_problems(
     status: Mapping[str, Any], here: Mapping[str, Any], stats: Mapping[str, Mapping[str, str]]
 ) -> list[str]:
+    """Deduce the errors of an agent that has no `problems`; `here` is its own member entry."""
     problems = []
     serf = stats["serf"]
     members = status["members"]

@@ -1,4 +1,14 @@
-"""What `serfctl status -all` prints."""
+"""What `serfctl status -all` prints, and the reasons for its exit status.
+
+`status` is the agent's answer to `cluster-status`: the fields of `ClusterStatus`, as a dict. Its
+*problems* are what members report about themselves. Its *outages* are the members, services and
+instances that the asked agent sees down; a *doubt* says why it cannot tell. A *silent* member is
+alive but has not answered, and an *older* one does not know the question. One that is *switched
+off* has gone away during maintenance, and an *overdue* one is late in returning.
+
+A row is a heading and a text. A problem that follows from another is a *result*, and is printed
+below its cause: the functions for rows take these out of `results` as they print the causes.
+"""
 
 from __future__ import annotations
 
@@ -20,6 +30,7 @@ OUTAGES_SHOWN = 20
 """Services that are down, and groups of instances, that get a row each; the JSON has all."""
 
 _AUTHORS = {"operator": "an operator", "deploy": "a deploy", "shutdown": "a shutdown"}
+"""The wording for who has ordered a maintenance."""
 _KINDS = ("service", "member", "instance")
 _CRITICAL = "critical instance(s)"
 _START_IT = "check the host and start serfd on it; if it is gone for good, serfctl force-leave {}"
@@ -30,6 +41,7 @@ _UNHEARD = (
     ("failed", "Failed:", f"out of service; {_START_IT}"),
     ("older", "Older:", "Serf or an older serfd, which only answers serfctl status there"),
 )
+"""For each list of members without an answer: its key in the status, its heading, and its text."""
 
 
 def with_services(
@@ -37,8 +49,8 @@ def with_services(
 ) -> dict[str, Any]:
     """Return the agent's answer with the health of each service under the key `services`.
 
-    An instance that is down counts as critical, also if the catalog lacks it because its member is
-    only remembered, or lists it as in maintenance because its member is overdue.
+    An instance that is down counts as critical. That holds even if `instances` lacks it, because
+    its member failed before the agent restarted, or has it in maintenance on an overdue member.
     """
     by_key = {
         (instance["Node"], instance["Name"].lower(), instance["ID"]): instance
@@ -146,6 +158,7 @@ def _problem_rows(
 
 
 def _summary(status: Mapping[str, Any]) -> str:
+    """Return the counts of all that is wrong, for the first row; or `no problems`."""
     lesser = [problem for problem in status["problems"] if problem["severity"] != "error"]
     outages = sum(map(_is_lesser_outage, lesser))
     others = {
@@ -175,11 +188,12 @@ def _outage_rows(
         if problem["kind"] == "check"
         for member in problem["members"]
     }
-    told = [_down(outage["cause"], outage["remedy"]) for outage in _outages(status, "service")]
+    blocks = [_down(outage["cause"], outage["remedy"]) for outage in _outages(status, "service")]
     overdue = [outage["member"] for outage in _outages(status, "member") if outage["is_overdue"]]
     if overdue:
         cause = f"{_names(overdue)}: not back from a reboot or a deploy within return_timeout"
-        told.append(_down(cause, _filled(_START_IT, overdue)))
+        blocks.append(_down(cause, _filled(_START_IT, overdue)))
+    # By service, the critical instances on running members that no check's problem explains.
     alike: dict[str, list[Mapping[str, Any]]] = {}
     for outage in _outages(status, "instance"):
         check = next(
@@ -187,15 +201,18 @@ def _outage_rows(
         )
         if outage["since"] is None and check is None:
             alike.setdefault(outage["service"], []).append(outage)
-        head = f"instances of {outage['service']}" if check is None else problem_id("check", check)
+        # The results of this instance's outage move below the row that stands for the instance.
+        cause_id = (
+            f"instances of {outage['service']}" if check is None else problem_id("check", check)
+        )
         subject = instance_subject(outage["service"], outage["instance"], outage["member"])
-        results.setdefault(head, []).extend(results.pop(problem_id("instance", subject), ()))
+        results.setdefault(cause_id, []).extend(results.pop(problem_id("instance", subject), ()))
     for service, (first, *others) in alike.items():
         places = _names([f"{other['instance']} on {other['member']}" for other in others])
         cause = first["cause"] + (f"; also {places}" if others else "")
-        told.append(_down(cause, first["remedy"]) + results.pop(f"instances of {service}"))
-    rows = [row for outage_rows in told[:OUTAGES_SHOWN] for row in outage_rows]
-    if more := len(told[OUTAGES_SHOWN:]):
+        blocks.append(_down(cause, first["remedy"]) + results.pop(f"instances of {service}"))
+    rows = [row for outage_rows in blocks[:OUTAGES_SHOWN] for row in outage_rows]
+    if more := len(blocks[OUTAGES_SHOWN:]):
         rows.append(("Down:", f"and {more} more, which -format json lists"))
     return rows
 

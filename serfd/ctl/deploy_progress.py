@@ -1,4 +1,9 @@
-"""`Deploy`: what `serfctl run` learns of a rolling deploy from the events of its members."""
+"""`Deploy`: what `serfctl run` learns of a rolling deploy from the events of its members.
+
+In a rolling deploy, each member in turn *drains* a service (takes it out of rotation), runs the
+job, and returns the service. The first events name the participants; later ones report each
+member's steps. A member's final result also comes as its answer to the query that began the job.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +31,7 @@ _REPEATED = ("secret-file", "rpc-addr", "rpc-tls-ca", "rpc-tls-cert", "rpc-tls-k
 
 
 class Deploy:
-    """Stays unknown if the job has no `drain`."""
+    """The state of one deploy. For a job that is no deploy, `is_known` stays false."""
 
     def __init__(self, request: bytes, secret: str) -> None:
         # A member derives the id of an unsigned request from all its bytes.
@@ -34,12 +39,17 @@ class Deploy:
         self._id = signed_id if secret else sha256(request).hexdigest()[:16]
         self._secret = secret
         self._members: set[str] = set()
+        """The participants that have been named so far, out of `_total`."""
         self._total: int | None = None
         self._steps: dict[str, int] = {}
+        """The sequence number of each member's latest event, since gossip may reorder them."""
         self._ended: set[str] = set()
         self._gone: set[str] = set()
+        """The participants that have failed or left before they ended their part."""
         self._reported: set[str] = set()
+        """The members of `_ended` whose own event has reported their end."""
         self._drained: set[str] = set()
+        """The members whose instances are out of rotation."""
         self._unhealthy: dict[str, str] = {}
         """What is wrong with the instances of members that had finished, by the members' names."""
         self._service = ""
@@ -64,7 +74,7 @@ class Deploy:
         return self._members if self.is_known else otherwise
 
     def is_over(self, finished: Container[str]) -> bool:
-        """Whether nothing more is to come, though members without the plugin have not answered."""
+        """Whether the deploy is known, and all its participants are among `finished`."""
         return self.is_known and all(name in finished for name in self._members)
 
     def will_answer(self, member: str) -> bool:
@@ -108,7 +118,7 @@ class Deploy:
         return "".join(f"\n{escape_line(line)}" for line in lines)
 
     def stop_hint(self, given: Parsed) -> str:
-        """Return further lines if this deploy goes on, or the one that was in its way."""
+        """Return lines on how to stop this deploy if it goes on, or the one that blocked it."""
         if self._busy:
             which = "the other deploy"
             service = self._busy
@@ -125,6 +135,7 @@ class Deploy:
         return f"\nTo stop {which}: {escape_line(shlex.join(words))}{token}"
 
     def _progressed(self, text: str) -> list[tuple[str, str, str]]:
+        """Apply the payload of a progress event; return its news, as `news` does."""
         progress = json.loads(opened(text.encode(), self._secret))
         if progress["id"] != self._id:
             return []

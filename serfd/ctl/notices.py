@@ -39,7 +39,7 @@ def mistaken_filter(client: Connection, status: str, name: str) -> str:
 
 
 def detached_port(addresses: Sequence[str]) -> str:
-    """Say so if a space stands for the colon between a host and its port."""
+    """Say so if a join got `HOST PORT` as two addresses, where `HOST:PORT` was meant."""
     for host, port in pairwise(addresses):
         if is_port(port):
             is_bare_ipv6 = host.count(":") > 1 and not host.startswith("[")
@@ -149,7 +149,10 @@ def other_maintenance(client: Connection, node: str, service: str) -> str:
 
 
 def unloaded_plugins(client: Connection, running: Iterable[Mapping[str, Any]]) -> str:
-    """Name the refused drop-ins: the list of plugins lacks them, or has their earlier version."""
+    """Name the plugins that serfd could not load, and those whose new file is faulty.
+
+    The list of `running` plugins does not show that: it lacks them, or has their earlier version.
+    """
     problems = client.call("problems")["Problems"]
     faulty = {
         problem["subject"]

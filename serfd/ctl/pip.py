@@ -1,4 +1,8 @@
-"""Runs pip for the Python of the Debian package, without letting it touch serfd's own libraries."""
+"""Runs pip for the Python of the Debian package, without letting it touch serfd's own libraries.
+
+`serfctl plugin install` uses it to put *added* packages into a directory of their own. serfd's
+*own* packages are all others on `sys.path`.
+"""
 
 import json
 import re
@@ -17,6 +21,7 @@ _START = (
     "import json, runpy, sys; sys.path[:] = json.loads(sys.argv.pop(1)); "
     "runpy.run_module('pip', run_name='__main__')"
 )
+"""A program that runs pip with the `sys.path` that its first argument gives as JSON."""
 _PLAIN_VERSION = re.compile(r"\d+(\.\d+)*((a|b|rc)\d+)?(\.post\d+)?(\.dev\d+)?")
 
 

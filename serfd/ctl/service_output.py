@@ -1,4 +1,9 @@
-"""What `serfctl status` and `top` say about maintenance and the health of services."""
+"""What `serfctl status` and `top` say about maintenance and the health of services.
+
+An *instance* is one member's offer of a service. A *withdrawal* is one order for maintenance: of an
+instance, of a service on this node, or, if it names neither, of the whole node. `report` is the
+agent's reply to the command `problems`, and `status` is what `serfctl status` prints as JSON.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,7 @@ _HEALTHS = ("passing", "warning", "critical", "maint")
 
 def instances_of(client: Connection, stats: Mapping[str, Mapping[str, str]]) -> Any:
     """Return all instances; none for Serf and serfd up to 0.2.0, or if they are too many."""
-    if "trust" not in stats["serf"]:
+    if "trust" not in stats["serf"]:  # only agents that know `services` have this key
         return []
     try:
         return client.services(stale=True)
@@ -55,7 +60,11 @@ def services_of(
 def maintenance_of(
     members: Sequence[Mapping[str, Any]], report: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Return the members in maintenance as a whole, and what `problems` reports of this node's."""
+    """Return what is in maintenance, for the key `maintenance` of the status.
+
+    `nodes` has the members that are wholly in maintenance. `here` has this node's reasons by
+    instance, with an empty id for the node itself, and `withdrawals` has its orders, if any.
+    """
     reasons = report.get("Maintenance", {})
     nodes = [
         member_name(member)
@@ -116,6 +125,7 @@ def some_names(names: Sequence[str], shown: int = NAMES_SHOWN) -> str:
 
 
 def _counts(service: Mapping[str, Any]) -> tuple[int, int]:
+    """Return how many instances of a service are healthy, and how many there should be."""
     healthy = service["passing"] + len(service["warning"])
     listed = healthy + len(service["critical"]) + len(service["maint"])
     return healthy, service.get("expected", listed)
@@ -134,6 +144,7 @@ def _withdrawal_text(withdrawal: Mapping[str, Any]) -> str:
 
 
 def _healthy_share(service: Mapping[str, Any]) -> tuple[float, int]:
+    """A sort key: the smallest share of healthy instances first, then the most warnings."""
     healthy, total = _counts(service)
     return healthy / total, -len(service["warning"])
 
@@ -154,6 +165,7 @@ def _service_text(name: str, service: Mapping[str, Any]) -> str:
 
 
 def _under(heading: str, lines: Sequence[str]) -> list[tuple[str, str]]:
+    """Return at most `SERVICES_SHOWN` lines as rows, the first with `heading`; count the rest."""
     shown = [escape_line(line) for line in lines[:SERVICES_SHOWN]]
     if len(lines) > SERVICES_SHOWN:
         shown.append(f"and {len(lines) - SERVICES_SHOWN} more")

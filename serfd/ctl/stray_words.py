@@ -1,6 +1,9 @@
 """Handles arguments of a command that takes none.
 
 serfctl ignores them, as Serf does, unless they show that the command would do harm.
+
+Two cases do: `serfctl leave web3` would stop this agent and not web3, and `serfctl init HOST` would
+start a new cluster instead of joining one.
 """
 
 from __future__ import annotations
@@ -64,18 +67,24 @@ def _ignore(command: str, given: Parsed) -> None:
 
 
 def _leave_refusal(words: Sequence[str], own: str, reply: Mapping[str, Any]) -> str:
+    """Return the error if `words` seem to mean a member other than the agent, `own`; else empty.
+
+    `reply` is that to `members`. At a terminal, any unknown word is refused too. A script is
+    refused only if it names another member and not the agent.
+    """
     addresses = {member_name(member): address_text(member) for member in reply["Members"]}
-    meant = {name: name for name in reply.get("Remembered", ())}
+    member_by_word = {name: name for name in reply.get("Remembered", ())}
     # The agent comes last, so that an IP address which it shares means the agent.
     for name, address in (*addresses.items(), (own, addresses[own])):
         spellings = (name, address, address.rpartition(":")[0].strip("[]"))
         # Another name at the agent's own address and port is a former name of the agent.
-        meant |= dict.fromkeys(spellings, own if address == addresses[own] else name)
-    named = [meant.get(word) for word in words]
+        member_by_word |= dict.fromkeys(spellings, own if address == addresses[own] else name)
+    named = [member_by_word.get(word) for word in words]
     other = next((name for name in named if name and name != own), "")
-    unlisted = set(words) - {*meant, "localhost"}
+    unlisted = set(words) - {*member_by_word, "localhost"}
     has_unknown = any(
-        {meant[spelling] for spelling in meant if _is_alias(word, spelling)} != {own}
+        {member_by_word[spelling] for spelling in member_by_word if _is_alias(word, spelling)}
+        != {own}
         for word in unlisted
     )
     is_refused = (other or has_unknown) if screen_width() else (other and own not in named)
@@ -94,6 +103,7 @@ def _is_alias(word: str, name: str) -> bool:
 
 
 def _init_refusal(words: Sequence[str]) -> str:
+    """Return the error if one of the words looks like the address of a host; else empty."""
     # In a script, a word without a dot or a colon is not taken for a host's name.
     shape = r"[\w.:\[\]-]+" if screen_width() else r"[\w\[-]*[.:][\w.:\]-]+"
     seeds = [word for word in words if re.fullmatch(shape, word) and not os.path.exists(word)]

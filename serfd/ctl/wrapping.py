@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 _HEADING = r"(?:\S[^:]*:)? *"
+"""Matches the heading of a row, such as `Error:`, and the spaces up to its value."""
 _UNBROKEN = r"""(?x)
     \S*`[^`]*`\S*
   | (?: (?<=\btype[ ]) | (?<=\brun[ ])

@@ -1,4 +1,8 @@
-"""`deploys`: shows which version of each service the members have, and the last deploys."""
+"""`deploys`: shows which version of each service the members have, and the last deploys.
+
+In a *deploy*, each member in turn takes a service out of rotation, runs a job, and returns the
+service. A member that was down at its start is *left out*, and may *catch up* later by itself.
+"""
 
 from __future__ import annotations
 
@@ -23,6 +27,7 @@ _STATES = {
     "incomplete": "its job is running, or has failed",
     "unknown": "no deploy is known to have run there",
 }
+"""The remark for each state of a member's version."""
 
 
 def deploys(given: Parsed) -> str:

@@ -27,8 +27,9 @@ if TYPE_CHECKING:
     from serfd.options import Parsed
 
 ENTRIES = 1000
-"""Without -limit."""
+"""The most entries that `history` shows without -limit."""
 _NUMBER_MAX = 2**63 - 1
+"""The largest integer that the agent accepts in a request."""
 _PROGRESS_WIDTH = 72
 
 

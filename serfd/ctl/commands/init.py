@@ -1,4 +1,8 @@
-"""`init`: writes the configuration of a production node."""
+"""`init`: writes the configuration of a production node.
+
+It needs no running agent. The *seeds* are the members named with -join. A *drop-in* is a plugin
+that runs just because its file is in `drop_in_dir`, without a table in the configuration.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,7 @@ KEY_FILE = "cluster.key"
 DROP_IN_DIR = "plugins.d"
 
 _RUNTIME_DIR = "/run/serfd"
-"""systemd keeps it while the service runs."""
+"""This directory exists while the systemd service runs."""
 _UNIT_DIRS = ("/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system")
 _PACKAGED_BIND = "127.0.0.1:7946"
 
@@ -48,7 +52,7 @@ def init(given: Parsed) -> str:
         settings = _settings(given, folder, existing)
         effective = existing | settings
         address = _reachable_at(effective)
-        same_port = _options_for_port(str(effective["bind"]))
+        port_options = _options_for_port(str(effective["bind"]))
         lines = [f"{key} = {value_text(value)}\n" for key, value in settings.items()]
         texts = {config_file: "".join(lines)}
         if not given.text("key-file"):
@@ -57,14 +61,14 @@ def init(given: Parsed) -> str:
     except (ConfigError, ValueError) as error:
         raise CommandFailure(f"{error}; nothing was written") from None
     joins = [word for seed in _distinct([*seeds, address]) for word in ("-join", seed)]
-    further = shlex.join(["serfctl", "init", *joins, *same_port, "-key-file", KEY_FILE])
+    join_command = shlex.join(["serfctl", "init", *joins, *port_options, "-key-file", KEY_FILE])
     start = _start_command(folder)
     drain = _drain_command()
     warning = "" if effective.get("drop_in_dir") else _why_no_drop_ins(folder)
     if as_json:
         if warning:
             complain(warning.rstrip())
-        commands = {"start": start, "drain": drain, "join": further}
+        commands = {"start": start, "drain": drain, "join": join_command}
         return json_text({"files": [*texts], "address": address, **commands})
     return (
         f"Wrote {' and '.join(texts)}.\n"
@@ -73,7 +77,7 @@ def init(given: Parsed) -> str:
         f"Start serfd:\n    {start}\n\n"
         f"To drain this machine's services before each shutdown or reboot:\n    {drain}\n\n"
         f"On each further machine, with a copy of {key_file if key_file in texts else 'the key'} "
-        f"(or -key-file - for stdin):\n    {further}\n"
+        f"(or -key-file - for stdin):\n    {join_command}\n"
     )
 
 
@@ -302,6 +306,7 @@ def _start_command(folder: str) -> str:
 
 
 def _drain_command() -> str:
+    """Return the command that enables the unit which withdraws services before a shutdown."""
     enable = "systemctl enable --now serfd-drain"
     unit = "serfd-drain.service"
     if any(os.path.exists(os.path.join(folder, unit)) for folder in _UNIT_DIRS):

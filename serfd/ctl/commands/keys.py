@@ -1,4 +1,4 @@
-"""`keygen`, `keys` and `token`."""
+"""The commands for secrets: `keygen` and `keys` for gossip's encryption, `token` for HTTP."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Commands that follow the agent's records until Ctrl-C: `monitor`, `members -watch`."""
+"""Commands that follow the agent's records until Ctrl-C: `monitor`, `members -watch`.
+
+A *record* is a message that the agent sends on an open stream: an event or a line of its log.
+`render(f, x)` calls `f(x)`, and raises RpcError if `x` has an unexpected shape.
+"""
 
 from __future__ import annotations
 

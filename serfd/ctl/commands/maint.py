@@ -1,4 +1,9 @@
-"""The command `maint`."""
+"""`maint`: takes an instance, a service or a whole node out of rotation, or puts it back.
+
+With -wait, beginning maintenance is a *drain*: the agent waits until all *readers*, such as DNS and
+the generated files of load balancers, have applied the change. Meanwhile it streams its progress as
+*records*, each with a `State`.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +57,7 @@ def maint(given: Parsed) -> str:
                 until_gone=given.flag("until-gone"),
             )
             client.ask(_with_sudo_user(request))
-            if enable and not instance:
+            if enable and not instance:  # warn of resources that the node has not handed over
                 state = {"kept": client.call("problems").get("Kept")}
     result: dict[str, Any] = {"service": instance, "enabled": enable}
     if node:
@@ -74,6 +79,7 @@ def maint(given: Parsed) -> str:
 
 
 def _check(given: Parsed) -> None:
+    """Raise Misuse if the options contradict each other or are incomplete."""
     if given.flag("enable") == given.flag("disable"):
         raise Misuse("Either -enable or -disable must be specified.")
     if given.arguments or ("service" in given.values and not given.text("service")):
@@ -93,6 +99,7 @@ def _check(given: Parsed) -> None:
 
 
 def _request(given: Parsed) -> Request[Any, Any]:
+    """Return the request for -wait or -node, which the agent answers with records."""
     instance = given.text("service")
     enable = given.flag("enable")
     timeout = given.seconds("timeout", commands.DRAIN_TIMEOUT)
@@ -152,6 +159,7 @@ def _sentence(state: Mapping[str, Any]) -> str:
 
 
 def _after_interrupt(state: Mapping[str, Any], *, enable: bool) -> str:
+    """Say what holds after Ctrl-C, as far as the last reported state tells."""
     if not enable:
         return "Maintenance ends when the checks pass."
     if state.get("stage") in ("readers", "delay"):

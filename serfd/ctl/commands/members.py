@@ -1,4 +1,9 @@
-"""Commands about members: `members`, `join`, `force-leave`, `reachability`, `rtt`."""
+"""Commands about members: `members`, `join`, `force-leave`, `reachability`, `rtt`.
+
+Each command takes the parsed command line, and returns what is still to be printed. `render(f, x)`
+calls `f(x)`, and raises RpcError if the agent's reply `x` has an unexpected shape. `find_notice`
+runs the named function of `serfd.ctl.notices`, which may have a hint for a person at a terminal.
+"""
 
 from __future__ import annotations
 
@@ -79,6 +84,7 @@ def members(given: Parsed) -> str:
 
 
 def _screen(client: Connection, found: Sequence[Mapping[str, Any]], *, detailed: bool) -> str:
+    """Format the members for a terminal, with a heading and the health of their services."""
     from serfd.ctl.service_output import instances_of
     from serfd.ctl.terminal import has_services, members_screen, wants_colour
 
@@ -140,7 +146,7 @@ def force_leave(given: Parsed) -> str:
 
 
 def _known_names(reply: Mapping[str, Any]) -> list[str]:
-    """Return the members that the agent lists, and the missing ones that it only remembers."""
+    """Return the members that the agent lists, and absent ones that it only remembers."""
     listed = [member.get("Name") for member in reply["Members"]]
     return [str(name) for name in (*listed, *reply.get("Remembered", ()))]
 

@@ -1,4 +1,8 @@
-"""`owner`: who holds each resource, and moving one."""
+"""`owner`: lists who holds each resource, or moves one to another member.
+
+A *resource* is something that one member at a time runs, such as a floating IP. That member is its
+*holder*, by a lease that the *voters* grant. A *witness* is a voter that never holds it.
+"""
 
 from __future__ import annotations
 
@@ -73,6 +77,7 @@ def _moved_text(resource: Mapping[str, Any]) -> str:
 
 
 def _outlook(resource: Mapping[str, Any]) -> str:
+    """Say whether a resource that was moved will return to a preferred member."""
     if back := resource["returns_to"]:
         return f"It moves back to {back} when {resource['holder']} restarts, fails or gives it up."
     return "It will not move back by itself."
@@ -106,6 +111,8 @@ def _local_time(seconds: float) -> str:
 
 
 def _voters(resource: Mapping[str, Any]) -> str:
+    """Return the cell that names the voters which answer, and then the silent ones."""
+
     def names(voters: Sequence[str]) -> str:
         witnesses = resource["witnesses"]
         return ", ".join([f"{name} (witness)" if name in witnesses else name for name in voters])
@@ -119,6 +126,7 @@ def _voters(resource: Mapping[str, Any]) -> str:
 
 
 def _unasked(found: Mapping[str, Any]) -> str:
+    """Return notes on the members that have not answered, or are too old to be asked."""
     notes = (
         ("Silent", "No answer from {}."),
         (

@@ -1,4 +1,8 @@
-"""`plugin install`, `plugin remove` and `plugin rebuild`, for the Debian package."""
+"""`plugin install`, `plugin remove` and `plugin rebuild`, for the Debian package.
+
+A change builds a new *generation*, a directory with all added Python packages, and then activates
+it. A *drop-in* is a plugin that runs just because its file is in `drop_in_dir`.
+"""
 
 import os
 import shlex
@@ -22,6 +26,7 @@ class _Checked(NamedTuple):
     """The result of `serfd --check`."""
 
     starts: bool
+    """Whether serfd would start with its configuration."""
     refused: set[str]
     """The drop-ins that cannot be loaded."""
     output: str

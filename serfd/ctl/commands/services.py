@@ -1,4 +1,4 @@
-"""The command `services`."""
+"""`services`: lists the instances of services, each of which is one member's offer of a service."""
 
 from __future__ import annotations
 

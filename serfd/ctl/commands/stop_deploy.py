@@ -1,4 +1,8 @@
-"""`deploys -stop`: asks the members of a service's running deploy to go no further."""
+"""`deploys -stop`: asks the members of a service's running deploy to go no further.
+
+In a *deploy*, the members run a job for a service one after the other. The request to stop is a
+query, which `sealed` signs with the secret of the plugin `runner`, if there is one.
+"""
 
 from __future__ import annotations
 
@@ -24,6 +28,7 @@ _STATES = {
     "finishing": "has begun, and finishes its part",
     "ended": "has ended its part",
 }
+"""The wording for each state with which a member can answer."""
 _SILENT = "no answer; with a serfd before 0.7.0, it stops when another member does"
 
 

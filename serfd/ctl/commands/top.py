@@ -1,6 +1,9 @@
 """`top`: the agent, its members and their changes on one screen, until q or Ctrl-C.
 
 A thread asks the agent, so that the screen obeys keys and resizing even while no answer comes.
+
+The row `Owners` shows the *resources*: things that one member at a time holds, such as a floating
+IP. `render(f, x)` calls `f(x)`, and raises RpcError if the agent's reply `x` is malformed.
 """
 
 from __future__ import annotations
@@ -40,7 +43,8 @@ INTERVAL = 1.0
 REDRAW_INTERVAL = 0.2
 """Seconds after which the screen shows a new answer, or follows a new size, at the latest."""
 MEMBERS_PAUSE = 20
-"""The members are requested again after this many times the time that their last list took."""
+"""The pause between two requests for the members, as a multiple of the time that the last one
+took."""
 OWNERS_INTERVAL = 3.0
 """Seconds between two lists of resources, for each of which the agent asks other members."""
 GOODBYE_TIME_MAX = 1.0
@@ -54,11 +58,12 @@ PROBLEM_LINES = 3
 _HEADINGS = ("ADDRESS", "STATUS", "HEALTH", "TAGS")
 _PROBLEM_HEADINGS = {"error": "Error:", "warning": "Warning:"}
 _LINE_KEYS = {b"\x1b[A": -1, b"\x1bOA": -1, b"k": -1, b"\x1b[B": 1, b"\x1bOB": 1, b"j": 1}
+"""The keys that scroll by a line, with their directions: the arrows, k and j."""
 _PAGE_KEYS = {b"\x1b[5~": -1, b"b": -1, b"\x1b[6~": 1, b" ": 1}
 
 _OPEN = "\x1b[?1049h\x1b[?25l\x1b[?7l"
-"""The terminal's other screen, no cursor, and no line breaks where a wide character needs more
-room than it was given."""
+"""Switches to the terminal's alternate screen, hides the cursor, and turns off line wrapping, which
+a wide character could trigger. `_CLOSE` undoes that."""
 _CLOSE = "\x1b[?7h\x1b[?25h\x1b[?1049l"
 
 
@@ -192,6 +197,7 @@ class Follower(Thread):
         self.join(GOODBYE_TIME_MAX)
 
     def _ask(self) -> None:
+        """Ask for the agent's state, and for the members and resources if due; update `view`."""
         stats = self._client.stats()
         now = strftime("%H:%M:%S")
         for record in self._client.take_records():
@@ -222,7 +228,7 @@ class Follower(Thread):
 
 
 def _knows_resources(stats: Mapping[str, Mapping[str, str]]) -> bool:
-    """An agent that gets a command which it does not know closes the connection."""
+    """Whether the agent knows the command `resources`; an older one would hang up on it."""
     version = stats["agent"].get("version", "")  # Serf's agents report none
     return bool(version) and not version.startswith(("0.1.", "0.2.", "0.3."))
 
@@ -286,7 +292,10 @@ def _state(
 
 
 def _wrapped(state: Sequence[tuple[str, str]], width: int) -> list[tuple[str, str]]:
-    """Break the causes of problems into lines. Of a long one, the end has a program's output."""
+    """Break the causes of problems into at most `PROBLEM_LINES` lines.
+
+    A longer cause loses its middle, because its end may have a program's output.
+    """
     room = max(20, width - max(len(heading) for heading, _ in state) - 3)
     rows = []
     for heading, text in state:
@@ -316,10 +325,10 @@ def page(
     if silence:
         state.insert(0, ("Warning:", f"the agent has not answered for {silence:.0f} s"))
     lines = [line[:width] for line in columns(state).splitlines()[: height // 2]]
-    below = height - len(lines)
+    lines_left = height - len(lines)
     # The changes get a third of the lines, if they need so many.
-    places = max(0, below - 1 - min(below // 3, 1 + len(view.changes)))
-    shown = view.members[first : first + places]
+    room = max(0, lines_left - 1 - min(lines_left // 3, 1 + len(view.changes)))
+    shown = view.members[first : first + room]
     # Only the visible members are formatted: there may be thousands.
     heading = f"NAME {first + 1}-{first + len(shown)}/{len(view.members)}"
     rows = [(heading, *_HEADINGS)]
@@ -329,6 +338,6 @@ def page(
         rows.append((name, address, status, escape_line(health_of(member)), tags))
     lines += table(rows, coloured=coloured, width=width).splitlines()
     lines.append("CHANGES  (q quits, arrows and Page Down scroll the members)"[:width])
-    places = max(0, height - len(lines))
-    lines += [line[:width] for line in view.changes[-places:]] if places else []
+    room = max(0, height - len(lines))
+    lines += [line[:width] for line in view.changes[-room:]] if room else []
     return "\n".join(lines[:height])
