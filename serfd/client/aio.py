@@ -99,7 +99,7 @@ class Client(LoopClient):
 
 
 class _Driver:
-    """See `serfd.client.link.LoopDriver`."""
+    """The `LoopDriver` for asyncio: how the client waits, keeps time limits and connects."""
 
     now = staticmethod(monotonic)
     sleep = staticmethod(asyncio.sleep)

@@ -1,4 +1,9 @@
-"""The blocking client: sessions on a driver that blocks, one for commands and one per stream."""
+"""The blocking client, for programs without an event loop.
+
+It shares its logic with the asynchronous clients: a *session* is one connection, with its login and
+time limits, written as coroutines. Here their *driver* blocks on the socket instead of suspending,
+so `run` completes each in one go. Commands share a session; each stream has its own.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 serfctl uses it directly, and importing it is a good part of the time that a `serfctl` takes;
 `serfd.ctl` states the rules that keep it fast. Programs use `serfd.client.blocking`.
+
+Each request has a number, its *Seq*, and gets one reply. A request that opens a stream also gets
+*records* under that number: events, lines of the log, or answers to a query.
 """
 
 from __future__ import annotations
@@ -261,6 +264,7 @@ class Connection:
             self._protocol.forget(query)
 
     def _wait_for(self, command: str, more_time: float) -> None:
+        """Start the limit on silence and the notice for a wait; `more_time` extends the limit."""
         self._notice = self._waiting
         self._awaited = command
         self._limit = None if self._silence_max is None else self._silence_max + more_time
@@ -281,6 +285,7 @@ class Connection:
         return message
 
     def _receive(self) -> bytes:
+        """Return the next bytes, and call `_notice` if they are late. Raises after `_limit`."""
         limit = self._limit
         if self._notice is not None and (limit is None or self._patience < limit):
             self._socket.settimeout(self._patience)

@@ -1,4 +1,8 @@
-"""Waiting for a drain or a return, whose progress and result arrive as a stream."""
+"""Waits for the end of `drain` or `undrain`, whose progress and result arrive as a stream.
+
+These commands take an instance out of rotation or put it back, and wait until the cluster has
+applied that. The stream's records wait in `inbox`, and `link` is the connection that carries them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""One connection of a session, and the replies and records that wait for a caller."""
+"""`Link`: one connection to an agent, which routes replies and records to their callers.
+
+A *session* is the client's logic, and opens a new link when one is lost. Its *driver* does the
+waiting and the I/O. A *record* is a message of a stream, and waits in that stream's `Inbox`.
+"""
 
 from __future__ import annotations
 
@@ -214,6 +218,7 @@ class Link:
         self._abort()
 
     def _fail(self, failure: SerfError) -> None:
+        """Store why the connection has ended, unless that is known, and wake all who wait."""
         if self.failure is None:
             self.failure = copy(failure)
             # With Twisted, a caller goes on immediately, and changes these.
@@ -226,6 +231,7 @@ class Link:
         await self._gone
 
     async def _reply_to(self, seq: int) -> dict[str, Any]:
+        """Send the pending output, and return the body of the reply to the request `seq`."""
         if self.failure is None:
             self._replies[seq] = None
             woken, self._wakes[seq] = self.driver.waiter()

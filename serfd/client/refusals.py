@@ -62,7 +62,7 @@ class LastInstance(Refused):
 
 
 class DrainIncomplete(Refused):
-    """A drain or a return has not finished; `body["waiting"]` has the members that it lacks."""
+    """`drain` or `undrain` has not finished; `body["waiting"]` has the members that it awaits."""
 
 
 _BY_TEXT: tuple[tuple[str, type[RpcError], str], ...] = (

@@ -1,4 +1,7 @@
-"""Which members a view shows: the list that the agent sent, changed by the events since."""
+"""`Roster`: the members that a client's live list (`View`) shows.
+
+It starts from the list that the agent has sent, and applies the member events since then.
+"""
 
 from __future__ import annotations
 

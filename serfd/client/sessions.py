@@ -1,6 +1,8 @@
 """`Session`: connecting, logging in and time limits, for all three clients.
 
 Its coroutines run on a `SessionDriver`: that of asyncio, that of Twisted, or one that blocks.
+
+A `Link` is one connection. The *records* of a stream, such as events, wait in an `Inbox`.
 """
 
 from __future__ import annotations
@@ -81,7 +83,7 @@ class Session:
         await self._in_time(link.ask(request.command, request.body), "respond", driver=link.driver)
 
     async def open(self, request: Request[Any, Any], size: int) -> tuple[Link, int, Inbox]:
-        """Open a stream."""
+        """Open a stream; return its link, its number, and an inbox that holds `size` records."""
         link = await self.link()
         assert request.body is not None
         opening = link.open(request.command, request.body, size)
@@ -99,6 +101,7 @@ class Session:
             link.end(seq)
 
     async def _connected(self) -> Link:
+        """Return a new link that has logged in. Raises CannotConnect, WrongToken."""
         link = Link(self.driver, self._address, self._auth, self._tls)
         try:
             await self.driver.within(self._connect_time_max, self.driver.open(link))

@@ -1,4 +1,8 @@
-"""The streams of a session: events, lines of the log, and answers to a query."""
+"""Async iterators over the agent's streams: events, lines of the log, and answers to a query.
+
+The client's `Session` opens a stream on its current connection, a `Link`. The stream's messages, or
+*records*, wait in an `Inbox`, which reports with `Dropped` that it has overflowed.
+"""
 
 from __future__ import annotations
 
@@ -34,6 +38,7 @@ class _Records:
         self._request = request
         self._size = size
         self._opened: tuple[Link, int, Inbox] | None = None
+        """The stream's connection, number and inbox; None until it is opened."""
         self._is_closed = False
 
     def __del__(self) -> None:
@@ -93,6 +98,7 @@ class Events(_Records):
         return found if isinstance(found, values.Dropped) else parsed(values.event, found, link)
 
     async def _reopen(self, failure: SerfError) -> values.Reconnected:
+        """Open the stream again, with growing pauses between the attempts, until that works."""
         driver = self._session.driver
         lost = driver.now()
         for pause in pauses():

@@ -113,7 +113,7 @@ class Client(LoopClient):
 
 
 class _Driver:
-    """See `serfd.client.link.LoopDriver`."""
+    """The `LoopDriver` for Twisted: how the client waits, keeps time limits and connects."""
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
@@ -219,9 +219,9 @@ class _Receiver(Protocol):
 
 
 class _TlsReceiver(_Receiver):
-    """The same over TLS. Twisted's own TLS would accept other certificates than the other clients.
+    """A `_Receiver` over TLS. Raises CannotConnect if one of the files is invalid.
 
-    Raises CannotConnect if one of the files is invalid.
+    It uses Python's `ssl`, so that it accepts the same certificates as the other clients.
     """
 
     def __init__(self, link: Link, host: str, files: TlsFiles) -> None:

@@ -1,4 +1,8 @@
-"""Lists of members that follow the cluster."""
+"""Lists of members that follow the cluster, for the clients' method `view`.
+
+A `Roster` holds the members that match the view's filters, and a `Follower` keeps it current.
+`View` runs the follower in the background, for asyncio and Twisted.
+"""
 
 from __future__ import annotations
 

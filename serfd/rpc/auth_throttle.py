@@ -1,4 +1,7 @@
-"""What a wrong `rpc_auth` costs: the more wrong keys a source has shown, the longer it waits."""
+"""Slows down the guessing of the RPC key `rpc_auth`: wrong keys delay a source's next attempts.
+
+A *source* is an IPv4 address, an IPv6 /64 network, or all clients on this machine together.
+"""
 
 from typing import Final
 
@@ -21,6 +24,8 @@ class AuthThrottle:
 
     def __init__(self) -> None:
         self._free = Rates(1 / FORGIVEN_AFTER, FREE)
+        """A token bucket for each source. A wrong key takes a token, and the debt sets the
+        delay."""
 
     def delay(self, source: str, now: float) -> float:
         """Return the seconds until a key from `source` may be checked.

@@ -1,4 +1,8 @@
-"""What all RPC clients share: slots, rights, wrong keys, the log and the list of members."""
+"""`Clients`: the state that all connections of the RPC server share.
+
+A *slot* is one of the limited number of connections, and a *source* is the address or network whose
+clients are counted together. The *rules* give each client its *right*, an access level.
+"""
 
 import logging
 from collections.abc import Callable

@@ -1,6 +1,8 @@
 """RPC messages: requests are read strictly, replies and records written byte for byte as by Serf.
 
 See spec/rpc 1 and 4 to 8. A request is a header, followed by a body if its command has one.
+
+A *record* is a message of a stream, which follows the reply: an event, a log line or an answer.
 """
 
 from array import array
@@ -171,6 +173,7 @@ class PackedMembers:
         self.body = b"".join((head, *packed))
         """The reply that lists all members."""
         self._ends = array("Q", accumulate(map(len, packed), initial=len(head)))
+        """Offsets into `body`: member `i` is encoded from `_ends[i]` to `_ends[i + 1]`."""
 
     def body_of(self, chosen: Iterable[int]) -> bytes:
         """Return the reply that lists the members at these indexes of `members`."""
@@ -289,6 +292,8 @@ DONE: Final = pack({"From": "", "Payload": None, "Type": "done"})
 """The body of the last record of a query."""
 
 _QUERY_HEAD: Final = b"\x85" + pack({"Event": "query", "ID": 0})[1:-1]
+"""The start of a query's record, up to the value of `ID`: a map of five keys, of which `query_rest`
+has the last three."""
 
 
 def _members_head(count: int) -> bytes:

@@ -2,6 +2,9 @@
 
 Streams carry events, a monitor carries log lines, a query carries its answers. A record waits while
 the client does not read, and is dropped when too many wait.
+
+A *wait* is the stream of a long command, such as a drain, and carries its progress and result.
+`seq` is the number of the request that opened a stream, and each of its records repeats it.
 """
 
 import logging
@@ -122,7 +125,8 @@ class RecordStream:
         """Whether the reply to the request was sent."""
         self.ended = False
         self.detach: Callable[[], object] | None = None
-        """Ends the source. Of a stream or monitor, it is set when the reply is sent."""
+        """Unsubscribes from the source of the records. For events and log lines, it is set only
+        when the reply is sent."""
         self._query: Deferred[Any] | None = None
         """Fires at the end of the query."""
         self._end_timer: IDelayedCall | None = None
@@ -193,6 +197,7 @@ class RecordSender:
         self._openings: list[Callable[[], None]] = []
         """What opens the streams of the current request, once its reply is sent."""
         self._queue: deque[tuple[RecordStream, bytes]] = deque()
+        """Records that wait because the client does not read."""
         self._queued_bytes = 0
         self._is_holding = False
         self._held: list[tuple[RecordStream, bytes]] = []
@@ -259,7 +264,10 @@ class RecordSender:
 
     @property
     def has_streams(self) -> bool:
-        """Whether any client follows events; a view may have a connection of its own."""
+        """Whether any client of the server, not only this one, has a stream of events.
+
+        A client's live list of members may follow events on a connection of its own.
+        """
         return bool(self._subscriptions.streams)
 
     def stop(self, seq: int) -> None:

@@ -93,20 +93,20 @@ class RequestBuffer:
         arrived = len(self._data)
         while (not values or around) and at < arrived:
             first = data[at]
-            size, width, step = forms[first]
-            if width:
-                if at + 1 + width > arrived:
+            size, length_size, values_per_entry = forms[first]
+            if length_size:
+                if at + 1 + length_size > arrived:
                     break
-                count = int.from_bytes(data[at + 1 : at + 1 + width])
-                size += width if step else width + count
+                count = int.from_bytes(data[at + 1 : at + 1 + length_size])
+                size += length_size if values_per_entry else length_size + count
             elif not size:
                 raise Undecodable(f"not MessagePack: no value starts with the byte {first:#x}")
             else:
                 count = first & 0x0F
             values += 1
             at += size
-            if step:
-                self._enter(count, is_map=step == 2)
+            if values_per_entry:
+                self._enter(count, is_map=values_per_entry == 2)
             elif around:
                 around[-1] -= 1
             while around and not around[-1]:
