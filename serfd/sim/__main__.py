@@ -1,4 +1,9 @@
-"""`python -m serfd.sim`: run clusters with faults, and print what happened."""
+"""`python -m serfd.sim`: run clusters with faults, and print what happened.
+
+With one seed it prints the run's timeline; with `--seeds`, a line for each run. It also prints the
+*shares*: for each check, how many of its cases it has judged rather than exempted. A series of at
+least `SEEDS_MIN` runs fails if a share is too low, because that check has proved too little.
+"""
 
 import argparse
 import logging
@@ -20,8 +25,10 @@ from serfd.standard_files import output_failed
 
 SEED_DEFAULT = 1
 SECONDS = 90.0
+"""The default of --seconds: the virtual time in which faults happen."""
 REDUCED_CPU_MAX = 10.0
-"""Seconds of CPU up to which a run that fails is reduced; that takes about thirty more runs."""
+"""A failed run is repeated with fewer faults only if it took at most this many seconds of CPU,
+since that takes about thirty more runs."""
 
 
 def main(arguments: list[str] | None = None, *, play: Callable[..., Outcome] = play) -> int:
@@ -155,6 +162,7 @@ def _try(name: str, seeds: Iterable[int], *, until_failure: bool) -> int:
 def _play(
     play: Callable[..., Outcome], options: argparse.Namespace, seed: int
 ) -> tuple[Outcome, float]:
+    """Do the run of one seed; return its outcome and the seconds of CPU that it took."""
     nodes, profile = draw_cluster(seed)
     nodes = options.nodes or nodes
     profile = options.profile or profile
@@ -221,6 +229,7 @@ def _line(seed: int, outcome: Outcome, cpu: float) -> str:
 
 
 def parse_seeds(given: str) -> range:
+    """Parse `A-B`, or a count, which means the seeds from 1 to that number."""
     first, dash, last = given.partition("-")
     try:
         seeds = range(int(first), int(last) + 1) if dash else range(1, int(first) + 1)

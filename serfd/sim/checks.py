@@ -1,7 +1,11 @@
-"""What must hold in every run.
+"""What must hold in every simulated run; `Cluster.check` and the runs call these functions.
 
 Each check returns a sentence about the first fault it finds, or None. The bounds follow from the
 configuration; they are what the protocol guarantees, not what is usual.
+
+A `Process` is one life of a node, from its start to its end. Its `key` identifies it in the
+simulation, and is also its member name, except for a *twin*, which has taken another node's name.
+An *island* is a group of running nodes that can find each other.
 """
 
 import math
@@ -39,6 +43,7 @@ _AFTER = {
     MemberEventKind.FAILED: Status.FAILED,
     MemberEventKind.REAP: Status.NONE,
 }
+"""The status of a member after an event; an update leaves the status as it was."""
 
 
 # How long things may take.
@@ -116,7 +121,10 @@ def convergence_bound(config: Config, members: int, *, score: int) -> float:
 
 
 def command_bound(config: Config) -> float:
-    """Return the seconds in which every command must finish: two unsent broadcasts, or streams."""
+    """Return the seconds in which every command must finish.
+
+    That allows for two broadcasts and one stream that all run into their timeouts.
+    """
     return 2 * config.broadcast_timeout + config.gossip.tcp_timeout + 1.0 + EXCHANGE_SLACK
 
 
@@ -167,7 +175,7 @@ def convergence(running: Sequence[Process], ended: Iterable[Process]) -> str | N
         if process.is_joining:
             return f"{process.key} has not joined yet"
     gone = {process.name for process in ended} - names.keys()
-    # Twins have one name and two truths; all others must agree meanwhile.
+    # While two nodes have the same name, no entry for that name is right, so both are exempt.
     for island in find_islands([process for process in running if names[process.name] == 1]):
         fault = _agreement(island, gone)
         if fault is not None:
@@ -202,7 +210,7 @@ def _agreement(island: Sequence[Process], gone: Collection[str]) -> str | None:
     All nodes of the island must know each other as alive, with the right addresses and tags. None
     may regard a member in `gone` as alive, and all must agree on whether it left or failed.
     """
-    ended: dict[str, tuple[str, Status]] = {}
+    first_verdicts: dict[str, tuple[str, Status]] = {}
     for process in island:
         view = {member.name: member for member in process.node.members()}
         for other in island:
@@ -229,11 +237,13 @@ def _agreement(island: Sequence[Process], gone: Collection[str]) -> str | None:
                 continue  # It runs, but in another group.
             if member.status in (Status.ALIVE, Status.LEAVING):
                 return f"for {process.key}, {member.name} is {member.status.text}, but it is gone"
-            first, status = ended.setdefault(member.name, (process.key, member.status))
+            first_observer, status = first_verdicts.setdefault(
+                member.name, (process.key, member.status)
+            )
             if member.status is not status:
                 return (
                     f"{member.name} is {member.status.text} for {process.key}, but {status.text} "
-                    f"for {first}"
+                    f"for {first_observer}"
                 )
     return None
 

@@ -23,11 +23,13 @@ class SharedCpu:
         self._agenda = agenda
         self._cost = cost
         self._share = 1.0
+        """The share of the CPU that other programs leave to the simulated processes."""
         self._inputs: dict[Process, deque[Step]] = {}
         """The inputs that wait, by process. The first process is the one that runs."""
         self._alarms: dict[Process, Step] = {}
         """Of these inputs, the ones that run the timers of a process."""
         self._slice_ends = TIME_SLICE
+        """The value of `used` at which the running process must give way."""
         self.used = 0.0
         """The seconds of CPU time that all processes have had."""
 
@@ -63,6 +65,7 @@ class SharedCpu:
         return self._inputs.setdefault(process, deque())
 
     def _run_next(self) -> None:
+        """Handle the running process's next input, then let the time pass that this has cost."""
         process, inputs = next(iter(self._inputs.items()))
         began = self.used
         self.charge()
@@ -70,6 +73,7 @@ class SharedCpu:
         self._agenda.after((self.used - began) / self._share, self._input_done, process)
 
     def _input_done(self, process: Process) -> None:
+        """Go on with the next input; switch processes if this one is idle or its slice is over."""
         if not self._inputs[process] or self.used >= self._slice_ends:
             self._slice_ends = self.used + TIME_SLICE
             if inputs := self._inputs.pop(process):

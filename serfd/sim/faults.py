@@ -1,4 +1,8 @@
-"""The simulated network (loss, latency, cuts), and the faults that a seed draws for a run."""
+"""The simulated network (loss, latency, cuts), and the faults that a seed draws for a run.
+
+A *place* is a position in the cluster, identified by a key such as `n0`; it outlasts restarts of
+its node. This module only chooses faults: `serfd.sim.inflict` applies them.
+"""
 
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
@@ -12,7 +16,8 @@ T = TypeVar("T")
 RETRANSMIT = 0.2
 """Seconds after which TCP sends a lost segment again; doubled after each attempt."""
 GIVE_UP = 900.0
-"""A wait of this many seconds is the last, as in Linux; every exchange has ended by then."""
+"""Seconds. TCP sends a segment no more once its wait has grown to this; every exchange has timed
+out by then."""
 
 
 class Network:
@@ -28,9 +33,11 @@ class Network:
         self._latency = latency
         self._jitter = jitter
         self._losses = [loss]
+        """The share of losses for the whole run, then that of each `lossy` block in effect."""
         self.loss = loss
         """The current share of losses."""
         self._cuts: list[tuple[frozenset[str], frozenset[str], bool]] = []
+        """For each cut in effect: its sources, its targets, and whether it spares streams."""
         self._lags: dict[str, float] = {}
         self._jumbles: list[float] = []
         self._without_streams: list[str] = []
@@ -132,6 +139,7 @@ class Network:
 
 @contextmanager
 def _listed(entries: list[T], entry: T) -> Iterator[None]:
+    """Keep `entry` in `entries` for the duration of the block."""
     entries.append(entry)
     try:
         yield
@@ -140,7 +148,10 @@ def _listed(entries: list[T], entry: T) -> Iterator[None]:
 
 
 class Kind(Enum):
-    """What can happen to nodes in a random run."""
+    """What can happen in a random run; each value is the wording in the run's history.
+
+    A *deaf* node receives nothing, and nothing that a *mute* node sends arrives.
+    """
 
     CRASH = "crashes"
     BOUNCE = "crashes and comes back"
@@ -176,7 +187,8 @@ class Fault:
     lasts: float
     """Seconds."""
     much: float = 0.0
-    """The share of packets or of a snapshot that is lost, or the seconds of a lag or a step."""
+    """The fault's size, by its kind: the share of packets or of a snapshot that is lost, the
+    seconds by which packets are delayed, or those by which the clock is set."""
 
     @property
     def extent(self) -> str:
@@ -209,6 +221,7 @@ _KINDS: dict[Kind, tuple[int, float, float]] = {
     Kind.STORM: (1, 0.0, 0.0),
 }
 _FOR_GOOD = {Kind.CRASH, Kind.LEAVE}
+"""The kinds after which a node does not come back."""
 
 
 def draw_faults(

@@ -1,4 +1,8 @@
-"""What each kind of fault does to a simulated cluster."""
+"""What each kind of fault does to a simulated cluster.
+
+A seeded run schedules `inflict` for each fault that it has drawn. A fault names its victims by the
+keys of their *places*: positions in the cluster, such as `n0`, that outlast restarts.
+"""
 
 from base64 import b64encode
 from contextlib import AbstractContextManager, ExitStack, nullcontext
@@ -81,6 +85,7 @@ def _crash_and_restart(cluster: Cluster, fault: Fault) -> None:
 
 
 def _for_a_time(cluster: Cluster, fault: Fault, disturbance: AbstractContextManager[None]) -> None:
+    """Enter `disturbance` now and leave it when the fault is over; note both in the history."""
     stack = ExitStack()
     stack.enter_context(disturbance)
     cluster.record.note(" ".join(fault.who), fault.kind.value, fault.extent)
@@ -93,7 +98,10 @@ def _for_a_time(cluster: Cluster, fault: Fault, disturbance: AbstractContextMana
 
 
 def _start_twin(cluster: Cluster, fault: Fault) -> None:
-    """Let a second node of the same name join. In the end, only the first place has a process."""
+    """Let a second node with the victim's name join, and remove it when the fault is over.
+
+    If the original node has lost the conflict over the name and stopped, it is restarted then.
+    """
     holder = cluster.processes[fault.who[0]]
     others = [process for process in cluster.running if process is not holder]
     twin = cluster.start(f"twin-{len(cluster.started)}", name=holder.name)
@@ -119,6 +127,7 @@ def _replace_key(cluster: Cluster, place: str) -> None:
         return  # There is no encryption, or another replacement is unfinished.
     old = cluster.keys[0]
     new = Random(cluster.now).randbytes(32)
+    # Each step has its query, the key that it is about, and the keyring that it leads to.
     steps = [(INSTALL, new, (old, new)), (USE, new, (new, old)), (REMOVE, old, (new,))]
 
     def step(commands: int) -> None:

@@ -2,6 +2,10 @@
 
 It does what `serfd.net.driver` does for one node on a real network. The codec, sizes and encryption
 are the real ones.
+
+A node does no I/O: it returns *effects*, such as `SendPacket`. A *process* is one life of a node,
+in a *place* such as `n0` that outlasts restarts. The *agenda* is the queue of steps on virtual
+time, and the *record* keeps the run's history and a hash of all effects.
 """
 
 import math
@@ -166,12 +170,14 @@ class Interpreter:
         self._set_alarm(process)
 
     def _set_alarm(self, process: Process) -> None:
+        """Schedule the node's next wake-up. An earlier entry stays, but `_ring` ignores it."""
         due = process.node.next_wakeup()
         if due is not None and due != process.wake_at:
             process.wake_at = due
             self._agenda.push(max(due, self._agenda.now), self._ring, process, due)
 
     def _ring(self, process: Process, due: float) -> None:
+        """Run the node's timers, unless this alarm is outdated or the process is paused or over."""
         if process.wake_at != due or process.end is not None or process.backlog is not None:
             return
         if self.cpu is None:
@@ -189,15 +195,16 @@ class Interpreter:
             self.settle(process)
 
     def _compare_suspects(self, process: Process) -> None:
+        """Note in the history which suspicions of a node have begun or ended."""
         before = process.suspects
-        now = tuple(process.machine.suspects)
-        if now != before:
-            process.suspects = now
-            for name in now:
+        current = tuple(process.machine.suspects)
+        if current != before:
+            process.suspects = current
+            for name in current:
                 if name not in before:
                     self._record.note(process.key, "suspects", name)
             for name in before:
-                if name not in now:
+                if name not in current:
                     self._record.note(process.key, "clears", name)
 
     # Effects.

@@ -1,4 +1,4 @@
-"""One run of one node, from its start to its end, and what was seen of it."""
+"""The simulator's state for one life of a node: its `Process`, sockets and commands."""
 
 from collections import deque
 from collections.abc import Callable
@@ -13,7 +13,9 @@ from serfd.wire.sealing import Keyring
 from serfd.wire.swim_messages import HAS_LABEL
 
 MET = "list all"
+"""In a history: all nodes have met, so that each lists all others as alive."""
 STARTS = "starts again"
+"""In a history: a node is restarted."""
 EVENTS_MAX = 10_000
 """Events kept per process; the oldest are discarded."""
 
@@ -124,8 +126,10 @@ class Process:
         self.key = key
         self.node = node
         self.machine = node.memberlist
+        """The node's gossip layer, which probes and suspects members."""
         self.address = address
         self.addr = addr
+        """The IP address of `address`, as the bytes that gossip carries."""
         self.keyring = keyring
         self.number = number
         """The number of processes started before this one."""
@@ -147,6 +151,7 @@ class Process:
         self.listeners: list[Callable[[Event], object]] = []
         """Called with each event when it happens."""
         self.wake_at: float | None = None
+        """The virtual time for which the node's wake-up is scheduled; None if there is none."""
         self.suspects: tuple[str, ...] = ()
         """The members it suspected after its last input."""
         self.score_max = 0

@@ -11,6 +11,7 @@ HISTORY_MAX = 200_000
 """Happenings kept; the oldest are discarded."""
 
 _HEAD = struct.Struct("<dIc")
+"""What precedes an effect's content in the hash: time, number of the process, and kind."""
 
 
 class CheckFailed(AssertionError):

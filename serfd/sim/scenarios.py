@@ -145,9 +145,9 @@ def leave(seed: int, *, nodes: int = 10, loss: float = 0.05) -> Figures:
 
 
 def scripted_run(seed: int) -> Figures:
-    """A healthy cluster tries the rules of the protocol. Raises CheckFailed if one is broken.
+    """Do the exercises of `ScriptedRun`, and three more on clusters of their own.
 
-    With an even seed, it is encrypted.
+    With an even seed, the main cluster is encrypted. Raises CheckFailed if a rule is broken.
     """
     sealed = seed % 2 == 0
     cluster = Cluster(
@@ -176,6 +176,7 @@ def few_confirmations(seed: int) -> None:
     for crashed in ("n2", "n3"):
         cluster.kill(crashed)
     cluster.pass_time(30.0)
+    # Lifeguard's suspicion timeout, in seconds, after one of two expected confirmations.
     longest = 24.0
     shortest = 4.0
     due = longest - (longest - shortest) * math.log(2) / math.log(3)
@@ -217,6 +218,7 @@ SCENARIOS: Mapping[str, Scenario] = {
 def _until(
     cluster: Cluster, condition: Callable[[], object], limit: float, *, every: float
 ) -> float:
+    """Run until `condition` holds; return the seconds taken, or `NEVER` after `limit` seconds."""
     started_at = cluster.now
     while not condition():
         if cluster.now - started_at >= limit:

@@ -54,13 +54,17 @@ SCRIPT_CONFIG = Config(
 
 
 class ScriptedRun:
-    """The exercises; each raises CheckFailed if a node sees anything else than it must."""
+    """The exercises; each raises CheckFailed if a node sees anything other than it must.
+
+    They name nodes by their keys in the simulated cluster, such as `n0`.
+    """
 
     def __init__(self, cluster: Cluster, seed: int) -> None:
         """`cluster`: `SCRIPT_NODES` nodes that have met, with `SCRIPT_CONFIG` and snapshots."""
         self._cluster = cluster
         self._rng = Random(f"{seed} drill")
         self._keys = list(cluster.processes)
+        """The keys of the original nodes, in random order; not encryption keys."""
         self._rng.shuffle(self._keys)
         self._asked = 0
         """The number of queries."""
@@ -416,6 +420,8 @@ class ScriptedRun:
         self._cluster.user_event(key, "load", payload, coalesce=True)
 
     def _answering(self, process: Process) -> Callable[[Event], None]:
+        """Return a listener with which a node answers every query with its own key."""
+
         def heard(event: Event) -> None:
             if isinstance(event, Query):
                 self._cluster.respond(process.key, event, process.key.encode())
@@ -452,7 +458,7 @@ class ScriptedRun:
             raise self._cluster.record.failure(otherwise)
 
     def _soon(self, limit: float, what: str, is_reached: Callable[[], object]) -> None:
-        """Run until this is reached, `limit` seconds at most."""
+        """Run until `is_reached()`; after `limit` seconds, fail with the description `what`."""
         cluster = self._cluster
         until = self._cluster.now + limit
         while not is_reached():
@@ -468,19 +474,26 @@ class ScriptedRun:
             lambda: self._is_seen(crashed, Status.FAILED),
         )
         accusations = self._accusations(self._cluster.processes[crashed].ended_at)
-        first = {
+        first_at = {
             accusation.what: accusation.time
             for accusation in reversed(accusations)
             if accusation.about == crashed
         }
-        self._expect(len(first) == 2, f"nobody reported that {crashed} has failed")
-        had = first[MemberEventKind.FAILED.value] - first["suspects"]
+        self._expect(len(first_at) == 2, f"nobody reported that {crashed} has failed")
+        time_to_refute = first_at[MemberEventKind.FAILED.value] - first_at["suspects"]
         due = checks.suspicion_timeout(self._cluster.config.gossip, len(self._keys))
-        self._expect(had > 0.99 * due, f"{crashed} had {had:.2f} s to refute, not {due:.2f} s")
+        self._expect(
+            time_to_refute > 0.99 * due,
+            f"{crashed} had {time_to_refute:.2f} s to refute, not {due:.2f} s",
+        )
 
     @property
     def _detection_limit(self) -> float:
-        """Seconds. One member in each interval probes a crashed one, on average; three must."""
+        """The seconds within which all nodes must see a crashed member as failed.
+
+        On average, one member probes it in each interval, and three must do so to cut the suspicion
+        to its shortest.
+        """
         gossip = self._cluster.config.gossip
         timeout = checks.suspicion_timeout(gossip, len(self._keys))
         return 16 * gossip.probe_interval + timeout + 1.0
@@ -494,7 +507,7 @@ class ScriptedRun:
         ]
 
     def _expect_accusations(self, since: float, *, of: Collection[str]) -> None:
-        """No other members were suspected or failed since then."""
+        """Fail if a member that is not among `of` was suspected or declared failed since then."""
         for time, who, what, about in self._accusations(since):
             self._expect(about in of, f"at {time:.3f} s {who} {what} {about}, which was well")
 

@@ -1,4 +1,9 @@
-"""A run with faults that the seed determines, which ends when the cluster agrees again."""
+"""A run with faults that the seed determines, which ends when the cluster agrees again.
+
+`python -m serfd.sim` calls `play`. Some checks exempt cases for which the protocol promises
+nothing, such as nodes on different *islands*: groups that cannot find each other. `Shares` counts
+how many cases each check has really judged.
+"""
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
@@ -48,7 +53,7 @@ class Outcome:
     cluster: Cluster
     faults: list[Fault]
     joined_in: float
-    """Seconds until all listed all."""
+    """Seconds from the first joins until every node listed every other as alive."""
     agreed_in: float
     """Seconds from the end of the last fault until all agreed again."""
     agreed_bound: float
@@ -183,13 +188,16 @@ def _build(seed: int, nodes: int, loss: float, profile: str, replay: str) -> Clu
 
 
 def _end(fault: Fault, config: Config) -> float:
-    """Return a time after the end of a fault. A leave must finish before the absence starts."""
+    """Return the seconds from the start of the faults by which this one is surely over.
+
+    A node that leaves and comes back must finish its leave before its absence begins.
+    """
     leaving = 2 * config.broadcast_timeout if fault.kind is Kind.RETURN else 0.0
     return fault.at + leaving + fault.lasts + FADING
 
 
 def _end_of_faults(cluster: Cluster) -> float:
-    """Return when the last fault really ended; one that is for good, when it began."""
+    """Return when the last fault really ended; a permanent one counts with its beginning."""
     spells = Truth(cluster.history).spells
     return max(
         (spell.since if spell.until == inf else spell.until for spell in spells), default=0.0

@@ -1,4 +1,8 @@
-"""TCP between processes: connections that are refused, slow, broken, or lead nowhere."""
+"""The simulator's TCP, with connections that are refused, slow, broken, or lead nowhere.
+
+The interpreter passes the nodes' effects on streams to `Streams`, which schedules each segment on
+the *agenda*, the queue of steps on virtual time. A *process* is one life of a simulated node.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -43,7 +47,7 @@ class Streams:
         self._give = give
         self._opened = 0
         self.refusals: Counter[str] = Counter()
-        """How many connection attempts of each place were refused, because nothing listened."""
+        """By the caller's key, how many attempts were refused because nothing listened."""
 
     # Effects of processes.
 
@@ -95,6 +99,7 @@ class Streams:
         self._agenda.after(delay, self._knocked, socket, to)
 
     def _knocked(self, caller: Socket, to: Address) -> None:
+        """The SYN has arrived: accept the connection, or refuse it if the process has ended."""
         target = self._listeners[to]
         delay = self._network.segment_delay(target.key, caller.process.key, self._agenda.now)
         if not target.is_running:
@@ -137,6 +142,7 @@ class Streams:
         self._agenda.push(socket.arrives, self._deliver, socket, segment, 0)
 
     def _deliver(self, socket: Socket, segment: bytes | Ending, tries: int) -> None:
+        """Pass a segment to the peer; while the link is cut, retry with growing pauses."""
         peer = socket.peer
         assert peer is not None
         now = self._agenda.now

@@ -1,4 +1,8 @@
-"""The history of a run for people: one line for an event that many nodes saw."""
+"""The history of a run for people: one line for an event that many nodes saw.
+
+An *accusation* is a node's suspicion of a member, or its report that the member has failed. A real
+fault between the two *excuses* it; otherwise the line marks it as wrong.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable
@@ -21,6 +25,7 @@ _SEEN_BY_MANY = {
     MemberEventKind.UPDATE.value: "has new tags",
     MemberEventKind.REAP.value: "is forgotten",
 }
+"""The kinds of history entries that are merged into episodes, each with its wording."""
 _ACCUSATIONS = {"suspects": "suspicion", MemberEventKind.FAILED.value: "failure"}
 
 
@@ -30,6 +35,7 @@ class Episode:
 
     first: Happening
     last: float
+    """The time of the latest report."""
     seen_by: list[str]
     why: str
     """The fault that excuses an accusation; empty if any of the nodes has no excuse."""
@@ -46,6 +52,7 @@ class Timeline:
     wrong: dict[str, int] = field(default_factory=dict)
     """How many of them were about healthy members."""
     _open: dict[tuple[str, str], Episode] = field(default_factory=dict)
+    """The episodes that may get further reports, by the kind of event and the member."""
     _learns_until: dict[str, float] = field(default_factory=lambda: defaultdict(lambda: inf))
     """Until when a new node learns of the others, which is not worth a line for each of them."""
     _truth: Truth = field(default_factory=lambda: Truth(()))
@@ -92,6 +99,7 @@ class Timeline:
         return f"{spell} before" if spell.until < accusation.time else str(spell)
 
     def _close(self, episode: Episode) -> None:
+        """Add the line for a finished episode, and count the episode if it is an accusation."""
         time, who, what, about = episode.first
         line = f"{about} {_SEEN_BY_MANY[what]}, says {who}"
         if len(episode.seen_by) > 1:

@@ -1,4 +1,9 @@
-"""What was really wrong with the nodes of a run, and how much of a run a check has judged."""
+"""What was really wrong with the nodes of a run, and how much of a run a check has judged.
+
+`Truth` reads a run's history into *spells*: the periods for which faults lasted. A spell names its
+nodes by their *places*, such as `n0`, which outlast restarts. Checks use the spells to exempt what
+a fault explains, and `Shares` counts the exemptions, so that no check passes by exempting all.
+"""
 
 from collections import Counter
 from collections.abc import Collection, Iterable
@@ -30,10 +35,12 @@ _BEGINS = {kind.value: kind for kind in Kind} | {
     End.STOPPED.value: Kind.CRASH,
     SHUTS_DOWN: Kind.BOUNCE,
 }
+"""By the wording of an entry in the history, the kind of spell that it begins."""
 _ENDS = {f"no longer {kind.value}": frozenset({kind}) for kind in Kind} | {
     STARTS: DOWN | {Kind.PAUSE},
     "goes on": frozenset({Kind.PAUSE}),
 }
+"""Likewise, the kinds of spells that an entry ends."""
 
 
 @dataclass(slots=True)

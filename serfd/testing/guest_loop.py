@@ -1,4 +1,9 @@
-"""`VirtualLoop`: asyncio on a simulated node's clock, with real sockets and threads."""
+"""`VirtualLoop`: asyncio on a simulated node's clock, with real sockets and threads.
+
+It runs the asyncio code of plugins under test. Virtual time would race ahead of a real server, so
+that every timeout expires. Therefore the loop polls its sockets, and holds virtual time for a while
+as long as a task may be waiting for one.
+"""
 
 import asyncio
 from collections import deque
@@ -44,11 +49,16 @@ class VirtualLoop(GuestLoop):
         self._from_threads.append(function)
 
     def _watch_sockets(self) -> None:
+        """Poll the sockets at once, with the full `PATIENCE` again."""
         self._patience = PATIENCE
         self._looked_at = monotonic()
         self._poll.set(0)
 
     def _look(self) -> None:
+        """Run the calls from threads, poll the sockets, and schedule the next poll.
+
+        While patience is left, the next poll has no delay, which keeps virtual time from advancing.
+        """
         while self._from_threads:
             self._from_threads.popleft()()
         before, self._looked_at = self._looked_at, monotonic()
@@ -64,9 +74,9 @@ class VirtualLoop(GuestLoop):
 
 def _awaits_outside(task: "asyncio.Task[Any]") -> bool:
     """Whether a task awaits something other than a Deferred or `asyncio.sleep`."""
-    steps: Any = task.get_coro()
-    if getattr(steps, "wait", None) is not None:
+    coroutine: Any = task.get_coro()
+    if getattr(coroutine, "wait", None) is not None:
         return False
-    while hasattr(steps.cr_await, "cr_await"):
-        steps = steps.cr_await
-    return steps.cr_code is not asyncio.sleep.__code__
+    while hasattr(coroutine.cr_await, "cr_await"):
+        coroutine = coroutine.cr_await
+    return coroutine.cr_code is not asyncio.sleep.__code__

@@ -59,7 +59,7 @@ class Nodes:
         )
 
     def parted(self, island: Collection[str]) -> bool:
-        """Whether the nodes of the island and all others see each other failed."""
+        """Whether the nodes named in `island` and all others see each other as failed."""
         inside = self.in_cluster()
         here = [process for process in inside if process.key in island]
         there = [process for process in inside if process.key not in island]

@@ -57,7 +57,10 @@ def is_in_debugger(frame: FrameType) -> bool:
 
 
 def _own_time() -> float:
-    """Return the monotonic seconds without the lost ones, both as they were at one moment."""
+    """Return the monotonic seconds, less those lost to other processes and garbage collections.
+
+    The two readings are repeated if the process has lost the CPU between them.
+    """
     lost = seconds_lost()
     now = monotonic()
     # Under strace, every system call loses the CPU, so the attempts are limited.

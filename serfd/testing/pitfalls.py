@@ -1,4 +1,8 @@
-"""Notices what a plugin under `serfctl plugin try` does that will surprise its author."""
+"""Notices what a plugin under `serfctl plugin try` does that will surprise its author.
+
+There are two pitfalls: formatting a member's `Status`, which gives a number and not a word, and
+using Twisted's global reactor, which the simulation does not run.
+"""
 
 import sys
 from collections.abc import Iterator
@@ -26,8 +30,8 @@ def pitfalls() -> Iterator[list[str]]:
     def as_text(status: Status, form: str = "") -> str:
         stack = list(callers(sys._getframe(1)))
         own = next((frame for frame in stack if users_module_of(module_of(frame))), None)
-        is_serfds = module_of(stack[0]).startswith("serfd.")
-        if own and not (notes or is_serfds or form.endswith(_NUMBER_FORMATS)):
+        is_called_by_serfd = module_of(stack[0]).startswith("serfd.")
+        if own and not (notes or is_called_by_serfd or form.endswith(_NUMBER_FORMATS)):
             notes.append(
                 f"{own.f_code.co_filename}:{own.f_lineno} formats a member's status, which gives "
                 f"the number {int(status)}. For {status.text!r}, write .status.text"

@@ -1,4 +1,8 @@
-"""`PluginNodes`: the simulated nodes that run plugins, each in a daemon of its own."""
+"""`PluginNodes`: the simulated nodes that run plugins, each in a daemon of its own.
+
+`SerfCluster` delegates its methods for plugins to these classes. A *bare* node runs only the gossip
+protocol, without a daemon. A *table* is a plugin's section of the configuration.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -147,6 +151,7 @@ class PluginNode:
         self._wait.settle()
 
     def _with(self, tables: Tables) -> Config:
+        """Return the node's configuration with these tables and the current plugin folders."""
         return msgspec.structs.replace(
             self._config,
             plugin_dirs=list(self._folders),
@@ -154,7 +159,7 @@ class PluginNode:
         )
 
     def _checked(self, name: str) -> str:
-        """Check the name of a plugin; by default it is that of the only plugin."""
+        """Return the name of a running plugin, by default the only one. Raises ValueError."""
         names = [plugin.name for plugin in self.daemon.plugins]
         if not name and len(names) == 1:
             return names[0]
@@ -232,6 +237,7 @@ class PluginNodes:
         self._wait.stored_events()
 
     def _without_plugins(self, name: str) -> Config:
+        """Return the configuration for a node other than `n1`, with its own state directory."""
         folder = self._config.state_dir
         return msgspec.structs.replace(
             self._config,

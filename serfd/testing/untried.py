@@ -1,6 +1,9 @@
 """Names the code of a plugin that `serfctl plugin try` has not reached.
 
 Running that code unasked would have real side effects, such as paging a person.
+
+That code is hooks, timers, and functions given to `keep_in_step`, which calls them with a list of
+members whenever that changes. `n1` is the simulated node that runs the plugin.
 """
 
 from collections.abc import Iterator

@@ -58,6 +58,7 @@ class VirtualDaemon(Daemon):
         self.reactor = machine.reactor
         self.ports = VirtualOpener()
         self._journals: list[Journal] = []
+        """The files that store plugins' waiting events; `end` closes them even after a crash."""
         agent = VirtualAgent(machine, config, shut_down=self._shut_down)
         agent.reload = self._read_again
         self._loop = VirtualLoop(self.reactor, agent.in_thread)
@@ -88,6 +89,7 @@ class VirtualDaemon(Daemon):
         return journal
 
     def _spawn(self, name: str, root: object, ended: Ended) -> VirtualChild:
+        """Return the simulated child process for a plugin with `own_process`."""
         local = {
             attribute: getattr(self.agent, attribute) for attribute in ("threads", "log", "random")
         }

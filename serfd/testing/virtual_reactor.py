@@ -20,6 +20,7 @@ class VirtualReactor:
         self._cluster = cluster
         self._calls: dict[DelayedCall, None] = {}
         self._held: list[DelayedCall] | None = None
+        """The calls that have become due since `hold`; None while calls are made on time."""
         self._never_held: WeakSet[IDelayedCall] = WeakSet()
 
     def seconds(self) -> float:
