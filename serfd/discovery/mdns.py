@@ -41,7 +41,7 @@ _log = logging.getLogger("serfd.agent.mdns")
 
 
 class _Link(NamedTuple):
-    """A way to reach the group."""
+    """An address family and an interface, on which the node uses mDNS's multicast group."""
 
     family: socket.AddressFamily
     interface: str
@@ -91,6 +91,7 @@ class Mdns:
         self._seen: set[Address] = set()
         """Addresses found since the latest question."""
         self._batch: list[Address] = []
+        """The new addresses that have not been passed to `found` yet."""
         self._next_poll = Timer(reactor, self.poll)
         self._end_of_batch = Timer(reactor, self._report)
         self._packets = Bucket(PACKETS_PER_SECOND_MAX, PACKETS_PER_SECOND_MAX)
@@ -199,6 +200,7 @@ class Mdns:
         self._askers.clear()
 
     def _received(self, at: MulticastSocket, data: bytes, source: Any) -> None:
+        """Collect the addresses in an answer, or answer a question, within the rate limits."""
         if not self.service.may_concern(data):
             return
         if not self._packets.take(self._reactor.seconds()):

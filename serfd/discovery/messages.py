@@ -21,6 +21,7 @@ ENTRIES_MAX = 16
 _LABEL_MAX = 63
 _NAME_MAX = 255
 _SERVICES = b"_services._dns-sd._udp.local"
+"""The name with which a browser asks for all types of services (RFC 6763, 9)."""
 _RECORDS = {dns.A: dns.Record_A, dns.AAAA: dns.Record_AAAA, dns.SRV: dns.Record_SRV}
 """The types of records that are read."""
 
@@ -86,6 +87,7 @@ class Service:
         self._answers = {(name.lower(), kind): found for (name, kind), found in answers.items()}
         first = [name.lower().partition(b".")[0] for name in (service, machine, _SERVICES)]
         self._labels = [bytes([len(label)]) + label for label in first]
+        """The first labels of this node's names, as DNS encodes them, for `may_concern`."""
 
     def may_concern(self, packet: bytes) -> bool:
         """Whether to decode a packet. False for most of the other traffic in a local network."""

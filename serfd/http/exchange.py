@@ -31,7 +31,7 @@ class Url(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Raise ValueError, which does not show the URL: it may contain a secret."""
+        """Split a URL. Raises ValueError, which does not show the URL: it may contain a secret."""
         try:
             if not re.fullmatch("[!-~]+", text):
                 raise ValueError

@@ -1,4 +1,8 @@
-"""HTTP requests on the reactor: with a thread each, a few hanging servers would delay all."""
+"""`fetch`: makes an HTTP request on the reactor, with redirects.
+
+It uses no thread, since a few hanging servers would fill a pool and delay all other requests. An
+`Exchange` has the bytes of one request and parses its response, without doing any I/O.
+"""
 
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack

@@ -93,6 +93,7 @@ def parse_head(data: bytes, *, body_max: int) -> Head:
 
 
 def _length(headers: Mapping[str, str], body_max: int) -> int | None:
+    """Return the size of a request's body, or None if it is chunked. Raises BadRequest."""
     length = headers.get("content-length", "0")
     if "transfer-encoding" in headers:
         if "content-length" in headers:
@@ -126,6 +127,7 @@ class ChunkedBody:
         self._size: int | None = None
         """That of the chunk to read; None before its first line, 0 among the trailers."""
         self._extras = 0
+        """The bytes of chunk extensions and trailers so far."""
 
     def read(self, data: bytes) -> bytes:
         """Consume what is complete at the start of `data`; return the rest. Raises BadRequest."""

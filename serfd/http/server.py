@@ -57,13 +57,15 @@ UNSENT_IN_ALL_MAX: Final = 64 << 20
 """Bytes that may wait for all clients together; beyond that, the one with most is disconnected.
 Equal bodies count once, and a single longer one may wait alone."""
 PIECE = 32 << 10
-"""Bytes of a long body that a transport gets at a time. Twisted's take pieces until they hold more
-than 64 KiB, which is a cost of each connection and not part of `UNSENT_IN_ALL_MAX`."""
+"""Bytes of a long body that are written to a transport at a time. Twisted's transports accept
+pieces until they hold more than 64 KiB; that much per connection is not counted in
+`UNSENT_IN_ALL_MAX`."""
 
 _CREDENTIALS = struct.Struct("3i")
 _SO_PEERGROUPS = 59
 """Linux's number, which Python does not name."""
 _COMMON_NAME = "2.5.4.3"
+"""The OID of the common name in a certificate's subject."""
 _GROUPS_SIZE = 1024
 """Bytes for the numbers of a user's groups: the most that Python's `getsockopt` returns."""
 
@@ -232,13 +234,13 @@ class HttpConnection(Protocol):
         self._body = b""
         """A long body that is not written completely."""
         self._written = 0
-        """Bytes of that body."""
+        """How many bytes of that body have been written."""
         self._is_persistent = False
         """Whether the connection stays open after the current answer."""
         self._alarm: IDelayedCall | None = None
         self._peer: HttpPeer | None = None
         self._gone: Callable[[], object] | None = None
-        """Ends the work on the current answer."""
+        """Is called if the connection ends early: it cancels the handler, or ends its stream."""
 
     @property
     def is_silent(self) -> bool:
@@ -430,7 +432,7 @@ class HttpConnection(Protocol):
             self._sent()
 
     def _send_long(self, body: bytes) -> None:
-        """A transport copies all that it gets, so it gets only what its client reads."""
+        """Send a body in pieces as the client reads, since a transport copies all that it gets."""
         self._phase = Phase.SENDING
         self._body = body
         self._written = 0

@@ -1,4 +1,7 @@
-"""A shortcut through `logging`: when clusters merge, a node logs thousands of lines at once."""
+"""The base class of serfd's log handlers, which saves a few calls for each line.
+
+That matters when clusters merge, and a node logs thousands of lines at once.
+"""
 
 import logging
 

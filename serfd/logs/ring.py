@@ -1,4 +1,4 @@
-"""The last lines of the log, which RPC monitors read."""
+"""Keeps the last lines of the log for *monitors*: RPC clients that follow the log."""
 
 import logging
 from collections import deque

@@ -1,4 +1,9 @@
-"""Hides the arguments of event handlers from clients without the right `admin`."""
+"""Hides the arguments of event handlers from clients without the right `admin`.
+
+An *event handler* is a command line that the daemon runs for events, as in Serf. The log and
+`stats` quote it, and its arguments may include a token. `public_command` returns only the program
+of a command line that looks as if it had one.
+"""
 
 from collections.abc import Iterable, Mapping
 

@@ -1,4 +1,4 @@
-"""The log to the local syslog, as a real agent writes it."""
+"""Sends the log to the local syslog, in the form that Serf's agent uses."""
 
 import logging
 import os

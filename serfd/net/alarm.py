@@ -1,4 +1,8 @@
-"""Timers on a given clock: the driver's `Alarm`, and `repeat`."""
+"""Timers on a given clock: the driver's `Alarm`, and `repeat`.
+
+The *driver* runs the gossip protocol on the reactor, and needs only one timer, which it moves to
+the protocol's next due time after each input. A *turn* is one iteration of the reactor.
+"""
 
 import math
 from collections.abc import Callable
@@ -63,6 +67,7 @@ class Alarm:
         self._due = 0.0
         self._call: IDelayedCall | None = None
         self._deadline: Deadline | None = None
+        """The cheaper timer that serfd's own reactor lends to one alarm; else `_call` is used."""
         if hasattr(clock, "lend_deadline"):
             self._deadline = clock.lend_deadline(self._reached)
         self._is_late = False

@@ -28,7 +28,7 @@ ATTEMPT_DELAY = 0.25
 
 
 class Stream(Protocol):
-    """A TCP connection. Its owner reads without a pause, until it closes the stream."""
+    """A TCP connection. It buffers without a limit, so its owner must read until it closes it."""
 
     transport: Any
 
@@ -89,6 +89,7 @@ class TlsStream:
             return b""
 
     async def _complete(self, step: Callable[[], T]) -> T:
+        """Repeat a TLS operation, and exchange bytes with the server, until it succeeds."""
         while True:
             try:
                 return step()

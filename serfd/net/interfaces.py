@@ -33,7 +33,7 @@ IPAddress: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
 IPInterface: TypeAlias = ipaddress.IPv4Interface | ipaddress.IPv6Interface
 IPNetwork: TypeAlias = ipaddress.IPv4Network | ipaddress.IPv6Network
 
-# The blocks of RFC 6890 that real agents regard as private networks.
+# The blocks of RFC 6890 that Serf's agents regard as private networks.
 _PRIVATE = [
     ipaddress.ip_network(block)
     for block in (
@@ -65,7 +65,7 @@ class Candidate(NamedTuple):
 
     @property
     def is_private(self) -> bool:
-        """Whether the whole network is private, as real agents require."""
+        """Whether the whole network is private, as Serf's agents require."""
         network = self.address.network
         return _is_within(network, _PRIVATE) and not _is_within(network, _NOT_FORWARDED)
 
@@ -178,14 +178,14 @@ def reachability_warning(address: str) -> str:
         if index in up and not (found.is_loopback or found.is_link_local)
     ]
     chosen = next((index for index, ip in usable if ip == address), default)
-    ways = [ip for index, ip in usable if index == default]
-    if chosen == default or not ways:
+    routed = [ip for index, ip in usable if index == default]
+    if chosen == default or not routed:
         return ""
     choices = ", ".join(f"{ip} ({names.get(index, index)})" for index, ip in usable)
     which = "only" if sum(candidate.is_private for candidate in candidates()) == 1 else "first"
     return (
         f"advertising {address} of {names.get(chosen, chosen)}, the {which} private address, but "
-        f"the default route uses {names.get(default, default)} ({ways[0]}): other nodes may be "
+        f"the default route uses {names.get(default, default)} ({routed[0]}): other nodes may be "
         f"unable to reach this one. Set advertise (--advertise) to one of {choices}"
     )
 
@@ -232,8 +232,8 @@ def _addresses() -> list[_Held]:
     found: list[tuple[int, IPInterface, int]] = []
     for head, values in _list(_GET_ADDRESSES, _ADDRESS):
         _, prefix, flags, _, index = _ADDRESS.unpack(head)
-        is_passing = flags & (_DEPRECATED | _PERMANENT) == _DEPRECATED
-        if is_passing or values.get(_IFA_LABEL, b"").endswith(b":serfd\0"):
+        is_expiring = flags & (_DEPRECATED | _PERMANENT) == _DEPRECATED
+        if is_expiring or values.get(_IFA_LABEL, b"").endswith(b":serfd\0"):
             continue  # about to expire, or a virtual address of the plugin `vip`
         # On a point-to-point link, IFA_ADDRESS is the address of the other end.
         packed = values.get(_IFA_LOCAL) or values[_IFA_ADDRESS]
@@ -262,7 +262,7 @@ def _is_stable(address: IPInterface, flags: int, subnets: Collection[IPNetwork])
 
 
 def _list(kind: int, head: struct.Struct) -> list[tuple[bytes, dict[int, bytes]]]:
-    """Return all entries of a kind. Raises UnavailableError."""
+    """Return the head and attributes of all links or all addresses. Raises UnavailableError."""
     try:
         return netlink_request(kind, bytes(head.size))
     except OSError as error:

@@ -48,7 +48,10 @@ def run_lean(module: str) -> None:
 
 
 class _StandIn(ModuleType):
+    """Takes a module's place in `sys.modules`, and imports the real one when it is used."""
+
     def withdraw(self) -> None:
+        """Leave `sys.modules`, so that later imports get the real module."""
         if self._is_registered():
             del sys.modules[self.__name__]
 
@@ -66,18 +69,24 @@ class _StandIn(ModuleType):
 
 
 class _Html(_StandIn):
+    """Lets `from html import escape` succeed without importing the module."""
+
     def escape(self, *args: Any, **kwargs: Any) -> Any:
         return self.real().escape(*args, **kwargs)
 
 
 class _TwistedTls(_StandIn):
+    """Does the same for the name that Twisted imports from its TLS module."""
+
     def TLSMemoryBIOFactory(self, *args: Any, **kwargs: Any) -> Any:
         return self.real().TLSMemoryBIOFactory(*args, **kwargs)
 
 
 class _Ssl(_StandIn):
+    """Gives asyncio None for the names in `_SSL_AGAIN`, and repairs its constant later."""
+
     def withdraw(self) -> None:
-        """Leave asyncio without its incomplete constant, until somebody asks for it."""
+        """Also remove asyncio's `SSLAgainErrors`, which holds None; it is rebuilt on demand."""
         user = sys.modules.get("asyncio.sslproto")
         if self._is_registered() and user:
             vars(user).pop("SSLAgainErrors", None)

@@ -7,7 +7,9 @@ import sys
 from collections.abc import Iterator, Mapping
 
 _MESSAGE = struct.Struct("=LHHLL")
+"""struct nlmsghdr: length, type, flags, sequence number and port id."""
 _ATTRIBUTE = struct.Struct("=HH")
+"""struct rtattr: length and type."""
 _NETLINK_ROUTE = 0
 _ERROR = 2
 _DONE = 3

@@ -88,7 +88,7 @@ class Place(NamedTuple):
 
 
 class Bound:
-    """A bound socket. Twisted's ports have their own descriptors of it."""
+    """A bound socket, which can outlive the Twisted ports that serve duplicates of it."""
 
     def __init__(self, bound: socket.socket, closed: Callable[[], None] = lambda: None) -> None:
         self.socket = bound
@@ -202,7 +202,10 @@ class _Port:
 
 
 class _Source(Address):
-    """The source of a datagram; it drops answers from any address but the one that it asked."""
+    """The sender of a datagram, which also knows the local address that it has sent to.
+
+    An answer must leave from that address, or the sender would drop it.
+    """
 
     asked: tuple[int, int, bytes]
     """The control message that sends from that address."""

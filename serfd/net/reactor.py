@@ -1,4 +1,9 @@
-"""A reactor that uses monotonic time."""
+"""The daemon's Twisted reactor, which uses monotonic time, and a wrapper for an application's.
+
+`MonotonicReactor` also takes *shortcuts*: it replaces parts of Twisted's main loop to save CPU time
+in each iteration, or *turn*. One is its `Deadline`, a single timer outside Twisted's heap that is
+moved by a mere assignment.
+"""
 
 import math
 import time
@@ -24,7 +29,8 @@ PRIVATE_NAMES = (
     "_insertNewDelayedCalls", "_pendingTimedCalls", "_cancellations", "_doReadOrWrite", "_POLL_OUT",
     "_poller", "_selectables", "_newTimedCalls", "_justStopped", "_started",
 )  # fmt: skip
-"""What the reactor's shortcuts need; without one of them, it acts as Twisted's does."""
+"""The private attributes of Twisted's reactor that the shortcuts use. If one is missing, no
+shortcut is taken."""
 WAIT_MAX = 86_400.0
 """Seconds of the longest wait for sockets; epoll refuses more than 24 days."""
 

@@ -1,7 +1,7 @@
 """`SocketStream`: a short TCP connection on the daemon's reactor, without Twisted's transport.
 
-A check connects, perhaps sends a request, reads the answer and closes. Twisted's client spreads
-that over several iterations of the reactor, which cost more than the connection itself.
+A health check connects, perhaps sends a request, reads the answer and closes. Twisted's client
+spreads that over several iterations of the reactor, which cost more than the connection itself.
 """
 
 import errno
@@ -23,7 +23,7 @@ _RESET = struct.pack("ii", 1, 0)
 
 
 class SocketStream:
-    """Has the methods of `Stream`. Its owner reads without a pause, until it closes the stream."""
+    """A connection with `write`, `read` and `close`; its owner keeps reading until it closes it."""
 
     def __init__(self, reactor: Any, opened: socket.socket) -> None:
         self._reactor = reactor

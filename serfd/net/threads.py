@@ -81,7 +81,7 @@ class Executors(ThreadPoolExecutor):
 def for_a_thread(
     reactor: Any, function: Callable[[], T]
 ) -> "tuple[Deferred[T], Callable[[], None]]":
-    """Return the later result of a function, and what a thread must call to produce it."""
+    """Return a Deferred for the result of `function`, and the callable that a thread must run."""
     result: Deferred[T] = Deferred()
 
     def work() -> None:

@@ -1,4 +1,8 @@
-"""The UDP and TCP protocols: bytes to the driver and back."""
+"""Twisted's protocols for gossip over UDP and TCP.
+
+They only move bytes between the sockets and a `Listener`, the driver that runs the gossip protocol.
+A *stream* is one TCP connection, and a *turn* is one iteration of the reactor.
+"""
 
 import os
 import select
@@ -171,7 +175,7 @@ class ConnectFactory(ClientFactory):
         failed: Callable[[str], None],
         packet_size_max: int | None = None,
     ) -> None:
-        """`failed` is called with the reason, worded as by real agents, if connecting fails.
+        """`failed` is called with the reason, worded as by Serf's agents, if connecting fails.
 
         The connection keeps to `packet_size_max`; see `limit_segments`.
         """
@@ -193,7 +197,7 @@ class ConnectFactory(ClientFactory):
 
 
 def _connect_error(reason: Failure) -> str:
-    """Return the reason in a real agent's words: users' scripts look for `connection refused`."""
+    """Return the reason in Serf's words: users' scripts look for `connection refused`."""
     error = reason.value
     number = error.osError if isinstance(error, ConnectError) else None
     if isinstance(number, int):

@@ -27,7 +27,10 @@ class UnixPort(unix.Port):
         *,
         keeps_file: bool = False,
     ) -> None:
-        """Take over `bound`, which the caller must not use any more."""
+        """Take over `bound`, which the caller must not use any more.
+
+        With `keeps_file`, the socket's file stays when the port closes.
+        """
         path = bound.getsockname()
         self._path = path
         file = os.lstat(path)

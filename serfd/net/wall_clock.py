@@ -15,7 +15,7 @@ _seconds_since_boot = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
 
 
 class WallClock:
-    """The driver has the node's only one, so each step is logged once."""
+    """Detects steps of the date against a monotonic clock. A node has one, to log each once."""
 
     def __init__(
         self,

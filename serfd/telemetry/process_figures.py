@@ -1,4 +1,4 @@
-"""Figures of this process as metrics: the counterparts in Python of a real agent's `runtime.`."""
+"""Figures of this process, under the names that Serf's agent uses for those of Go's runtime."""
 
 import gc
 import os
@@ -31,7 +31,10 @@ def runtime_stats() -> dict[str, str]:
 
 
 def measure_process(metrics: Metrics) -> None:
-    """Set the gauges of memory, threads and garbage collections, and those that have a source."""
+    """Set the gauges of memory, threads and garbage collections.
+
+    Also set each gauge for which `metrics.sources` has a function that reads its value.
+    """
     for name, source in metrics.sources.items():
         metrics.gauge(name, source())
     _, resident, shared = map(int, _STATM.read_text().split()[:3])

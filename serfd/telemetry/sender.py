@@ -1,4 +1,8 @@
-"""Sends a node's metrics to statsd and statsite, in Serf's form (spec/agent 10)."""
+"""Sends a node's metrics to statsd and statsite, in Serf's form (spec/agent 10).
+
+A *sink* is one such server. It gets lines of the form `NAME:VALUE|KIND`: gauges with their current
+values, counters with their increase, and each single sample.
+"""
 
 import logging
 from collections.abc import Iterator, Sequence

@@ -16,7 +16,7 @@ from serfd.net.resolve import resolve
 from serfd.telemetry.sinks import RETRY_MAX, LineBuffer, OutageLog, Reactor
 
 DATAGRAM_MAX: Final = 1400
-"""Bytes."""
+"""The most bytes of lines that are packed into one datagram."""
 LOOK_UP_INTERVAL: Final = 60.0
 """Seconds after which the server's name is looked up again, because the server may have moved."""
 
