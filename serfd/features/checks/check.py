@@ -1,4 +1,8 @@
-"""The kinds of checks, and how each of them runs."""
+"""The kinds of checks, and how each of them runs.
+
+`Rounds` makes a `Check` of each HTTP, TCP, gRPC, DNS, systemd or command check, and runs it at its
+intervals. Each run ends in a `Finding`: a health status with a line of text.
+"""
 
 import logging
 from collections.abc import Callable, Sequence
@@ -100,6 +104,7 @@ class Check:
         return running.addBoth(self._conclude, unfinished)
 
     def _conclude(self, outcome: Finding | Failure, unfinished: list[Response]) -> Finding:
+        """Turn a run's result, expected error or timeout into a finding; bugs propagate."""
         if not isinstance(outcome, Failure):
             return outcome._replace(note=one_line(outcome.note))
         if not outcome.check(TimeoutError):
@@ -153,6 +158,7 @@ class Check:
         return self._judge(response)
 
     def _judge(self, response: Response) -> Finding:
+        """Return an HTTP check's finding; `show_body` adds a bad answer's first line to it."""
         health, note = finding = self._judge_answer(response)
         is_wanted = self._settings.show_body and health is not Health.PASSING
         line = _first_line(response.body) if is_wanted else ""

@@ -58,7 +58,7 @@ class DnsQuestion(DatagramProtocol):
         self.transport.write(self._question)
 
     def datagramReceived(self, datagram: bytes, addr: object) -> None:
-        """Return the answer, and ignore everything else."""
+        """Finish if the datagram answers the question; ignore any other."""
         finding = self._judge(datagram)
         if finding is not None:
             self._finish(finding)

@@ -1,12 +1,16 @@
-"""The times at which checks start: at random, and never two at the same time."""
+"""`Pace`: spreads the starts of health checks over time, so that they never come in a burst.
+
+Each start reserves a moment, and a moment is *free* if no reserved one is within a minimum gap of
+it. All times are seconds on the caller's clock.
+"""
 
 from bisect import bisect_left, insort
 from math import inf
 from random import Random
 
 GAPS = 0.55
-"""The share of time that the gaps between starts take at the highest rate; with more, there would
-not always be a free moment early enough."""
+"""The minimum gap between two starts, as a share of their mean distance at the highest rate. With a
+larger share, there would not always be a free moment early enough."""
 EARLIEST = 0.8
 """The share of its interval after which a check may start again."""
 
@@ -28,12 +32,12 @@ class Pace:
         return self._last_first
 
     def next(self, now: float, started: float, interval: float) -> float:
-        """Return when a check starts again that started at `started`: never after its interval."""
+        """Return when to repeat a check that last began at `started`: just within `interval`."""
         wanted = started + interval * self._rng.uniform(EARLIEST, 1.0)
         return self._reserve(now, earliest=now, wanted=wanted)
 
     def _reserve(self, now: float, *, earliest: float, wanted: float) -> float:
-        """Return the last free moment until `wanted`, or the first one after it."""
+        """Reserve and return the last free moment from `earliest` to `wanted`, or a later one."""
         del self._taken[: bisect_left(self._taken, now - self._gap)]
         time = wanted
         while time >= earliest:

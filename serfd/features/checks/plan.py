@@ -30,6 +30,7 @@ _ONLY_FOR = {
     ),
     "ttl": ("grace",),
 }  # fmt: skip
+"""By kind of check, the settings that no other kind may have."""
 _DEFAULT = CheckSettings()
 _ADDRESS = re.compile(r"(?:\[([0-9a-fA-F:.]+)\]|([A-Za-z0-9._-]+)):([0-9]{1,5})", re.ASCII)
 _UNIT = re.compile(r"[A-Za-z0-9:_.\\@][A-Za-z0-9:_.\\@-]*", re.ASCII)
@@ -76,8 +77,8 @@ class CheckPlan(NamedTuple):
                 raise ValueError(f"{key} is {seconds:g} s, expected at least {INTERVAL_MIN:g} s")
         if timeout <= 0:
             raise ValueError("timeout must be longer than 0")
-        streaks = check.failures or failures, check.successes or successes
-        return cls(check, interval, min(interval, timeout), *streaks)
+        thresholds = check.failures or failures, check.successes or successes
+        return cls(check, interval, min(interval, timeout), *thresholds)
 
     @staticmethod
     def limit_rate(plans: "Iterable[CheckPlan]", rate_max: float) -> None:
@@ -186,7 +187,11 @@ def _validate(check: CheckSettings) -> None:
 
 @lru_cache(CA_FILES_MAX)
 def _validate_authorities(ca_file: str, version: object) -> None:
-    """Parsing takes milliseconds, and hundreds of checks may name the same version of a file."""
+    """Raise an error unless `ca_file` has usable certificates of authorities.
+
+    Parsing takes milliseconds, and hundreds of checks may name the same file. So a success is
+    cached, and `version` is there only as a part of the cache's key.
+    """
     tls_context(ca_file, verify=True)
 
 

@@ -1,5 +1,7 @@
 """`Reports`: the latest report for each check with a `ttl`, kept across a restart.
 
+serfd does not run such a check: a program reports its status, and must do so again in time.
+
 The age of a report is measured on the reactor's clock. That clock counts from the machine's boot
 and cannot be set, so a step of the system clock neither ends a report early nor prolongs it, even
 if serfd is not running at the time. Only after a reboot is the date all that is left to go by.
@@ -39,6 +41,8 @@ class _StoredReport(Struct, frozen=True):
     """Seconds since 1970."""
     boot: str = ""
     since_boot: float = 0.0
+    """The same moment on the reactor's clock, which holds only during the boot with the id
+    `boot`."""
 
 
 class Reports:
@@ -85,6 +89,7 @@ class Reports:
         return self._file.save() if self._latest else stopped
 
     def _received_at(self, stored: _StoredReport) -> float:
+        """Return when a stored report arrived, on the reactor's clock of the present boot."""
         now: float = self._agent.reactor.seconds()
         if self._boot and stored.boot == self._boot and stored.since_boot <= now:
             return stored.since_boot

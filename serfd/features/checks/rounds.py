@@ -1,4 +1,11 @@
-"""`Rounds`: runs each check again and again, and knows the status of each."""
+"""`Rounds`: runs each check again and again, and knows the status of each.
+
+A node has one `Rounds` for the checks of its services, and one for each plugin that checks the
+whole node. serfd runs most checks itself. For a check with a `ttl`, a program sends *reports*
+instead, and the check becomes critical when they stop. Each result is a `Finding`. A check's
+`Verdict` has its status, which may change only after several findings that agree. A
+check's subject, an instance or the node, is *withdrawn* while it is in maintenance.
+"""
 
 import json
 from collections.abc import Callable, Mapping
@@ -19,8 +26,8 @@ from serfd.limits import Backoff
 from serfd.problems import NodeProblem, ProblemSet
 
 EARLY_RETRY = Backoff(first=10.0, longest=inf)
-"""When a check that has been critical from its start runs again, if that is sooner than its
-interval: its program may be starting too."""
+"""The pauses, in seconds, between the runs of a check that has been critical from its start, if
+they are shorter than its interval. The checked program may be starting too."""
 SUMMARY_MAX = 800
 """Bytes of an answer to a query, of which gossip carries 1,024 with everything around them."""
 
@@ -59,7 +66,7 @@ class Rounds:
         """Whether it is an outage if a check is critical; see `review_outages`."""
         self._reports = Reports(agent, file)
         self._checks: dict[str, Check] = {}
-        """Those that serfd runs."""
+        """The checks that serfd runs itself: those without a `ttl`."""
         self.verdicts: dict[str, Verdict] = {}
         self.unproven: set[str] = set()
         """The checks without a result since they were added, or since `recheck`."""
@@ -166,6 +173,7 @@ class Rounds:
             self._record(name, finding)
 
     def _begin(self, name: str, plan: CheckPlan) -> None:
+        """Plan a check's first run or, with a `ttl`, wait for a report or resume a stored one."""
         if plan.check.ttl == inf:
             return
         now = self._agent.reactor.seconds()
@@ -175,14 +183,14 @@ class Rounds:
             self._early_failures[name] = 0
             self._later(name, self._pace.first(now) - now, check)
             return
-        left = self._lifetime(name)
+        seconds_left = self._lifetime(name)
         report = self._reports.latest(name)
         if report is not None:
-            left -= now - report.received_at
-            if left > 0 and self.verdicts[name].health is None:
+            seconds_left -= now - report.received_at
+            if seconds_left > 0 and self.verdicts[name].health is None:
                 self.verdicts[name].add(report.finding)
                 self._list_problem(name)
-        self._timers[name] = self._agent.later(max(0.0, left), self._missed, name)
+        self._timers[name] = self._agent.later(max(0.0, seconds_left), self._missed, name)
 
     def _halt(self, name: str) -> None:
         self._early_failures.pop(name, None)
@@ -194,6 +202,7 @@ class Rounds:
     def _record(
         self, name: str, finding: Finding, *, failures: int = 1, successes: int = 1
     ) -> None:
+        """Add a finding to a check's verdict, log a new status, and update its problems."""
         verdict = self.verdicts[name]
         before = verdict.health
         self.unproven.discard(name)
@@ -240,7 +249,7 @@ class Rounds:
         self._timers[name] = self._agent.later(delay, self._start, name, check)
 
     def _start(self, name: str, check: Check) -> None:
-        """Run a check. Not in the call of the timer, which would delay the end of the daemon."""
+        """Begin a run. It is not returned to the timer, which would delay the daemon's end."""
         del self._timers[name]
         started = self._agent.reactor.seconds()
         running = self._running[name] = check.run()

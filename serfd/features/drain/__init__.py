@@ -1,8 +1,11 @@
-"""Withdraws instances, and waits until every member that reads them has applied the change.
+"""Drains: puts instances into maintenance, and waits until no member sends them requests.
 
-`DrainWait` waits until no member counts on this one for a resource, asks peers whether their
-instances stay (`PeerRound`), withdraws its `DrainTarget`, and asks the service's readers
-(`ReaderRound`). On each of them, `Readers` waits for the `RunProgress` of each file and each
-`keep_in_step`. With `verify`, a file's `Verifier` holds that back until the program shows the
-file's digest.
+A *reader* is a member that routes requests to a service, for example by a load balancer's generated
+file. On the draining node, `DrainWait` first waits until no member counts on it to take over a
+resource, such as a virtual IP. It then asks the service's other members whether their instances
+stay (`PeerRound`), withdraws its `DrainTarget`, and asks the readers to confirm (`ReaderRound`).
+
+On a reader, `Readers` waits for the `RunProgress` of each generated file and each `keep_in_step`.
+With the setting `verify`, a file's `Verifier` holds that back until the program shows the file's
+digest.
 """

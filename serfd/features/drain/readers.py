@@ -1,6 +1,9 @@
 """`Readers`: tells a draining member whether this node has stopped using its instances.
 
 A reader is a plugin or a client that follows a service, for example to configure a load balancer.
+A member that drains instances (puts them into maintenance) or returns them repeats a *request*,
+`Apply`. Each affected plugin here gets a *job* for it, and this node answers with their `Progress`.
+A job is *stuck* if its reader keeps the instance on purpose, for example as the last one.
 
 docs/spec/draining.md has the protocol.
 """
@@ -59,6 +62,8 @@ class _Job(Struct):
 
 
 class _Request(Struct, eq=False):
+    """A member's open request. `tell` sends it news, and `told` is the last progress it got."""
+
     member: str
     apply: Apply
     tell: Callable[[Progress], None]
@@ -108,6 +113,7 @@ class Readers:
         self._unloaded: dict[str, set[str]] = {}
         """The same for the plugins that cannot be loaded. Drains name them, but do not wait."""
         self._for_clients: set[str] = set()
+        """The names of the services that RPC clients follow here."""
         self._attached: dict[_Reader, None] = {}
         self._requests: dict[tuple[str, Apply], _Request] = {}
         self._jobs: dict[int, _Job] = {}
@@ -200,7 +206,8 @@ class Readers:
     # Steps.
 
     def _announced(self, services: set[str]) -> bytes:
-        # Rules make services of tags, which the member that drains cannot know by these names.
+        """Return the bytes after this node's tags that tell others that it reads `services`."""
+        # This node's rules can derive services from tags, under names that only this node knows.
         reads_all = MEMBER_LIST in services or (services and self._watches.rules)
         return READS_ALL if reads_all else encode_trailer(services)
 
@@ -264,8 +271,8 @@ class Readers:
         for plugin, reads in self._declared.items():
             if plugin in running:
                 continue
-            if read := services.intersection(map(str.lower, reads)):
-                if not (read <= optional and self._cannot_start(plugin)):
+            if affected_reads := services.intersection(map(str.lower, reads)):
+                if not (affected_reads <= optional and self._cannot_start(plugin)):
                     return progress(Outcome.PENDING, f"plugin {plugin} is not running")
                 excuses.append(f"plugin {plugin} cannot start")
         awaited = dict(request.jobs)
@@ -293,6 +300,7 @@ class Readers:
         )
 
     def _has_arrived(self, member: Member, apply: Apply) -> bool:
+        """Whether this node's view of `member` already shows the change that `apply` is about."""
         # The health alone would not do. n1 is drained, returned and drained again; lb has heard
         # only of the first drain, confirms, and then lists n1 once more.
         if self._node.incarnation(member.name) < apply.incarnation:

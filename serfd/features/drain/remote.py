@@ -1,4 +1,8 @@
-"""Tells another member to change its maintenance, and follows it. `Orders` is the other side."""
+"""Tells another member to change its maintenance, and follows it. `Orders` is the other side.
+
+The sender first gets a *ticket* from that member, a random number that can begin only one order. It
+can then repeat the order safely, and each answer says how far the order has come.
+"""
 
 from collections.abc import Sequence
 from typing import Protocol
@@ -36,7 +40,11 @@ class _Agent(Asker, Protocol):
 def give_order(
     agent: _Agent, member: str, order: MaintenanceOrder, progress: ShowProgress | None
 ) -> Deferred[DrainState]:
-    """See `ClusterAgent.change_maintenance`."""
+    """Have `member` begin or end maintenance; fires with the final state.
+
+    `progress` gets each new state. Cancelling ends the member's wait, but not its maintenance.
+    `FullClusterAgent.change_maintenance` lists the errors.
+    """
     if member == agent.name:
         return agent.orders.carry_out(member, order, progress)
     size = len(asking.pack(order))
@@ -70,6 +78,7 @@ def _check_alive(agent: _Agent, name: str) -> None:
 
 
 async def _ticket(agent: _Agent, member: str, order: MaintenanceOrder) -> int:
+    """Return a new ticket of `member`. Raises CommandError if it cannot take the order."""
     reply = await agent.maintenance_topic.ask(member, Ask(), insist=True)
     if reply is NoAnswer.SILENT:
         raise CommandError(f"{member} does not answer, and nothing has changed: run serfctl doctor")

@@ -1,7 +1,10 @@
 """The two rounds of questions in a drain: pure classes that say whom to ask, and what follows.
 
-`PeerRound` makes sure that other instances stay. `ReaderRound` collects the readers' confirmations.
-docs/spec/draining.md has the rules.
+A *drain* puts instances of a service into maintenance. Before that, `PeerRound` asks the *peers*,
+the other members with that service, whether enough of their instances stay. An instance is
+*claimed* if a drain on its member is about to withdraw it. Afterwards, `ReaderRound` collects the
+confirmations of the *readers*, the members that route requests to the service. `DrainWait` sends
+the questions. docs/spec/draining.md has the rules.
 """
 
 from collections.abc import Iterable, Mapping
@@ -28,6 +31,7 @@ class PeerRound:
     """Counts the instances of one service that stay if this node drains its own."""
 
     def __init__(self, me: str, keep: int) -> None:
+        """`me` is this node's name, and `keep` the number of instances that must stay."""
         self._me = me
         self._keep = keep
         self._listed: Mapping[str, int] = {}
@@ -93,6 +97,7 @@ class PeerRound:
         return chosen
 
     def _hoped_for(self, name: str) -> int:
+        """Return the most instances of a member that may yet turn out to stay."""
         answer = self._answers.get(name)
         if answer is None:
             return self._listed[name]
@@ -108,14 +113,17 @@ class ReaderRound:
         """`is_forced`: do not wait for a reader that keeps its list on purpose."""
         self._is_forced = is_forced
         self.waiting: dict[str, str] = {}
+        """The readers whose confirmation is awaited, each with the reason."""
         self.confirmed: set[str] = set()
         self.unconfirmed: dict[str, str] = {}
+        """The possible readers that cannot confirm and are not awaited, each with the reason."""
         self._stuck: dict[str, str] = {}
         """The readers that have said why they cannot confirm, and are not waited for."""
         self._awaited: set[str] = set()
         """The readers that have been in `waiting` at any time."""
         self._shared: dict[str, tuple[str, ...]] = {}
-        """For each reader, the work that it shares with others, if it has had no other left."""
+        """For each reader, the names of work that any one of several readers can do for all. It
+        names none while it has other work left."""
         self._shared_done: set[str] = set()
         self._gone: set[str] = set()
         """The readers in `waiting` that are not alive."""

@@ -1,4 +1,9 @@
-"""`DrainTarget`: what a drain puts into maintenance, and what keeps it from returning to use."""
+"""`DrainTarget`: what a drain puts into maintenance, and what keeps it from returning to use.
+
+A *drain* adds a `Withdrawal`: a record that its *author* (an operator, a deploy or a shutdown)
+wants something in maintenance. A *return* ends it. Both then wait for the *readers*, the members
+that route requests to the instances. `NODE` stands for the whole node among the ids of instances.
+"""
 
 from twisted.internet.defer import Deferred
 
@@ -25,6 +30,7 @@ class DrainTarget:
         self._context = context
         self._registry = registry = context.registry
         self.own = subject if isinstance(subject, Withdrawal) else None
+        """The withdrawal that its author has passed; None if an operator has named the target."""
         if isinstance(subject, Withdrawal):
             registry.check_withdrawal(subject)
             self.scope = subject.scope

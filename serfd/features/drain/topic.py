@@ -23,4 +23,4 @@ def _decode(payload: bytes) -> wire.Message | None:
 
 _MESSAGES = Encoding(_encode, _decode)
 DRAINS = Topic("~drain", _MESSAGES, _MESSAGES)
-"""No plugin can have this name. None stands for a message of a kind that this release lacks."""
+"""The topic, whose name no plugin can have. None is a message that this release cannot read."""

@@ -1,4 +1,8 @@
-"""What a drain shows to those who wait for it, and to the readers that take part."""
+"""What a drain shows to those who wait for it, and to the readers that take part.
+
+A *drain* puts instances into maintenance, and waits until their *readers*, such as plugins that
+configure a load balancer, have stopped using them. `undrain` does the opposite.
+"""
 
 from collections.abc import Callable, Mapping
 from typing import Any, Literal, TypeAlias
@@ -8,8 +12,9 @@ from msgspec import Struct
 from serfd.errors import DrainIncomplete, LastInstance
 
 MEMBER_LIST = "~members"
-"""The `service` of a reader that follows a list of members. It may route to their instances, or be
-a mere inventory. So a drain of an instance waits for it while it works, and otherwise names it."""
+"""Stands in for the service's name if a reader follows the list of members. That reader may route
+to their instances, or be a mere inventory. So the drain of an instance waits for it while it works;
+if it is stuck or cannot start, the drain only names it as unconfirmed."""
 
 Stage: TypeAlias = Literal["peers", "checks", "readers", "delay", "done"]
 

@@ -1,4 +1,12 @@
-"""`DrainWait`: runs one drain or return, and waits until the other members have applied it."""
+"""`DrainWait`: runs one drain or return, and waits until the other members have applied it.
+
+A *drain* first asks the *peers*, the other members with the same services, whether enough instances
+stay. Meanwhile it *claims* its own, so that no other drain counts on them. It then *withdraws* them
+(puts them into maintenance), waits until the *readers*, the members that route requests to them,
+have confirmed that, and waits `delay` seconds more. A drain of the whole node also hands over its
+*resources*, such as a virtual IP. A *return* waits for the checks, ends the maintenance, and
+likewise waits for the readers.
+"""
 
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -72,6 +80,7 @@ class DrainWait:
         self._shown_at = self._stage_began = -inf
         self._stage: Stage | None = None
         self._peers: dict[str, PeerRound] = {}
+        """For each drained service, the count of the instances that stay."""
         self._ungranted: set[PeerRound] = set()
         self._readers: dict[Apply, ReaderRound] = {}
         """For each drained or returning instance, the record of which members have confirmed it."""
@@ -116,12 +125,14 @@ class DrainWait:
         if self._kept and not force:
             raise DrainIncomplete("; ".join(self._kept) + target.consequence())
         if is_node:
-            out = {
+            in_maintenance = {
                 member.name
                 for member in self._node.members()
                 if health_in(member.tags) == MAINTENANCE
             }
-            self._warnings = await self._context.parts.resources.needed_votes(in_maintenance=out)
+            self._warnings = await self._context.parts.resources.needed_votes(
+                in_maintenance=in_maintenance
+            )
             for warning in self._warnings:
                 _log.warning("%s", one_line(warning))
         return await self._finish(storing, is_withdrawn=True)
@@ -247,6 +258,7 @@ class DrainWait:
                 await self._pause("peers", waiting)
 
     def _list_instances(self) -> None:
+        """Tell each round of peers how many healthy instances gossip shows on each member."""
         listed: dict[str, dict[str, int]] = {name: {self._node.name: 0} for name in self._peers}
         for instance in self._context.catalog.instances(self._node.members()):
             if not instance.is_healthy:
@@ -258,6 +270,7 @@ class DrainWait:
             peers.update(listed[service])
 
     def _ask_peers(self, rounds: Mapping[str, PeerRound], keep: int) -> dict[str, str]:
+        """Ask the peers that are due; return the awaited ones with reasons, or raise a refusal."""
         waiting: dict[str, str] = {}
         for service, peers in rounds.items():
             if peers.is_refused:
@@ -312,6 +325,8 @@ class DrainWait:
     # The readers.
 
     def _hand_over(self) -> Deferred[None]:
+        """Begin to hand this node's resources to other members; the outcome goes to `_kept`."""
+
         def done(kept: list[str]) -> None:
             self._is_handing_over = False
             if kept and self._now >= self._deadline:
@@ -379,6 +394,10 @@ class DrainWait:
     def _members(
         self, hashes: frozenset[bytes], decode: Callable[[bytes], frozenset[bytes] | None]
     ) -> Iterator[tuple[str, Status, bool | None]]:
+        """Yield each member's name and status, and whether it reads a service in `hashes`.
+
+        The last is None for a member whose metadata does not say which services it reads.
+        """
         for name, status, meta in self._node.metadata():
             reads = decode(meta)
             if name == self._node.name and reads is None:  # its tags leave no room to say so
@@ -394,6 +413,7 @@ class DrainWait:
         return True
 
     async def _finish(self, storing: list[Failure | None], *, is_withdrawn: bool) -> DrainState:
+        """Wait for the delay and for the write in `storing`; return the final state."""
         until = self._now + self._delay
         self._deadline = inf
         while self._now < until:

@@ -1,4 +1,8 @@
-"""What is known of past deploys, and which version each member has; for clients and plugins."""
+"""What is known of past deploys, and which version each member has; for clients and plugins.
+
+In a *deploy*, each member in turn takes a service out of use, runs a *job* that installs a version,
+and returns the service when it is healthy.
+"""
 
 from msgspec import Struct
 

@@ -1,6 +1,7 @@
 """`DeploySurvey`: asks all members which versions they have, and one of them for the last deploys.
 
-docs/spec/deploys.md has the messages. Plugins keep the records; this only passes them on.
+This serves `serfctl deploys`. A *deploy* installs a version of a service on one member after
+another. Plugins keep the records; this only passes them on. docs/spec/deploys.md has the messages.
 """
 
 from collections.abc import Callable
@@ -22,10 +23,13 @@ SERVICES_MAX = 256
 
 
 class _Ask(Struct, frozen=True, array_like=True):
+    """The question. `LongTopic` fills in `serial` and `offset` to fetch the answer in parts."""
+
     serial: int = 0
     offset: Annotated[int, Meta(ge=0)] = 0
     service: str = ""
-    """The service whose records are wanted. Without one, each service has only its newest, cut."""
+    """The service whose records are wanted. If it is empty, the answer has each service's newest
+    record, without the members."""
 
 
 class DeploySurvey:
@@ -80,7 +84,10 @@ class DeploySurvey:
     async def _records(
         self, service: str, reports: dict[str, ServiceDeploys], silent: set[str]
     ) -> list[DeployRecord]:
-        """Ask a member that knows the newest deploy, at best this node; add to `silent` ones."""
+        """Return a service's deploys, from a member that knows the newest; at best this node.
+
+        If that member does not answer, add it to `silent`, and return only the newest deploy.
+        """
         known = {name: report.deploys[0] for name, report in reports.items() if report.deploys}
         if not known:
             return []

@@ -1,5 +1,9 @@
 """`OutcomeTally`: decides from the members' answers whether an event has succeeded. It has no I/O.
 
+For `serfctl event -wait`, the members are asked in *rounds*. Each answers with an *outcome* for
+each of its plugins. If a plugin has the setting `once`, one member, the *caller*, handles the event
+for all, and the others report `ELSEWHERE`.
+
 n1 sends a deploy. n2 runs it, and n3 restarts just as it arrives. Nobody reports a failure, but n3
 still has the old version. So only a member's own report counts as a success, and whatever nobody
 can vouch for makes the result unknown. docs/spec/outcomes.md has the rules.
@@ -128,7 +132,7 @@ class OutcomeTally:
             return WaitResult.UNFINISHED
         if not states & {State.HANDLED, State.ELSEWHERE}:
             return WaitResult.UNHANDLED
-        # A receipt may be that of an earlier or a newer event, so the caller itself must report.
+        # `ELSEWHERE` may rest on news of an earlier or a newer event, so the caller must report.
         by_hearsay = _plugins_in(outcomes, State.ELSEWHERE) - _plugins_in(outcomes, State.HANDLED)
         if states <= _GOOD and is_list_trusted and not by_hearsay:
             return WaitResult.SUCCEEDED
@@ -137,11 +141,13 @@ class OutcomeTally:
     # One member.
 
     def _of_absent(self, member: _Respondent, *, is_down: bool) -> list[PluginOutcome]:
+        """Return the outcomes that stand in for the answer of a member that was not asked."""
         if is_down:
             return [PluginOutcome("", State.DOWN, WHY_UNANSWERED[State.DOWN])]
         return [_JUST_LEFT] if self._now < member.expected_until else []
 
     def _take(self, member: _Respondent, answer: Sequence[PluginOutcome]) -> None:
+        """Replace a member's outcomes with an answer, but keep final ones and note lost runs."""
         outcomes = {}
         for outcome in answer:
             if not self._plugin or outcome.plugin in ("", self._plugin):
@@ -159,7 +165,10 @@ class OutcomeTally:
         member.outcomes = outcomes
 
     def _since_send(self, outcome: PluginOutcome) -> PluginOutcome:
-        """Disregard what is older than the event. After a cold start, Lamport times recur."""
+        """Return the outcome without its age, or as unknown if it is older than the event.
+
+        That happens because Lamport times recur after the whole cluster has restarted.
+        """
         is_older = outcome.age > (self._now - self._began) * DRIFT
         if is_older and outcome.state not in _NO_HANDLER:
             why = "it has taken the event for an earlier, equal one"
@@ -167,6 +176,7 @@ class OutcomeTally:
         return replace(outcome, age=0.0)
 
     def _is_awaited(self, row: OutcomeRow) -> bool:
+        """Whether a further round may change this row."""
         member = self._members[row.member]
         state = row.outcome.state
         if row.member in self._settled:
@@ -212,6 +222,7 @@ def _as_outcomes(answer: Sequence[PluginOutcome] | NoAnswer) -> Sequence[PluginO
 
 
 def _lost_run(earlier: PluginOutcome) -> PluginOutcome:
+    """Return the outcome of a plugin that was running the event, and no longer mentions it."""
     if earlier.state is State.UNKNOWN:
         return earlier
     return replace(earlier, state=State.UNKNOWN, detail="its run has not reported an end")

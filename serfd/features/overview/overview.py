@@ -1,5 +1,7 @@
 """`Overview`: asks all members what is wrong with them, and answers them.
 
+This serves `serfctl status -all`. The members report their *problems*, maintenance and deploys.
+This node adds the *outages*: the members, services and instances that it sees as down.
 docs/spec/questions.md has the messages. Nothing is sent or kept while nobody asks.
 """
 
@@ -26,6 +28,8 @@ DEPLOYS_MAX = 1024
 
 
 class _Ask(Struct, frozen=True, array_like=True):
+    """The question. `LongTopic` fills in both fields to fetch the answer in parts."""
+
     serial: int = 0
     offset: Annotated[int, Meta(ge=0)] = 0
 
@@ -68,7 +72,8 @@ class Overview:
             if member.status in present or member.name == agent.name
         ]
         status = conclude(members, await self._topic.survey(asked, _Ask()), agent.outages.expected)
-        # A service that another member expects is down here too, if this node lacks the setting.
+        # A member may report that a service which it expects is down. That becomes one of this
+        # node's outages, even if this node's settings do not expect the service.
         unmet = [
             problem for problem in status.problems if problem.kind == UNMET and problem.is_outage
         ]
@@ -92,7 +97,10 @@ class Overview:
 
 
 def _with_listed_causes(status: ClusterStatus) -> list[ClusterProblem]:
-    """Return the problems, of which only those keep `due_to` that belong beneath their cause."""
+    """Return the status's problems, with `due_to` cleared unless a listed cause explains them.
+
+    `due_to` names the problem from which another follows, and beneath which that is shown.
+    """
     off = set(status.switched_off)
     members = [
         NodeProblem("member", "", "", subject=name, is_outage=name not in off)

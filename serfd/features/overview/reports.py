@@ -1,4 +1,8 @@
-"""What one member says about itself, and how the answers of all become one `ClusterStatus`."""
+"""What one member says about itself, and how the answers of all become one `ClusterStatus`.
+
+`Overview` uses both for `serfctl status -all`. A *withdrawal* is a record that its *author* (an
+operator, a deploy or a shutdown) has put an instance, a service or the whole node into maintenance.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -48,6 +52,7 @@ class MemberReport(Struct, frozen=True, omit_defaults=True):
     withdrawn: list[Withdrawn] = []
     deploys: list[DeployStep] = []
     omitted: int = 0
+    """How many entries the three lists lack because of `LISTED_MAX`."""
     unmet: dict[str, int] = {}
     """How many instances the member expects of each service of which it reports too few."""
 
@@ -77,8 +82,8 @@ def own_report(
     ):
         withdrawn.insert(0, Withdrawn(author="operator"))  # somebody has set the tag by hand
     omitted = sum(len(entries[LISTED_MAX:]) for entries in (problems, withdrawn, deploys))
-    short = {problem.subject for problem in problems[:LISTED_MAX] if problem.kind == UNMET}
-    unmet = {service: count for service, count in expected.items() if service in short}
+    short_services = {problem.subject for problem in problems[:LISTED_MAX] if problem.kind == UNMET}
+    unmet = {service: count for service, count in expected.items() if service in short_services}
     return MemberReport(
         problems[:LISTED_MAX], withdrawn[:LISTED_MAX], deploys[:LISTED_MAX], omitted, unmet
     )
@@ -91,7 +96,7 @@ def conclude(
 ) -> ClusterStatus:
     """Combine the members' answers into one status, which still lacks `failed` and `outages`.
 
-    `expected` has the expectations of this node.
+    `expected` has the number of instances that this node's settings expect of each service.
     """
     reports = {
         name: answer for name, answer in sorted(answers.items()) if isinstance(answer, MemberReport)
@@ -119,7 +124,7 @@ def conclude(
 
 
 def _gossiped(member: Member) -> Iterator[Withdrawn]:
-    """Gossip tells what a member has withdrawn, but neither who has done so nor why."""
+    """Yield the withdrawals of a member that has not answered, as far as gossip shows them."""
     if health_in(member.tags) == "maint":
         yield Withdrawn()
     else:
@@ -129,6 +134,7 @@ def _gossiped(member: Member) -> Iterator[Withdrawn]:
 
 
 def _problems(reports: Mapping[str, MemberReport]) -> list[ClusterProblem]:
+    """Merge equal problems of several members; the most urgent and widespread come first."""
     members: dict[NodeProblem, dict[str, None]] = defaultdict(dict)
     for name, report in reports.items():
         for problem in report.problems:

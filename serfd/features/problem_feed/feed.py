@@ -1,7 +1,8 @@
 """`ProblemFeed`: collects the problems of all members for the plugins that follow them.
 
-Gossip says which members have problems, and a digest of them. The feed asks a member only when
-somebody reads, and only if that digest has changed. So a cluster without problems costs no packet.
+Each member's `Beacon` gossips its *signs*: a digest of its problems, and which of its plugins
+follow problems. The feed asks a member only when a plugin calls `read`, and only if that digest has
+changed. So a cluster without problems costs no packet.
 """
 
 from collections.abc import Callable, Iterator
@@ -40,6 +41,8 @@ _OF_A_SILENT_MEMBER = NodeProblem(
 
 
 class _Ask(Struct, frozen=True, array_like=True):
+    """The question. `LongTopic` fills in both fields to fetch the answer in parts."""
+
     serial: int = 0
     offset: Annotated[int, Meta(ge=0)] = 0
 
@@ -58,7 +61,7 @@ class _Heard(NamedTuple):
 
 
 class ProblemFeed:
-    """Answers other members from the moment it is built."""
+    """Fetches and caches the problems of other members, and answers them with this node's."""
 
     def __init__(self, agent: Agent, signs: "ProblemSigns") -> None:
         self._agent = agent
@@ -132,6 +135,7 @@ class ProblemFeed:
         self._listeners.call()
 
     async def _collect(self) -> MemberProblems:
+        """Ask this node and the members with a new digest; return all cached problems."""
         agent = self._agent
         digests = dict.fromkeys(self._critical.by_name, _CRITICAL) | self._signs.problems
         heard = self._heard = {name: last for name, last in self._heard.items() if name in digests}
@@ -190,4 +194,5 @@ def _is_critical(member: Member) -> bool:
 
 
 def _hashed(plugin: str) -> str:
+    """Return the four characters that stand for a plugin's name in a member's signs."""
     return f"{crc32(plugin.encode('utf-8', 'surrogateescape')):08x}"[:4]

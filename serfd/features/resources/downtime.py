@@ -1,5 +1,10 @@
 """`Downtime`: keeps the outage of a resource listed until some member has started the resource.
 
+A *resource*, such as a virtual IP, runs on one of its *candidates* at a time: the *holder*, to
+which a quorum of *voters* grants a *lease*. Each candidate has a lease object, which sends the
+daemon `Report`s. An *outage* is a problem which says that something that should run does not. A
+*subject* is the text by which problems name a resource.
+
 A lease reports that nobody holds it, and a holder reports that its start keeps failing. Both do so
 only after a delay, and begin anew when the holder changes or a reload replaces the lease. Without
 this class, a resource that no candidate can start would seem well after each such change.
@@ -27,7 +32,7 @@ INTERVAL = 1.0
 RELOAD = 5.0
 """Seconds for which a resource stays down without a lease, so that a reload ends no outage."""
 KEEPERS_MAX = 7
-"""The first voters of a resource, which keep its outage listed beside its holder."""
+"""How many of a resource's voters, the *keepers*, list its outage besides its holder."""
 
 
 class Down(NamedTuple):
@@ -120,10 +125,12 @@ class Downtime:
             self._timer.set_within(delay)
 
     def _note(self, subject: str, outage_at: float) -> None:
+        """Record that a resource is down beyond doubt, and is an outage by `outage_at`."""
         now = self._agent.reactor.seconds()
         self._down[subject] = _still_down(self._down.get(subject), outage_at, now)
 
     def _look(self) -> None:
+        """Update which resources are down, ask other members about them, and list the outages."""
         # While a reload replaces a lease, there are two reports, or none for a moment.
         reports = sorted(self._reports(), key=lambda lease: lease.state != RELEASED)
         own = {_subject(report): report for report in reports if report.voters}
@@ -212,5 +219,5 @@ def _subject(report: Report) -> str:
 
 
 def _is_alike(listed: NodeProblem, kept: NodeProblem | None) -> bool:
-    """The node's list has copies of the problems, with its name in `nodes`."""
+    """Whether a listed problem is a copy of `kept`. The list puts the node's name in `nodes`."""
     return kept is not None and replace(listed, nodes=kept.nodes) == kept

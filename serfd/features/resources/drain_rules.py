@@ -1,4 +1,13 @@
-"""What the reports about one resource mean for a drain of this node (docs/spec/draining.md)."""
+"""What the reports about one resource mean for a drain of this node (docs/spec/draining.md).
+
+A *resource*, such as a virtual IP, runs on one of its *candidates*, which needs the grants of a
+quorum of *voters*. A *witness* only votes, and an *unfit* candidate takes only what nobody holds. A
+*drain* makes a node hand over its resources. Before it begins, the node reports `DECIDING`: this
+*claim* tells the others not to count on it.
+
+`me` is this node's name, `reports` has each member's report by name, and `answering` names the
+living members that were not silent.
+"""
 
 from collections.abc import Collection
 from typing import NamedTuple
@@ -62,8 +71,8 @@ def needed_vote(
 ) -> str:
     """Return a warning if a resource has no quorum without this node and other drained ones.
 
-    A witness without the resource's table has no report. It goes by that of another voter, and
-    the others take its maintenance for a drain.
+    A witness whose configuration lacks the resource has no report. If this node is one, it uses
+    another voter's report. Any other counts as drained if it is `in_maintenance`.
     """
     own = reports.get(me) or max(reports.values(), key=lambda report: me in report.voters)
     drained = {name for name, report in reports.items() if report.drain}
@@ -80,4 +89,5 @@ def needed_vote(
 
 
 def _may_run(report: Report) -> bool:
+    """Whether a member runs the resource, or nothing hinders it from taking that over."""
     return not report.hindrance or report.state in (HELD, TAKING)

@@ -1,5 +1,8 @@
 """`Failures`: keeps a warning listed from a resource's failure until it works on some member.
 
+A *resource*, such as a virtual IP, runs on one of its *candidates* at a time: the *holder*, to
+which the *voters* grant a *lease*. Each lease on this node sends the daemon `Report`s.
+
 A holder finds out that its resource fails only after a while, and forgets that when it lets go or
 a reload replaces the resource. Without this class, a resource that fails on each candidate in turn
 would never be a warning for long enough to raise an alert (docs/spec/leases.md §11).
@@ -23,7 +26,8 @@ if TYPE_CHECKING:  # a plugin's own process runs no node
 INTERVAL = 10.0
 """Seconds between two questions to the voters about a resource that has failed here."""
 FAILOVER_INTERVAL = 1.0
-"""The same while the next holder may yet succeed, so that a prompt failover raises no alert."""
+"""Replaces `INTERVAL` while the next holder may yet succeed, so that a prompt failover raises no
+alert."""
 
 
 class _Failure:
@@ -111,6 +115,7 @@ class Failures:
             failure.timer.set_within(delay)
 
     async def _ask(self, key: tuple[str, str]) -> None:
+        """Ask the holder and voters; end the warning if the resource works, or else ask again."""
         failure = self._open[key]
         own = failure.report
         others = sorted({own.holder, *own.voters[:KEEPERS_MAX]} - {self._agent.name})

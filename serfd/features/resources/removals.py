@@ -1,6 +1,8 @@
 """`Removals`: tells a resource that is gone from one whose plugin is being replaced or restarted.
 
-A plugin that stops cannot know whether it has a successor, so the daemon cleans up after it.
+A *resource*, such as a virtual IP, runs on one member at a time, and a plugin has a *lease* object
+for each. The tag `unfit-NAME` asks the others to pass this node over for that resource. A plugin
+that stops cannot know whether it has a successor, so the daemon deletes the tag after it.
 """
 
 from collections.abc import Callable, Collection
@@ -46,6 +48,7 @@ class Removals:
         self._timer.cancel()
 
     def _look(self) -> None:
+        """Clean up after each ended lease without a successor, once its plugin runs or is gone."""
         agent = self._agent
         present = {(report.plugin, report.name) for report in self._reports()}
         awaited = {status.name for status in agent.plugins() if status.state != "running"}

@@ -1,4 +1,9 @@
-"""What each member reports about a resource, and what follows from the reports of all."""
+"""What each member reports about a resource, and what follows from the reports of all.
+
+A *resource*, such as a virtual IP, runs on one of its *candidates* at a time: the *holder*, to
+which a quorum of *voters* grants a *lease*. A *witness* is a voter that never holds. An operator
+can *move* a resource to a chosen member, or *drain* a member, which then hands over what it holds.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Annotated, Final, TypeAlias
@@ -12,18 +17,21 @@ TAKING: Final = "taking"
 HELD: Final = "held"
 RELEASING: Final = "releasing"
 UNHELD: Final = "unheld"
+"""The values of `state`. `TAKING` and `RELEASING` last while a resource is started or stopped."""
 
 DECIDING: Final = "deciding"
 HANDING_OVER: Final = "handing-over"
 DRAINED: Final = "drained"
+"""The values of `Report.drain`."""
 
 WORKS: Final = "works"
 FAILS: Final = "fails"
 UNTESTED: Final = "untested"
+"""The values of `Report.condition`."""
 
 
 _STATES = (HELD, TAKING, RELEASING)
-"""Those of a member that may be running the resource, the one that says most first."""
+"""The states in which a member may be running the resource, the strongest evidence first."""
 
 
 class Report(Struct, frozen=True, array_like=True):
@@ -32,7 +40,7 @@ class Report(Struct, frozen=True, array_like=True):
     plugin: str
     name: str
     key: bytes
-    """The lease's. It tells apart two resources of one plugin that have the same name."""
+    """The lease's key. It tells apart two resources of one plugin that have the same name."""
     state: str = RELEASED
     """What the member itself does with the resource."""
     holder: str = ""
@@ -49,11 +57,11 @@ class Report(Struct, frozen=True, array_like=True):
     is_moved: bool = False
     """Whether the member holds because it was chosen."""
     returns_to: str = ""
-    """The member that would replace it otherwise."""
+    """The member that would replace the holder if that had not been chosen."""
     kept_because: str = ""
     """Why the member holds although it is drained."""
     leader: str = ""
-    """The name of its group's leader, if it follows another resource."""
+    """The name of the leading resource, if this one follows another to the same member."""
     drain: str = ""
     """How far a drain of the member has come: `deciding`; `handing-over` until another member has
     started what this one held; `drained`."""
@@ -114,7 +122,7 @@ class ResourceList(Struct, frozen=True):
 
 
 Reports: TypeAlias = dict[str, Report]
-"""Those about one resource, by member."""
+"""The reports about one resource, by member."""
 
 
 def by_resource(reports: Mapping[str, Iterable[Report]]) -> list[Reports]:
@@ -142,16 +150,16 @@ def conclude(reports: Reports, date: float) -> Resource:
     running = [name for state in _STATES for name in reports if reports[name].state == state]
     # These name a holder that runs an older release or is out of reach. A member that says itself
     # that it has let go knows better than a voter that has not heard of it yet.
-    known = [
+    hearsay = [
         report for report in reports.values() if report.holder and report.holder not in reports
     ]
-    if running and not (known and reports[running[0]].state == RELEASING):
+    if running and not (hearsay and reports[running[0]].state == RELEASING):
         holder = running.pop(0)
         best = reports[holder]
         state = reports[holder].state
     else:
-        best = max(known or reports.values(), key=lambda report: len(report.answering))
-        holder, state = (best.holder, HELD) if known else ("", UNHELD)
+        best = max(hearsay or reports.values(), key=lambda report: len(report.answering))
+        holder, state = (best.holder, HELD) if hearsay else ("", UNHELD)
     return Resource(
         plugin=best.plugin,
         name=best.name,
@@ -169,6 +177,7 @@ def conclude(reports: Reports, date: float) -> Resource:
 
 
 def _problem(reports: Reports, best: Report, others: Sequence[str]) -> str:
+    """Join the problem in `best` with a note on each of `others`, which may also be running it."""
     is_listed = any(reports[name] is best for name in others)
     problems = [best.problem] if best.problem and not is_listed else []
     for name in others:

@@ -1,4 +1,8 @@
-"""`NodeCheckOwner`: the running node as checks use it, with a logger and names for metrics."""
+"""`NodeCheckOwner`: the running node as checks use it, with a logger and names for metrics.
+
+`Rounds`, which runs health checks, expects the methods of a plugin's agent (`CheckOwner`). This
+adapter offers them for the checks that the daemon runs itself.
+"""
 
 import logging
 from collections.abc import Callable, Mapping, Sequence

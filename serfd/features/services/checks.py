@@ -1,4 +1,10 @@
-"""`Checks`: runs all health checks of this node, and knows the status of each."""
+"""`Checks`: runs all health checks of this node, and knows the status of each.
+
+It is a part of `Registry`, which passes many calls on to it. One `Rounds` runs the checks of
+instances, and keeps a `Verdict` on each, whose `health` is None before the first result. A check
+with a `ttl` is not run: a program *reports* its status. A *withdrawal* puts an instance or the node
+into maintenance, and may end when its checks pass.
+"""
 
 import logging
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
@@ -214,10 +220,10 @@ class Checks:
                 statuses.pop(check, None)
         if self._last_health is not None:
             # Those with a `ttl` outlast a restart by their stored reports.
-            run = (
+            without_ttl = (
                 check for check, definition in defined.items() if definition.settings.ttl is None
             )
-            self._last_health.note_checks({check: statuses[check] for check in run})
+            self._last_health.note_checks({check: statuses[check] for check in without_ttl})
         of_node = [statuses[check] for check in self._registrations.instances.checks.get(NODE, ())]
         self._health.set_registered(max(of_node, default=None))
         self._plan_removals()
@@ -276,7 +282,11 @@ class Checks:
         return ""
 
     def passes(self, name: str, instances: Sequence[Service]) -> bool | None:
-        """Answer `Registry.passes`; `instances` are the announced ones with that id or name."""
+        """Return whether the check, instance or service `name` passes; None if not yet known.
+
+        `instances` are the announced ones with that id or name, of which one must pass. A warning
+        counts as passing. Raises LookupError for an unknown name.
+        """
         verdicts: list[bool | None] = []
         if instances:
             found = set(map(self._instance_passes, instances))
@@ -297,7 +307,7 @@ class Checks:
         raise LookupError(f"this node has no check or service {one_line(name)!r}")
 
     def passing_targets(self) -> list[tuple[str, str, int]]:
-        """Answer `Registry.passing_targets`."""
+        """Return the instance's id, the host and the port of each passing check that connects."""
         from serfd.features.checks.plan import (
             target_of,  # not at the start: it loads the HTTP client
         )
@@ -311,7 +321,11 @@ class Checks:
         return targets
 
     def silent_warning(self, name: str, instances: Sequence[Service]) -> str:
-        """Answer `Registry.silent_warning`; `instances` are those with that id or name."""
+        """Return a check that lets `name` pass only by a `SilentWarning`; else an empty string.
+
+        That is a command's exit status 1 without output, which may mean a failure. `instances` are
+        those with the id or name `name`.
+        """
         all_rounds = self._rounds, *(checks.rounds for checks in self._of_plugins.values())
         named = [
             (candidate, name)
@@ -367,6 +381,7 @@ class Checks:
                     yield from ((rounds, check) for check in rounds.verdicts)
 
     def _status(self, check: str) -> Health:
+        """Return a check's status; before any result, the inherited or the configured one."""
         assert self._rounds is not None
         health = self._rounds.verdicts[check].health
         if health is not None:
@@ -398,7 +413,10 @@ class Checks:
         return bool(authors(self._defined[check].instance) or authors(NODE))
 
     def _takes_node_down(self, check: str) -> bool:
-        """The outage of a single instance needs no report, because gossip shows it to everybody."""
+        """Whether a check's failure is to be listed as an outage: only that of the whole node.
+
+        The outage of a single instance needs no report, because gossip shows it to everybody.
+        """
         return self._defined[check].instance == NODE and not self._health.is_in_maintenance
 
     def _result_came(self, check: str) -> None:
@@ -410,7 +428,7 @@ class Checks:
             self._announce()
 
     def _is_warning_command(self, check: str) -> bool:
-        """Each result of such a check may change the answer of `silent_warning`."""
+        """Whether a command warns, so that each of its results may change `silent_warning`."""
         return bool(self._defined[check].settings.command) and self._status(check) is Health.WARNING
 
     def _plan_removals(self) -> None:

@@ -1,7 +1,10 @@
 """`LastProvisions`: what plugins had provided before a restart of serfd, until they do again.
 
-A plugin may need many seconds to learn its instances, and other members must not miss them
-meanwhile. They are trusted by the same rule as the checks' last results.
+A plugin can *provide* instances of services, such as one for each container, and `Provisions`
+*admits* those for which the node has room. After a restart, the plugin may need many seconds to
+learn its instances, and other members must not miss them meanwhile. So the stored ones are
+announced for up to `STOP_TIME_MAX` seconds, unless the machine has rebooted or serfd was down for
+longer than that.
 """
 
 from collections.abc import Callable
@@ -61,6 +64,7 @@ class LastProvisions:
         return self._results.stop() if self._is_used else succeed("")
 
     def _expire(self) -> None:
+        """Remove the stored instances of each plugin that has provided nothing since the start."""
         for plugin in sorted(self._unconfirmed):
             self._provisions.presume(plugin, {})
             self._admit()

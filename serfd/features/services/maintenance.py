@@ -1,4 +1,10 @@
-"""`Maintenance`: puts instances or the node into maintenance and back, and sets health=maint."""
+"""`Maintenance`: puts instances or the node into maintenance and back, and sets health=maint.
+
+A *withdrawal* records that its *author* (an operator, a deploy or a shutdown) wants a *scope* in
+maintenance: an instance, a service or the whole node (`NODE` among the ids of instances). It is
+*ending* if it only waits for the checks to pass, *lasting* if somebody must end it, and
+*unattended* if it should end without a person.
+"""
 
 import logging
 from collections.abc import Callable, Iterable, Mapping
@@ -190,6 +196,7 @@ class Maintenance:
         return self._health.is_in_maintenance and not self.withdrawals.of(WHOLE_NODE)
 
     def _write_tag(self) -> None:
+        """Set health=maint, and tell the others whether it should end by itself or is overdue."""
         withdrawals = self.withdrawals.covering(NODE)
         unattended: Unattended = ""
         if all(withdrawal.is_unattended for withdrawal in withdrawals):
@@ -198,6 +205,7 @@ class Maintenance:
         self._health.begin_maintenance(is_lasting=is_lasting, unattended=unattended)
 
     def _ended(self, scope: Scope) -> None:
+        """Log that a withdrawal of `scope` has ended; the node's last one takes the tag along."""
         if others := self.withdrawals.of(scope):
             self._log(scope, f"goes on: {others[0].reason or 'no reason given'}")
             if scope == WHOLE_NODE:

@@ -1,4 +1,8 @@
-"""`NodeHealth`: nothing else in serfd writes the tags `health` and `health-NAME`."""
+"""`NodeHealth`: announces the health of the whole node in the tags `health` and `health-NAME`.
+
+Nothing else in serfd writes them. `health` is `passing`, `warning`, `critical` or, during
+maintenance, `maint`. On a plugin's request, each check that does not pass has a `health-NAME`.
+"""
 
 import logging
 from collections.abc import Callable, Mapping
@@ -53,6 +57,7 @@ class NodeHealth:
         """The worst status of the checks that programs have registered; None without any."""
         self._plugins: dict[str, PluginResults] = {}
         self._listeners: Listeners[[str]] = Listeners()
+        """Plugins that write the tag `health` themselves; see `leave_tag_to`."""
         self._was_in_maintenance = False
         self._announced: Mapping[str, str] = {}
         self._announced_at: float | None = None
@@ -187,6 +192,7 @@ class NodeHealth:
         self._write(tags, before)
 
     def _is_own(self, tag: str, value: str) -> bool:
+        """Whether this class manages a tag, and so may replace or delete it."""
         is_of_a_check = tag.startswith(_CHECK_PREFIX) and value in _UNWELL
         return tag == HEALTH_TAG or (is_of_a_check and bool(self._plugins))
 

@@ -1,4 +1,4 @@
-"""`OwnInstances`: this node's instances as the catalog has them."""
+"""`OwnInstances`: turns this node's `Definitions` into the `Service` values that it announces."""
 
 from collections.abc import Iterable, Mapping
 
@@ -12,7 +12,10 @@ from serfd.features.services.node_health import MAINTENANCE
 
 
 class OwnInstances:
-    """Immutable. An instance that has not changed stays the same object, which compares fast."""
+    """This node's instances at one moment; a change makes a new `OwnInstances`.
+
+    An instance that has not changed stays the same object, which compares fast.
+    """
 
     def __init__(self) -> None:
         self.defined = Definitions()
@@ -22,24 +25,26 @@ class OwnInstances:
         """The instances as if they passed, sorted by id so that equal hosts are equal."""
 
     def changed_to(self, defined: Definitions) -> "OwnInstances":
-        """Return those of `defined`, building only the instances that differ."""
+        """Return the `OwnInstances` for `defined`, rebuilding only the instances that differ."""
         after = OwnInstances()
         after.defined = defined
         after.checks = self.checks.copy()
         passing = self.passing.copy()
         changed = changed_keys(self.defined.checks, defined.checks)
-        owners = {
+        with_changed_checks = {
             version.checks[check].instance
             for version in (self.defined, defined)
             for check in changed
             if check in version.checks
         }
-        for instance in owners:
+        for instance in with_changed_checks:
             after.checks.pop(instance, None)
         for check, (instance, _, _) in defined.checks.items():
-            if instance in owners:
+            if instance in with_changed_checks:
                 after.checks.setdefault(instance, []).append(check)
-        for instance in owners.union(changed_keys(self.defined.instances, defined.instances)):
+        for instance in with_changed_checks.union(
+            changed_keys(self.defined.instances, defined.instances)
+        ):
             if instance in defined.instances:
                 passing[instance] = after._service(instance)
             else:

@@ -1,7 +1,8 @@
 """`Provisions`: the instances that plugins provide, and which of them the node has room for.
 
 They mirror something else, such as the containers of a host, so after a restart their plugin
-provides them again. `LastProvisions` bridges the time until then.
+provides them again. `LastProvisions` bridges the time until then. An instance is *admitted*, and so
+announced, if it is valid, its ids are free, and it fits; otherwise it is *refused*.
 """
 
 from bisect import bisect_left
@@ -51,6 +52,7 @@ class _Entry(NamedTuple):
     definitions: Definitions
     """The instance with its checks; empty if it is invalid."""
     fault: str = ""
+    """Why the instance is invalid; empty if it is valid."""
 
 
 class Provisions:
@@ -69,7 +71,7 @@ class Provisions:
         has provided its instances again."""
 
     def replace(self, plugin: str, instances: Mapping[str, ProvidedInstance]) -> bool:
-        """Take all instances of a plugin; if the result is true, call `admit` next."""
+        """Replace all instances of a plugin; return whether that changes anything for `admit`."""
         entries = {key: existing for key, existing in self._entries.items() if key[0] != plugin}
         for instance, provided in instances.items():
             entry = self._entries.get((plugin, instance))
@@ -83,7 +85,7 @@ class Provisions:
         return has_changed
 
     def presume(self, plugin: str, instances: Mapping[str, ProvidedInstance]) -> None:
-        """Like `replace`, but not on the plugin's word: what is awaited of it stays so."""
+        """Like `replace`, for instances from before a restart: `awaited` stays as it is."""
         awaited = self.awaited
         self.replace(plugin, instances)
         self.awaited = awaited
@@ -198,7 +200,7 @@ class Provisions:
         return _Entry(provided, found)
 
     def _priority(self, key: _Key, definitions: Definitions) -> tuple[float, _Key]:
-        """The lowest comes first."""
+        """Return the key that sorts instances in the order in which `admit` gives them room."""
         if self._entries[key].provided.has_ended:
             return inf, key
         before = self._admitted.get(key)
@@ -207,6 +209,7 @@ class Provisions:
         return len(msgspec.json.encode(definitions.instances, enc_hook=duration_text)), key
 
     def _without_taken_ids(self, keys: Sequence[_Key], others: Definitions) -> list[_Key]:
+        """Return the keys whose ids neither `others` nor an earlier key uses; refuse the rest."""
         instances = {*others.instances}
         checks = {*others.checks}
         free = []

@@ -143,6 +143,7 @@ class Registrations:
         self._take(self._configured, self.registered)
 
     def _change(self, registered: Definitions) -> None:
+        """Replace the registered definitions; raise CommandError if they clash or do not fit."""
         configured = self._configured
         instances = registered.instances.keys()
         checks = registered.checks.keys()
@@ -153,6 +154,7 @@ class Registrations:
         self._take(configured, registered)
 
     def _take(self, configured: Definitions, registered: Definitions) -> None:
+        """Make these definitions current, add the provided instances that fit, and notify."""
         for instance in sorted(registered.instances.keys() ^ self.registered.instances.keys()):
             what = "registered" if instance in registered.instances else "deregistered"
             _log.info("instance %r is %s", instance, what)
@@ -171,6 +173,7 @@ class Registrations:
         return self._ip if member is None else member.ip
 
     def _check_room(self, wanted: Definitions) -> None:
+        """Raise CommandError if the node could not announce these instances."""
         self._node.check_services([*self._instances_of(wanted).passing.values()])
 
     def _instances_of(self, wanted: Definitions) -> OwnInstances:

@@ -5,6 +5,11 @@ withdrawn on purpose, `Returns` ends withdrawals when checks pass, and `ReturnLi
 that last too long. The registry connects these parts, and announces and stores their state. Every
 change is announced first and stored afterwards, so a disk that is full or hangs never holds back a
 withdrawal.
+
+A *withdrawal* records that its *author* (an operator, a deploy or a shutdown) wants a *scope* in
+maintenance: an instance, a service or the whole node, whose id is the empty `NODE`. It is *ending*
+if it only waits for checks to pass. A *resource*, such as a virtual IP, runs on one member at a
+time.
 """
 
 from collections.abc import Callable, Container, Mapping, Sequence
@@ -480,6 +485,7 @@ class Registry:
         return self._file.commit()
 
     def _announced_as_withdrawn(self) -> list[str]:
+        """Return the ids in maintenance, except critical ones whose return is overdue."""
         return [
             instance
             for instance in self._maintenance.withdrawals.by_instance()
@@ -487,6 +493,7 @@ class Registry:
         ]
 
     def _publish(self) -> None:
+        """Update the statuses, end the withdrawals that are due, and announce what has changed."""
         self._checks.update_statuses()
         if not self._first_review.is_set:
             self._returns.review()

@@ -3,6 +3,9 @@
 Every release since 0.3.0 reads the file. Those up to 0.5.0 ignore unknown keys only beside an
 instance or a check, not within one, so what is newer than they are is stored apart (spec/formats
 3). Withdrawals are stored whole, and also as one reason for each instance (spec/draining 7).
+
+A *withdrawal* records who has put what into maintenance. What this release cannot read, because a
+later one has written it, is collected in `Unknowns` and written back.
 """
 
 import re
@@ -300,6 +303,7 @@ def _whole_withdrawals(value: Any, unknown: Unknowns) -> _StoredWithdrawals:
 
 
 def _lasting(reason: str) -> Withdrawal:
+    """Rebuild a withdrawal from its reason alone: a deploy's if that says so, or an operator's."""
     parts = _DEPLOY_REASON.fullmatch(reason)
     if parts is None:
         return Withdrawal(author="operator", reason=reason)

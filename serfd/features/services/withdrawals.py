@@ -2,6 +2,7 @@
 
 An instance is in maintenance while at least one withdrawal covers it. Each author has at most one
 withdrawal for a scope, and ends only its own; an operator can also end all that cover a scope.
+Among the ids of instances, `NODE` stands for the whole node.
 
 A deploy withdraws the service `web`, and meanwhile an operator withdraws its instance `web-1` to
 look into a fault. The deploy finishes and ends its own withdrawal, so `web-2` returns and `web-1`
