@@ -28,7 +28,9 @@ LATENCY_FILTER_SIZE = 3
 GRAVITY_RHO = 150.0
 """Seconds from the origin at which gravity pulls by one second."""
 HEIGHT_MIN = 10.0e-6
+"""Seconds: the least height."""
 ZERO_THRESHOLD = 1.0e-6
+"""The least divisor; two points that are closer, in seconds, count as the same place."""
 RTT_MAX = 10.0
 """Seconds; a longer round trip says nothing about the network."""
 RADIUS_MAX = 2 * GRAVITY_RHO**2
@@ -181,16 +183,18 @@ class CoordinateClient:
         return sorted(rtts)[len(rtts) // 2]
 
     def _move(self, other: Coordinate, rtt: float) -> None:
+        """Vivaldi's step: move so as to predict `rtt` better, and update the error."""
         own = self.own
         rtt = max(rtt, ZERO_THRESHOLD)
         expected = distance(own, other)
-        wrong = abs(expected - rtt) / rtt
+        relative_error = abs(expected - rtt) / rtt
         weight = own.error / max(own.error + other.error, ZERO_THRESHOLD)
-        error = min(CE * weight * wrong + own.error * (1 - CE * weight), ERROR_MAX)
+        error = min(CE * weight * relative_error + own.error * (1 - CE * weight), ERROR_MAX)
         vec, height = self._pushed(CC * weight * (rtt - expected), other)
         self.own = Coordinate(vec, error, own.adjustment, height)
 
     def _adjust(self, other: Coordinate, rtt: float) -> None:
+        """Update the adjustment: half of the mean by which recent round trips were mispredicted."""
         own = self.own
         self._samples[self._next_sample] = rtt - _raw_distance(own, other)
         self._next_sample = (self._next_sample + 1) % ADJUSTMENT_WINDOW
@@ -206,10 +210,10 @@ class CoordinateClient:
     def _pushed(self, force: float, other: Coordinate) -> tuple[tuple[float, ...], float]:
         """Return this node's vector and height after a move of `force` seconds from `other`."""
         vec, _, _, height = self.own
-        far = dist(vec, other.vec)
-        if far > ZERO_THRESHOLD:
-            step = [part / far * force for part in map(sub, vec, other.vec)]
-            height = max((height + other.height) * force / far + height, HEIGHT_MIN)
+        separation = dist(vec, other.vec)
+        if separation > ZERO_THRESHOLD:
+            step = [part / separation * force for part in map(sub, vec, other.vec)]
+            height = max((height + other.height) * force / separation + height, HEIGHT_MIN)
         else:
             step = [part * force for part in self._random_direction()]
         return tuple(map(add, vec, step)), height

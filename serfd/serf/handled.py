@@ -4,6 +4,8 @@ A Lamport time cannot tell them apart, because the clock of a sender may be behi
 from the node's snapshot, and from the member that it joins. A digest is a message's Lamport time
 and a hash of its content, 8 bytes each, big-endian. An encoded list of digests begins with the
 Lamport time from which it is complete.
+
+A digest is *adopted* if it comes from one of these two sources, and not from a delivery here.
 """
 
 import math
@@ -47,7 +49,9 @@ class Handled:
         """With each digest, when its message was delivered; None if the digest was adopted, so that
         nothing else remembers the message."""
         self._floor = 0
+        """All messages before this Lamport time count as handled, even without a digest."""
         self._complete_from = 0
+        """The Lamport time from which on no handled message lacks its digest."""
         self.unsaved = 0
         """An upper bound of the changes since `take_unsaved`."""
         self._is_restored = False

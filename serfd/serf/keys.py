@@ -179,18 +179,18 @@ def decode_base64(key: str) -> bytes:
     Raises CommandError in the words of Go, with the position that Go would name.
     """
     data = key.encode("utf-8", "surrogateescape")
-    held = 0
+    in_group = 0
     for position, char in enumerate(data):
         if char in _BASE64:
-            held = (held + 1) % 4
+            in_group = (in_group + 1) % 4
         elif char not in _NEWLINES:
-            if char != _PAD or held < 2:
+            if char != _PAD or in_group < 2:
                 raise _illegal(position)
-            _check_padding(data, position + 1, wanted=held == 2)
-            held = 0
+            _check_padding(data, position + 1, wanted=in_group == 2)
+            in_group = 0
             break
-    if held:
-        raise _illegal(len(data) - held)
+    if in_group:
+        raise _illegal(len(data) - in_group)
     return base64.b64decode(data)
 
 

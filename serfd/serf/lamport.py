@@ -29,8 +29,8 @@ class LamportClock:
     def observe(self, seen: int) -> None:
         """Advance past a time that a message carries; never go back.
 
-        For a time out of reach, advance as far as possible and raise WireError. The clock of a real
-        agent follows any time and wraps to 0.
+        For a time out of reach, advance as far as possible and raise WireError. In HashiCorp's
+        Serf, the clock follows any time and wraps to 0.
         """
         here = self._time
         reach = max(LEAP_MAX, here + STEP_MAX)

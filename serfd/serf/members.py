@@ -1,4 +1,9 @@
-"""The members and their statuses, which follow from gossip and intents (spec/serf 6)."""
+"""The members and their statuses, which follow from gossip and intents (spec/serf 6).
+
+An *intent* is Serf's message that a member joins or leaves; Lamport times order those about one
+member. A *farewell* is the gossip message by which a member that leaves declares itself dead. A
+*real agent* is one of HashiCorp's Serf. `Members` only decides; `Membership` acts on the results.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sized
@@ -45,7 +50,10 @@ def tags_of(meta: bytes) -> Mapping[str, str]:
 
 
 def unattended_of(tags: Mapping[str, str], meta: bytes) -> Unattended:
-    """Return `Member.unattended` for a member with this metadata, which encodes these tags."""
+    """Return whether a member's maintenance should end by itself: `Member.unattended`.
+
+    `tags` are the tags that the member's metadata, `meta`, encodes.
+    """
     return mark_in(meta) if health_in(tags) == "maint" else ""
 
 
@@ -222,7 +230,7 @@ class Members:
         return None
 
     def updated(self, name: str) -> None:
-        """What `MemberRecord.snapshot` returns for a member has changed."""
+        """Note that what `MemberRecord.snapshot` returns for a member has changed."""
         self.version += 1
         if self.changed is not None:
             self.changed[name] = None

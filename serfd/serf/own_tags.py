@@ -1,4 +1,10 @@
-"""The tags of this node, as a mapping and as the metadata that gossip carries."""
+"""The tags of this node, as a mapping and as the metadata that gossip carries.
+
+Besides the users' tags, the metadata has these parts, each only if it fits: a *mark*, which says
+that maintenance should end by itself; the *signs*, a hidden tag about problems; a full digest of
+the node's services; and a *trailer* after the tags, which says to which services it routes
+requests.
+"""
 
 from collections.abc import Mapping, Sequence
 
@@ -149,6 +155,7 @@ class OwnTags:
         self.replace(self.tags)
 
     def _own(self, tags: Mapping[str, str]) -> dict[str, str]:
+        """Return the tags to encode: these without the reserved ones, plus the current `svc~`."""
         # Callers may pass back all tags that they have read, the announcement among them.
         own = {key: value for key, value in tags.items() if key not in (SERVICES_TAG, SIGNS_TAG)}
         return own | self._announcement

@@ -1,4 +1,8 @@
-"""Go's regular expressions, in linear time and bounded memory (spec/serf 11, spec/rpc 4)."""
+"""Go's regular expressions, in linear time and bounded memory (spec/serf 11, spec/rpc 4).
+
+Patterns, such as a query's filters on tags, may come from the network. RE2 matches them if it is
+installed, and otherwise Rust's engine (`rust_regex`). An *asker* is the sender of a query.
+"""
 
 import re
 from collections.abc import Callable, Hashable, Iterator
@@ -124,7 +128,7 @@ def _checked(pattern: str) -> bytes:
 
 
 def _is_word(pattern: str) -> bool:
-    """Nearly all patterns are plain words. They need no engine, which takes 3 MB of memory."""
+    """Whether a pattern is a plain word, as most are. Those need no engine, which takes 3 MB."""
     return pattern.replace("-", "").replace("_", "").isalnum()
 
 
@@ -137,7 +141,10 @@ def _test(pattern: bytes, *, whole: bool) -> Callable[[str], bool]:
 
 
 def _instalments(pattern: bytes) -> Iterator[float]:
-    """Yield the seconds to pay for a pattern. Work over `PRICE_MAX` is not done, so it is free."""
+    """Yield the seconds that a pattern costs: its `price`, then any more that Rust needs.
+
+    Work over `PRICE_MAX` is not done, so it is free.
+    """
     first = price(pattern)
     if first > PRICE_MAX:
         return

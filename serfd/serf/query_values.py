@@ -1,4 +1,7 @@
-"""Values of queries: parameters, filters, and which members answered (spec/serf 10 to 12)."""
+"""Values of queries: parameters, filters, and which members answered (spec/serf 10 to 12).
+
+A *real agent* is one of HashiCorp's Serf, and the node's *owner* is the program that runs it.
+"""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple

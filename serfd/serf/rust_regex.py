@@ -3,7 +3,8 @@ r"""Go's regular expressions on Rust's engine, for installations without RE2.
 RE2 has no wheels for musl and 32-bit machines, and a requirement cannot depend on the C library.
 pydantic-core has wheels for them all, and contains Rust's `regex`, which matches in linear time
 too. Its dialect differs in details (`\w` is not ASCII, `[` and `&&` are special in a class), and
-its limit on size cannot be set. So a pattern is rewritten, and weighed on the way.
+its limit on size cannot be set. So a pattern is rewritten, and its *weight*, the estimated
+microseconds to compile it, is summed on the way. `patterns` refuses one that is too heavy.
 """
 
 import re
@@ -51,40 +52,42 @@ def rewritten(pattern: bytes) -> tuple[str, float]:
         raise ValueError("invalid UTF-8") from None
     parts: list[str] = []
     groups: list[float] = []  # the total at the start of each open group
-    total = last = 0.0  # of all parts, and of the one that a repetition would apply to
+    total = last_weight = 0.0  # of all parts, and of the one that a repetition would apply to
     folds = False
     for token in _TOKEN.finditer(source):
         text = token[0]
         kind = token.lastgroup
         if kind == "repeat":
             copies = max(int(token["least"] or 1), int(token["most"] or 1))
-            if not last:
+            if not last_weight:
                 raise ValueError(f"no argument for repetition operator: {text}")
             if copies > REPEAT_MAX:
                 raise ValueError(f"invalid repetition size: {text}")
-            total = total + copies * (last + _SIMPLE) - last
-            last = 0.0
+            total = total + copies * (last_weight + _SIMPLE) - last_weight
+            last_weight = 0.0
         elif kind in ("flags", "open") or text == "|":
             text = "(?:" if kind == "open" else text.replace("(?)", "")
             folds |= "i" in text
             if text.endswith(":"):
                 groups.append(total)
             total = total + _SIMPLE
-            last = 0.0
+            last_weight = 0.0
         elif text == ")":
             if not groups:
                 raise ValueError(f"unexpected ): {source}")
-            last = total - groups.pop()
+            last_weight = total - groups.pop()
         elif text in ("(", "["):
             what = "invalid perl operator" if text == "(" else "missing ]"
             raise ValueError(f"{what}: {source[token.start() :]}")
         elif kind == "quoted":
             text = "".join(_literal(ord(character)) for character in token[kind])
             total = total + _WIDE * len(token[kind])
-            last = _WIDE if text else last
+            last_weight = _WIDE if text else last_weight
         else:
-            text, last = _set(text, folds=folds) if kind == "set" else _atom(text, folds=folds)
-            total += last
+            text, last_weight = (
+                _set(text, folds=folds) if kind == "set" else _atom(text, folds=folds)
+            )
+            total += last_weight
         parts.append(text)
     if groups:
         raise ValueError(f"missing ): {source}")

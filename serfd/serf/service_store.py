@@ -1,4 +1,9 @@
-"""Definitions of services by their digest: one copy, however many members have the same."""
+"""Definitions of services by their digest: one copy, however many members have the same.
+
+A member's tag `svc~` announces that digest, and two bits of health for each instance. `Services`
+fetches the definitions, and keeps them here. *Later fields* are those that serfd 0.5.0 does not
+know; such older members ask for a form without them, which has a digest of its own.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
@@ -26,6 +31,8 @@ _STRING_COST = 96
 
 
 class _Entry:
+    """One set of definitions: encoded, decoded, and its estimated `cost` in bytes of memory."""
+
     __slots__ = ("cost", "data", "faults", "older", "positions", "services", "unwell")
 
     def __init__(

@@ -1,7 +1,8 @@
 """The lines of a snapshot: members and clocks that a node keeps across a restart (spec/serf 15).
 
-Real agents read the same lines. Information that they do not have is written as comments, which
-they skip.
+*Real agents*, those of HashiCorp's Serf, read the same lines. Information that they do not have is
+written as comments, which they skip: the incarnation, the failed (*lost*) members, and *digests* of
+the user events and queries that this node has handled, so that it does not deliver them again.
 """
 
 import re
@@ -249,7 +250,7 @@ class Snapshot:
         return self._written(lines)
 
     def handled(self, word: str, time: int, digests: bytes) -> list[str]:
-        """With these encoded digests, those of a clock are complete up to its Lamport `time`."""
+        """Record more digests for the clock `word`, which make its list complete up to `time`."""
         if self._has_left and not self._keeps_nodes:
             return []
         time = max(time, self._clocks[word])
@@ -330,6 +331,7 @@ class _Digests:
         self._digests.setdefault(word, []).append(encoded)
 
     def covering(self, clocks: Mapping[str, int]) -> dict[str, list[bytes]]:
+        """Return the digests of each clock whose list is complete up to its time in `clocks`."""
         if self._is_damaged:
             return {}
         return {word: self._digests[word] for word, to in self._times.items() if to >= clocks[word]}
