@@ -1,4 +1,7 @@
-"""`Backends`: instances of a service in a form that no load balancer refuses."""
+"""`Backends`: instances of a service in a form that no load balancer refuses.
+
+The plugins that generate a load balancer's configuration use it while they render the file.
+"""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -68,6 +71,7 @@ class Backends:
 
 
 def _is_declared(instance: Instance) -> bool:
+    """Whether the member announces the instance itself, so that no rule for tags implies it."""
     return instance.service in instance.member.services
 
 

@@ -1,4 +1,9 @@
-"""Decides whether a generated file may follow the members, or has to keep its old list."""
+"""Decides whether a generated file may follow the members, or has to keep its old list.
+
+An empty or incomplete list would take working servers away from the program that reads the file.
+`Trust` says whether this node's member list is fit to act on; it is not while the node joins or is
+isolated, for example. The setting `allow_empty` accepts an empty list. `FileMembers` calls `judge`.
+"""
 
 from typing import NamedTuple
 
@@ -25,22 +30,22 @@ class FileVerdict(NamedTuple):
     objection: str
     """Why the selected members may be wrong for the file; empty if they are right."""
     is_refused: bool
-    """Whether they are not to be written. Despite an objection they are, if no better list would
-    be lost."""
+    """Whether the selected members must not be written. An untrusted list is written all the same
+    if it is the last trusted one, or if the file has no content to lose."""
     is_problem: bool
     """Whether a person should hear of the objection, because it is no part of a start or leave."""
 
 
 def judge(facts: FileFacts) -> FileVerdict:
     """Return whether the selected members may be written."""
-    is_blind = not may_write_list(facts.trust, allow_empty=facts.allow_empty)
+    is_untrusted = not may_write_list(facts.trust, allow_empty=facts.allow_empty)
     is_empty = not (facts.has_members or facts.allow_empty)
     would_lose = facts.has_content and not facts.is_complete
     objection = "no member is selected" if is_empty else ""
-    if is_blind:
+    if is_untrusted:
         objection = facts.trust.reason
     return FileVerdict(
         objection,
-        is_refused=is_empty or (is_blind and would_lose),
+        is_refused=is_empty or (is_untrusted and would_lose),
         is_problem=bool(objection) and facts.has_content and not is_usual_distrust(facts.trust),
     )

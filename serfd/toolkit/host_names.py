@@ -19,10 +19,11 @@ KEPT_FOR = 30.0
 
 
 class HostNames:
-    """Is used by the thread that renders, and by the reactor, which never waits.
+    """Caches the addresses of the host names in one generated file.
 
-    Each lookup has a thread of its own, because the system's resolver blocks for ten seconds or
-    more while its servers are silent.
+    A *rendering* makes the file's content in a thread, and calls `begin` and `addresses`. The
+    reactor calls `refresh`, which never waits. Each lookup has a thread of its own, because the
+    system's resolver blocks for ten seconds or more while its servers are silent.
     """
 
     def __init__(
@@ -91,8 +92,8 @@ class HostNames:
             ]
         except (OSError, UnicodeError) as error:
             # An outage of the name servers must not take all instances out of the file.
-            is_denied = getattr(error, "errno", None) in (socket.EAI_NONAME, socket.EAI_NODATA)
-            ips = [] if is_denied else None
+            is_nonexistent = getattr(error, "errno", None) in (socket.EAI_NONAME, socket.EAI_NODATA)
+            ips = [] if is_nonexistent else None
         with self._lock:
             if ips is not None and self._addresses[name] not in ips:
                 # The same choice whatever the order of the answer, or each lookup would reload.

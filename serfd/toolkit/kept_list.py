@@ -1,4 +1,9 @@
-"""`KeptList`: the members that a generated file keeps while none is selected."""
+"""`KeptList`: the members that a generated file keeps while none is selected.
+
+A file, such as a load balancer's list of servers, normally has the healthy members that its
+settings select. If there is none, it keeps its last list instead of becoming empty. `FileMembers`
+then asks this class whether dead members in that list should be replaced.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 

@@ -1,4 +1,8 @@
-"""`Remembered`: the failed members that the member list lacks since a restart of serfd."""
+"""`Remembered`: the failed members that the member list lacks since a restart of serfd.
+
+A restarted node does not list the members that had failed before, but serfd remembers them
+elsewhere. `FileMembers` adds them to a generated file whose `statuses` include `failed`.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 

@@ -1,4 +1,10 @@
-"""`RunProgress`: tells a drain whether a run has succeeded with its change."""
+"""`RunProgress`: tells a drain whether a run has succeeded with its change.
+
+A *run* brings something outside serfd, such as a load balancer's file, in step with the members. A
+*drain* withdraws a member's instances (puts them into maintenance), and waits until each *reader*,
+a plugin that routes requests to them, has applied that change. So does their return. A change is
+applied when a run that has read it succeeds.
+"""
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import NamedTuple
@@ -52,6 +58,7 @@ class RunProgress:
         """The numbers of the latest run, and of the latest one without a failure."""
         self._failure = ""
         self._hold = ""
+        """Why no change counts as applied for now; empty if changes do. See `hold`."""
         self._refusal = ""
         self._kept: Collection[str] | None = None
         self.changes = Wakeup(agent.reactor)
@@ -140,8 +147,8 @@ class RunProgress:
         if self._is_current():
             needed = min(needed, self._begun)
         has_run = self._succeeded >= needed
-        may_have = self._kept is None or member in self._kept
-        if has_run and not (is_withdrawn and self._refusal and may_have):
+        may_be_listed = self._kept is None or member in self._kept
+        if has_run and not (is_withdrawn and self._refusal and may_be_listed):
             return ChangeVerdict(needed, self._hold)
         if self._failure:
             return ChangeVerdict(needed, self._failure, is_stuck=self.is_optional(instance))
@@ -154,19 +161,20 @@ class RunProgress:
         )
 
     async def _wait(self, change: MaintenanceChange) -> None:
+        """Wait until a change is applied, and keep telling the drain why it is not."""
         if not self.can_change(change.member):
             return
         last = ChangeVerdict(0)
         while True:
-            now = self.judge(
+            verdict = self.judge(
                 change.member,
                 is_withdrawn=change.is_withdrawn,
                 needed=last.needed,
                 instance=change.instance,
             )
-            if not now.why:
+            if not verdict.why:
                 return
-            if now.why != last.why:
-                change.explain(now.why, is_stuck=now.is_stuck)
-            last = now
+            if verdict.why != last.why:
+                change.explain(verdict.why, is_stuck=verdict.is_stuck)
+            last = verdict
             await self.changes.wait()

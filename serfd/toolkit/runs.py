@@ -1,7 +1,8 @@
 """`Runs`: the mechanism that keeps something outside of serfd in step with the members.
 
 A *run* reads the members and makes the outside equal to them. `GeneratedFile` and `keep_in_step`
-each supply their kind of run; this module decides when one takes place.
+each supply their kind of run; this module decides when one takes place. A *drain*, which takes a
+member's instances out of use, waits through `Runs.progress` for a run that has applied it.
 """
 
 from collections.abc import Callable, Coroutine, Sequence
@@ -209,11 +210,11 @@ class Runs:
             )
 
     def _done(self, repeat_in: float | None) -> None:
-        done, self._work, self._running = self._work, _Work.NONE, None
-        if done is _Work.STOPPING:
+        previous, self._work, self._running = self._work, _Work.NONE, None
+        if previous is _Work.STOPPING:
             if self._has_ended is not None and not self._has_ended.called:
                 self._has_ended.callback(None)
-        elif done is _Work.RUNNING_AND_DUE:
+        elif previous is _Work.RUNNING_AND_DUE:
             self._schedule(0)
         # A change that came in the meantime has set the timer already, to an earlier time.
         elif repeat_in is not None and not self._timer.is_set:

@@ -25,7 +25,10 @@ class _Locks(defaultdict[tuple[str, str], DeferredLock]):
 
 
 class SerialCalls:
-    """A call that was given up may go on, in a thread or while it cleans up. The next one waits."""
+    """Calls one function, one call at a time.
+
+    A call that was cancelled may go on, in a thread or while it cleans up. The next one waits.
+    """
 
     def __init__(self, agent: PluginAgent, name: str, function: Callable[[Any], object]) -> None:
         """The calls of all instances with the same plugin and `name` exclude each other."""

@@ -21,7 +21,7 @@ class Sharer(NamedTuple):
     written_by: Callable[[], float]
     """Returns the time by which it should be written and checked; a past time if it is not due."""
     hurry: Callable[[], None]
-    """Has it written now, if it is only waiting for the members to stop changing."""
+    """Makes the file's update begin now, if it only waits for the members to stop changing."""
 
 
 @dataclass

@@ -2,6 +2,10 @@
 
 A reload command that succeeds proves little. HAProxy ignores a signal that comes while it reloads,
 and no signal tells that the new configuration has failed to start.
+
+So each version of the file contains a *digest*, and the setting `verify` is a URL or a command by
+which the program shows the one that it has loaded. A *drain* takes instances of a service out of
+use, and must wait while the program still runs an older file.
 """
 
 import re
@@ -137,6 +141,7 @@ class Verifier:
         self._settle(None)
 
     async def _follow(self, question: VersionQuestion) -> None:
+        """Ask again and again; while the program shows another digest, repeat the reload."""
         now = self._agent.reactor.seconds
         misses = 0
         reload_at = inf
@@ -191,6 +196,7 @@ class Verifier:
         self._settle(None)
 
     def _behind(self, question: VersionQuestion) -> None:
+        """Hold back drains, as the program uses another version; list a problem if that lasts."""
         now = self._agent.reactor.seconds()
         self._behind_since = min(self._behind_since, now)
         lasted = now - self._behind_since
