@@ -23,10 +23,10 @@ def as_deferred(arrival: "Deferred[None]") -> Awaitable[None]:
 
 
 class Arrivals(ABC, Generic[T]):
-    """What has arrived waits until it is read.
+    """An async iterator over values that arrive by callbacks; a subclass buffers them.
 
-    A reader that is cancelled while it waits loses nothing. A second reader at the same time gets
-    a RuntimeError.
+    The *reader* is the coroutine that iterates. One that is cancelled while it waits loses nothing.
+    A second reader at the same time gets a RuntimeError.
     """
 
     def __init__(self, wait: Wait = as_deferred) -> None:

@@ -16,9 +16,11 @@ class OutcomeState(StrEnum):
     HANDLED = "handled"
     FAILED = "failed"
     SKIPPED = "skipped"
+    """An operator has dropped the event."""
     REPLACED = "replaced"
+    """A newer event of the same name has taken its place."""
     ELSEWHERE = "elsewhere"
-    """With `once`, another member has made the call."""
+    """The plugin has the setting `once`, and another member has handled the event for all."""
     NONE = "none"
     """There is no handler for the event."""
     IGNORED = "ignored"
@@ -27,11 +29,15 @@ class OutcomeState(StrEnum):
     """The event is past, and the plugin has no record of it. Clients get `UNKNOWN` instead."""
     UNKNOWN = "unknown"
 
-    # The asker gives these to a whole member.
+    # The member that collects the outcomes assigns these to a whole member.
     SILENT = "silent"
+    """The member has not answered."""
     DOWN = "down"
+    """The member has failed, or is expected back."""
     OLDER = "older"
+    """The member runs Serf, or a serfd that is too old to tell outcomes."""
     JOINED = "joined"
+    """The member is new, and never got the event."""
 
     @classmethod
     def _missing_(cls, value: object) -> "OutcomeState":

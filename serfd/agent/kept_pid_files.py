@@ -1,4 +1,7 @@
-"""`KeptPidFiles`: the daemon's pid files, kept in memory so that no program waits for a disk."""
+"""`KeptPidFiles`: the pid files of the programs that plugins run, cached in memory.
+
+A pid file keeps a program from being started twice, even across a restart of the daemon.
+"""
 
 import time
 from pathlib import Path
@@ -67,6 +70,7 @@ class KeptPidFiles(PidFiles):
         return Writer(write_last, lambda _: None, self._clock, retry=KILL_AFTER)
 
     def _adopt(self, file: str) -> None:
+        """If an earlier daemon has left this file's program running, end it at its deadline."""
         program = self._orphans.pop(Path(file), None)
         if program is None:
             return

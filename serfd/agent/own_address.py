@@ -109,6 +109,7 @@ def as_gossiped(config: Config, bound: OwnAddress, advertised: str) -> bytes:
 
 
 def _configured(key: str, text: str, default_port: int, interface: str = "") -> OwnAddress:
+    """Resolve `text`, the value of the setting `key`, whose host may be given as a network."""
     host, service = split_service(text, key=key)
     try:
         network = chosen_network(host, key=key)
@@ -127,6 +128,11 @@ def _configured(key: str, text: str, default_port: int, interface: str = "") -> 
 
 
 def _private(port: int) -> OwnAddress:
+    """Return the host's private address, with the rule for a successor if the host loses it.
+
+    A successor must be private too, and be on the same interface, or on one with the default route
+    if this address's interface has it.
+    """
     host = interfaces.private_address()
     if why := interfaces.reachability_warning(host):
         _log.warning("%s", why)
@@ -135,7 +141,7 @@ def _private(port: int) -> OwnAddress:
     ]
 
     def suits(each: Candidate) -> bool:
-        # Not just any private address: between two leases, a bridge of containers may be the best.
+        # Not just any private address: between DHCP leases, a container bridge may be the best.
         return each.is_private and any(
             each.interface == home.interface or (each.has_default_route and home.has_default_route)
             for home in homes

@@ -22,9 +22,10 @@ _WITHDRAWN = {"critical": 1, "maint": 2}
 
 
 class StoredTags:
-    """A change is stored before it is announced, so that one which fails has changed nothing.
+    """Stores a change before it gossips it, so that a change that fails has had no effect.
 
-    A withdrawal is announced first, because a disk that is full or hangs must not hold it back.
+    The exception is a *withdrawal*, which takes the node out of service or only deletes tags. It is
+    gossiped first, because a disk that is full or hangs must not hold it back.
     """
 
     def __init__(
@@ -72,6 +73,7 @@ class StoredTags:
         return {tag: value for tags in self._waiting.values() for tag, value in tags.items()}
 
     def _as_stored(self) -> dict[str, str]:
+        """Return what the file should contain: the planned tags without the unstored ones."""
         planned = self._planned()
         with suppress(CommandError):  # a waiting change of `health` may displace other tags
             tags, delete = _parts(self._all_waiting())
@@ -79,6 +81,7 @@ class StoredTags:
         return _changed(planned, dict.fromkeys(self._unstored()))
 
     def _check(self, change: _Change) -> None:
+        """Raise CommandError if the change would make the tags too long."""
         tags, delete = _parts(change)
         self._node.tags_after(tags, delete=delete)
 
@@ -111,7 +114,7 @@ class StoredTags:
 
 
 def _is_withdrawal(before: Mapping[str, str], change: _Change) -> bool:
-    """Whether a change takes the node out of service or, short of returning it, only deletes."""
+    """Whether a change raises the node's rank in `_WITHDRAWN`, or keeps it and only deletes."""
     after = _changed(before, change)
     was, will_be = (_WITHDRAWN.get(tags.get("health", ""), 0) for tags in (before, after))
     return will_be > was or (will_be == was and after.items() < before.items())

@@ -1,6 +1,8 @@
-"""Asks one member or many a question whose answer may be longer than a packet.
+"""Asks one member or many (a *survey*) a question whose answer may be longer than a packet.
 
-docs/spec/questions.md has the messages.
+The asker fetches the answer in parts: it repeats the question with one random `serial` and a
+growing `offset`. The member keeps the encoded answer under that serial, so that all parts are from
+the same answer. A *topic* is one kind of question. docs/spec/questions.md has the messages.
 """
 
 from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
@@ -37,8 +39,9 @@ READERS_MAX = 16
 UNKNOWN_MAX = 64
 """Members whose answers on one topic are remembered as having unknown parts."""
 KNOWS_NEW_KEYS = 1 << 48
-"""The bit of a serial by which an asker says that it knows the topic's `new_keys`. A further
-element of the question would itself be unknown to a member of 0.6.0."""
+"""The bit of a serial by which an asker says that it understands the answer's `new_keys`, the
+fields added after serfd 0.6.0. A further field in the question would itself be unknown to such a
+member."""
 
 Q = TypeVar("Q", bound=Struct)
 A = TypeVar("A")
@@ -85,6 +88,7 @@ class LongTopic(Generic[Q, A]):
         self._new_keys = new_keys
         self._topic = Topic(name, question, _Part)
         self._being_read: BoundedMap[tuple[str, int], bytes] = BoundedMap(READERS_MAX)
+        """The encoded answers that need several packets, by the asker's name and serial."""
         self._unknown: BoundedMap[str, Sequence[str]] = BoundedMap(UNKNOWN_MAX)
         """By member, what this release could not read of its last answer."""
         self._problem = ProblemSlot(agent.report_problem)
@@ -153,6 +157,7 @@ class LongTopic(Generic[Q, A]):
         return answer
 
     def _name_unknown(self, member: str, parts: Sequence[str]) -> None:
+        """Record the parts of a member's answer that this release lacks, and update the problem."""
         if parts:
             self._unknown[member] = parts
         elif self._unknown.pop(member, None) is None:
@@ -171,6 +176,7 @@ class LongTopic(Generic[Q, A]):
         )
 
     def _part_for(self, member: str, question: Any) -> _Part | NoAnswer:
+        """Return the part of this node's answer that `member` asks for."""
         reader = (member, question.serial)
         offset = question.offset
         content = self._being_read.get(reader)
@@ -187,7 +193,7 @@ class LongTopic(Generic[Q, A]):
 
 
 class SharedSurvey(Generic[A]):
-    """However many clients ask, the members get the questions of one survey at a time."""
+    """Runs one survey at a time; the clients that ask meanwhile share the next one."""
 
     def __init__(self, survey: Callable[[], Coroutine[Any, Any, A]]) -> None:
         self._survey = survey

@@ -1,7 +1,9 @@
 """`Expectations`: how many instances each service should have, and the problems if it has fewer.
 
-Expectations do not travel. A member that has one reports it as a problem of its own while it is not
-met. So `status -all` and alerts have it even if the member that collects them lacks the setting.
+An expectation comes from the setting `expected_instances`, or from a plugin that has *installed* a
+service and so expects one instance of it. Expectations are not gossiped. A member that has one
+reports it as a problem of its own while it is not met. So `serfctl status -all` and alerts show it
+even if the member that collects them lacks the setting.
 """
 
 from collections.abc import Callable, Mapping
@@ -26,6 +28,8 @@ RELOAD_TIME = 10.0
 
 
 class _Expectation(Retraction):
+    """One plugin's expectation. Calling it removes it from `reported`, and then calls `ended`."""
+
     def __init__(self, reported: BoundedMap[Retraction, str], ended: Callable[[], None]) -> None:
         super().__init__(reported)
         self._ended = ended
@@ -78,6 +82,7 @@ class Expectations:
         self._apply()
 
     def _apply(self) -> None:
+        """Give `Outages` the current counts, and follow it for as long as anything is expected."""
         counts = dict.fromkeys(self._implied, 1) | dict(self._configured)
         expected = {name: count for name, count in sorted(counts.items()) if count}
         self._outages.expect(expected, self._file.records)
@@ -89,6 +94,7 @@ class Expectations:
         self._report()
 
     def _report(self) -> None:
+        """List a problem for each unmet expectation, and store the services' records."""
         problems = []
         records: Mapping[str, Record] = {}
         verdict = self._outages.verdict() if self._outages.expected else None

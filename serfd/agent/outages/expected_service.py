@@ -1,8 +1,13 @@
 """Decides whether an expected service is down, or short of instances. Times are monotonic seconds.
 
-An expected service without a healthy instance is down, unless planned work took its last healthy
-instance and covers the expected number. What is down stays down until it serves again, or a person
-takes it out. Both depend on what happened before, which a `Record` keeps, also across a restart.
+A service is *expected* if a setting or a plugin says how many instances it should have. Without a
+healthy instance it is down, after a *grace* for restarts. It is *excused* if planned work
+(maintenance, a reboot or a deploy) took its last healthy instance and covers the expected number.
+What is down stays down until it serves again, or a person *takes it out*, that is, puts it into
+maintenance. Both depend on what happened before, which a `Record` keeps, also across a restart.
+
+`OutageRules` calls these functions with a `Census`, the count of a service's instances by state. An
+instance is *present* if it is healthy, in maintenance, or has only just vanished.
 """
 
 from collections import Counter
@@ -34,8 +39,9 @@ class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_short: bool = False
     """Whether too few instances are present, and the cluster has had its time to start."""
     gaps: dict[str, Gap] = {}
+    """By member, the instances that have vanished but still count as present."""
     lost: dict[str, int] = {}
-    """This and `gaps` are the `memory` of `Presence`."""
+    """By member, how many instances it had before it lost one that no longer counts as present."""
 
     def shifted(self, seconds: float) -> "Record":
         """Return the record for a clock that is so many seconds ahead."""
@@ -79,9 +85,10 @@ def judged(
 def shortage(
     service: str, expected: int, census: Census, broken: Collection[Outage], losers: Collection[str]
 ) -> NodeProblem:
-    """Return the problem of too few instances. It is no news if the `broken` ones explain it all.
+    """Return the problem that a service has too few instances.
 
-    `losers` are the members that have lost an instance.
+    `broken` are the outages of its instances. If they explain the whole shortage, the problem names
+    one of them as its cause (`due_to`). `losers` are the members that have lost an instance.
     """
     cause = f"{service} has {census.present} of {expected} expected instances"
     if withdrawn := census.withdrawn.total():

@@ -1,4 +1,8 @@
-"""`MembersFile`: lets a node tell after a restart who is missing, even after a power cut of all."""
+"""`MembersFile`: lets a node tell after a restart who is missing, even after a power cut of all.
+
+A member is *missing* if it has failed, or has left for a reboot and is expected back. Gossip alone
+would forget that when the other members restart.
+"""
 
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -54,6 +58,7 @@ class MembersFile:
         self._is_in_use = False
         """Whether there is a file, or something to store. A node that was always alone has none."""
         self._is_due = False
+        """Whether a write is scheduled because of a change, or the file has been stopped."""
         # The cluster goes back to 0.5.0, retires n3, and is upgraded again. Nobody is left who
         # remembers that leave, so the file would make n3 missing.
         set_aside_after_older_release(path, path.with_name(history.FILE), FIRST_RELEASE)
@@ -104,6 +109,7 @@ class MembersFile:
         self._file.save_soon()
 
     def _stored(self) -> Stored:
+        # `unattended` is set during a reboot, after which the node returns to this cluster.
         # A node that has left for good may join another cluster, and misses nobody there.
         own = self._node.member(self._node.name)
         stays = self._node.trust is not Trust.LEFT or (own is not None and own.unattended != "")

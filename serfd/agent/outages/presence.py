@@ -1,8 +1,12 @@
-"""`Presence`: counts the instances that are present of the services that are expected.
+"""`Presence`: counts the instances of the services that should have a certain number of them.
 
-An instance is *present* if it is healthy, or in maintenance that is not overdue. It is *planned* if
-it is present only because of maintenance, and that is not the maintenance of a failed deploy. A
-pure class; all times are monotonic seconds.
+An instance is *present* if it is healthy, or *withdrawn*: in maintenance that is not overdue.
+Maintenance is *attended* if a person began it. Otherwise it is for a reboot or a deploy, and is
+*overdue* after `return_timeout`. An instance that vanishes leaves a `Gap`, and still counts as
+present for a while; after that it is *lost*. An instance is *planned* if it is present only because
+of maintenance, and that is not the maintenance of a failed deploy.
+
+`OutageRules` feeds this class. It does no I/O, and all times are monotonic seconds.
 """
 
 from collections import Counter
@@ -46,7 +50,7 @@ class _Share(NamedTuple):
 
 @dataclass
 class _Counted:
-    """What is known of one service, each by member."""
+    """What is known of one service. Each mapping is by the name of the member."""
 
     shares: dict[str, _Share] = field(default_factory=dict)
     gaps: dict[str, Gap] = field(default_factory=dict)
@@ -88,7 +92,7 @@ class Presence:
         self._attended: set[str] = set()
         """The living members that a person has put into maintenance as a whole."""
         self._left_down: dict[str, set[str]] = {}
-        """By living member, the services that it marks with `DOWN_TAG`."""
+        """By living member, the services whose maintenance there is not planned (`DOWN_TAG`)."""
 
     def begin(self, services: Collection[str]) -> None:
         """Count these services from now on. All living members must be passed to `replace` anew."""
@@ -152,7 +156,11 @@ class Presence:
         now: float,
         return_timeout: float,
     ) -> Census:
-        """Return the census of a service; `away` are its instances in maintenance on `missing`."""
+        """Return the census of a service, and turn its expired gaps into losses.
+
+        `missing` are the members that have failed or are rebooting, and `away` are the service's
+        instances on them that count as in maintenance.
+        """
 
         def is_attended(name: str) -> bool:
             return name in self._attended or (name in missing and is_taken_out(missing[name]))
@@ -208,6 +216,7 @@ def is_taken_out(member: Member) -> bool:
 def _replace(
     counted: _Counted, member: str, now: float, *, had: Sequence[Instance], has: Sequence[Instance]
 ) -> None:
+    """Update `counted` for a member whose instances of one service change from `had` to `has`."""
     healthy = sum(instance.is_healthy for instance in has)
     withdrawn = [instance for instance in has if _is_present(instance) and not instance.is_healthy]
     counted.shares.pop(member, None)

@@ -1,4 +1,8 @@
-"""`RecordsFile`: keeps the records of expected services, so that a restart grants no new grace."""
+"""`RecordsFile`: stores what this node knows of each service that should have instances.
+
+A service's `Record` says whether it is down, or from when it will be (`down_at`). Without the file,
+each restart of the daemon would grant a broken service a new grace period.
+"""
 
 from collections.abc import Collection, Mapping
 from pathlib import Path
@@ -20,7 +24,7 @@ FIRST_RELEASE = (0, 8)
 
 
 class RecordsFile:
-    """Has the latest record of each expected service. In the file, their times are dates."""
+    """Holds the latest records. Their times are monotonic in memory, and dates in the file."""
 
     def __init__(self, agent: RunningNode, state_dir: str) -> None:
         """Read the file. Without a `state_dir`, the records are only kept in memory."""
@@ -39,7 +43,7 @@ class RecordsFile:
         self._starts_until = agent.reactor.seconds() + STARTING_TIME
 
     def update(self, expected: Collection[str], judged: Mapping[str, Record]) -> None:
-        """Take the records of a verdict, and forget the services that are no longer expected."""
+        """Take the newly `judged` records, and forget the services that are no longer expected."""
         is_starting = self._agent.reactor.seconds() < self._starts_until
         self._unclaimed = self._unclaimed.difference(expected) if is_starting else set()
         wanted = {*expected, *self._unclaimed}
@@ -55,7 +59,10 @@ class RecordsFile:
         return self._file.stop()
 
     def _resumed(self, stored: Record) -> Record:
-        """Return a stored record on the reactor's clock, which a date set back cannot stretch."""
+        """Return a stored record with its times converted to the reactor's clock.
+
+        The times are capped, so that a wall clock that was set back cannot prolong a grace period.
+        """
         agent = self._agent
         now = self._agent.reactor.seconds()
         record = stored.shifted(now - agent.wall_clock())
@@ -64,7 +71,7 @@ class RecordsFile:
         down_at = record.down_at if record.last else None
         if down_at is not None:
             down_at = min(down_at, now + STARTING_TIME)
-            if agent.name in record.last:  # what its plugins provide has only gone with the daemon
+            if agent.name in record.last:  # its plugins need time to provide their instances again
                 down_at = max(down_at, now + RESTART_TIME)
         return replace(record, gaps=gaps, down_at=down_at)
 

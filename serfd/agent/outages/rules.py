@@ -1,4 +1,12 @@
-"""`OutageRules`: decides what is down. A pure class; all times are monotonic seconds."""
+"""`OutageRules`: decides which members, instances and services are down, for `Outages`.
+
+A member is *missing* if it has failed or has left for a reboot, and only *presumed* so if nobody
+saw it fail. An outage is *pending* while it is too early to alert anybody. A service is *expected*
+if it should have a certain number of instances: a `Census` counts those, and a `Record` remembers
+their past. A *gap* is an instance that has vanished, but may still return.
+
+This class does no I/O, and all times are monotonic seconds.
+"""
 
 import shlex
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -71,9 +79,10 @@ class OutageRules:
         self._presence = Presence()
         self._records: dict[str, Record] = {}
         self._resumed: set[str] = set()
-        """The expected services that had a record already, and have not been seen to serve yet."""
+        """The expected services with a restored record that have not been seen to serve yet."""
         self._started: set[str] = set()
-        """Those that have served since, or whose gaps have a time limit: they get no more time."""
+        """The restored services that have served since, or whose gaps have their own time limit.
+        They get no extra time for the cluster's start."""
 
     def recount(
         self,
@@ -123,10 +132,12 @@ class OutageRules:
                 is_relevant |= self._count(instance, -1)
         was_critical = self._critical.pop(member.name, {})
         if critical:
-            pending = dict.fromkeys((instance.key for instance in before), -inf)
-            pending |= {key: entry.pending_until for key, entry in was_critical.items()}
+            pending_until = dict.fromkeys((instance.key for instance in before), -inf)
+            pending_until |= {key: entry.pending_until for key, entry in was_critical.items()}
             self._critical[member.name] = {
-                instance.key: _Critical(instance, pending.get(instance.key, now + self._grace))
+                instance.key: _Critical(
+                    instance, pending_until.get(instance.key, now + self._grace)
+                )
                 for instance in critical
             }
         return is_relevant or bool(critical or was_critical)
@@ -151,13 +162,16 @@ class OutageRules:
             deadlines += (down_at, pending_until)
             if now >= down_at:
                 found += self._of_missing(absentee, is_pending=now < pending_until)
-        is_pending: dict[str, bool] = {}
+        is_pending_by_service: dict[str, bool] = {}
         for outage in found:
             if outage.service and outage.service not in self._healthy:
-                is_pending[outage.service] = (
-                    is_pending.get(outage.service, True) and outage.is_pending
+                is_pending_by_service[outage.service] = (
+                    is_pending_by_service.get(outage.service, True) and outage.is_pending
                 )
-        services = {name: _of_service(name, is_pending=is_pending[name]) for name in is_pending}
+        services = {
+            name: _of_service(name, is_pending=is_pending_by_service[name])
+            for name in is_pending_by_service
+        }
         shortages = []
         is_starting = now < expected.due_at
         for name, census in self._censuses(expected.counts, missing, now, return_timeout):
@@ -270,9 +284,10 @@ def vanished_services(outages: Collection[Outage]) -> list[Outage]:
 
 
 def held_by(member: Member) -> list[str]:
-    """Return the names of the sticky resources that a member holds, as far as its tags say.
+    """Return the names of the resources, such as floating IPs, that a member holds by its tags.
 
-    If all voters of a resource have failed, these tags are all that other members know of it.
+    Only resources with the setting `sticky` have such a tag. If all members that vote on the holder
+    have failed, these tags are all that the others know of the resource.
     """
     tags = member.tags.items()
     return sorted(
@@ -281,7 +296,11 @@ def held_by(member: Member) -> list[str]:
 
 
 def _time_to_return(member: Member, return_timeout: float) -> float:
-    """Return the seconds for which a member may be missing before it counts as down."""
+    """Return the seconds for which a member may be missing before it counts as down.
+
+    That is `return_timeout` for a reboot (`unattended`) that is not overdue yet, unlimited if a
+    person has begun the maintenance, and otherwise minus infinity.
+    """
     if health_in(member.tags) != "maint" or member.unattended == "overdue":
         return -inf
     return return_timeout if member.unattended else inf

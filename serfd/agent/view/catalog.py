@@ -1,4 +1,9 @@
-"""`Catalog`: the services of members, both those they declare and those that their tags imply."""
+"""`Catalog`: the services of members, both those they declare and those that their tags imply.
+
+By default, a member with the tags `role=web` and `port=80` has an *implied* instance of `web`; a
+`ServiceRule` names other tags. With the setting `serve_when_all_fail`, a service without a healthy
+instance is *failing*, and its critical instances are served as a *last resort*.
+"""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
@@ -102,6 +107,7 @@ class Catalog:
         ]
 
     def _with_last_resorts(self, member: Member, found: Sequence[Service]) -> Sequence[Service]:
+        """Return a living member's services, with those of failing services marked as such."""
         node = member.tags.get("health")
         if node == "maint" or not any(service.name.lower() in self._failing for service in found):
             return found
@@ -127,10 +133,12 @@ class _Rules:
     def __init__(self, rules: Sequence[ServiceRule]) -> None:
         self.named = {rule.name.lower(): rule for rule in reversed(rules) if rule.name}
         self._tables = [(rule, Selection(tags=rule.tags)) for rule in self.named.values()]
+        """Each rule that has a name, with the selection of the members to which it applies."""
         self._by_tag = [rule for rule in dict.fromkeys(rules) if not rule.name] or [ServiceRule()]
         self._implied_by = self._imply  # one bound method, instead of one for each set of tags
         self._latest: tuple[tuple[Member, set[str]], ...] = ()
-        """Two results of `names_of`: every watch asks for a member before and after its change."""
+        """The last two results of `names_of`, since every watch asks about a member both before and
+        after its change."""
 
     def services_of(self, member: Member) -> Sequence[Service]:
         implied = self.implied(member)
@@ -154,6 +162,7 @@ class _Rules:
         return derived(member.tags, self._implied_by)
 
     def _imply(self, tags: Mapping[str, str]) -> tuple[Service, ...]:
+        """Return the instances that the rules derive from these tags."""
         found = [(rule, rule.name) for rule, wanted in self._tables if wanted.has_tags(tags)]
         taken = {"", *self.named}
         for rule in self._by_tag:

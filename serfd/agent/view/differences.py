@@ -11,7 +11,7 @@ from serfd.events import SERVICES_TAG, Member, Service
 
 
 class Difference(Struct):
-    """One value; None where it does not exist. That of an instance is its health."""
+    """One changed value, None where it does not exist. The value of an instance is its health."""
 
     member: str
     kind: Literal["address", "tag", "instance"]

@@ -1,4 +1,7 @@
-"""`FailingServices`: the services whose instances all fail their checks at once."""
+"""`FailingServices`: the services whose instances all fail their checks at once.
+
+With the setting `serve_when_all_fail`, `Watches` uses this to keep serving such instances.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -19,17 +22,19 @@ class FailingServices:
         self._tables = [
             (rule.name.lower(), Selection(tags=rule.tags)) for rule in rules if rule.name
         ]
+        """For each rule that derives a named service from tags: that name, and the members it
+        fits."""
         self._members: dict[str, set[str]] = {}
         """For each service, the living members that any plugin may list in it."""
         self._healthy: Counter[str] = Counter()
         self._critical: Counter[str] = Counter()
         self.names: set[str] = set()
-        """In lower case."""
+        """The services with critical instances and no healthy one, in lower case."""
         for member in members:
             self.replace(None, member)
 
     def replace(self, old: Member | None, new: Member | None) -> None:
-        """Take the change of a member."""
+        """Update the counts for a member that changes from `old` to `new`; None if it is absent."""
         for member, step in ((old, -1), (new, 1)):
             if member is not None and member.status is Status.ALIVE:
                 self._index(member, is_present=step > 0)

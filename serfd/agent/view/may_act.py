@@ -3,6 +3,10 @@
 `Trust` says whether the member list is right. Waiting for that is always safe, but a member that
 has lost its only peer would wait for ever. So the rules differ in what a wrong action costs, and
 each says why. tests/agent/view/test_may_act.py shows them side by side.
+
+A *survivor* is a member that is isolated, but had only one other member to lose; one that loses
+several at once is probably cut off itself. A *lease* is the time-limited right to run a *resource*,
+such as a floating IP, on one member. A *quorum* of *voters* grants it.
 """
 
 from typing import NamedTuple

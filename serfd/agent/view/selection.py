@@ -1,4 +1,4 @@
-"""`Selection`: which members are meant."""
+"""`Selection`: a filter of members by name, status and tags, for plugins, RPC and HTTP."""
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial

@@ -55,6 +55,7 @@ class ServiceChanges:
         """The instances as they were last reported to the listeners, by the name of their
         member."""
         self._total: Counter[str] = Counter()
+        """The number of reported instances of each service; `_healthy` counts the healthy ones."""
         self._healthy: Counter[str] = Counter()
         self._unfetched: set[str] = set()
         """The members that were there before this node, and whose services have yet to arrive."""
@@ -113,6 +114,7 @@ class ServiceChanges:
             table.clear()
 
     def _look(self) -> None:
+        """Compare the changed members' instances with the last report, and call the listeners."""
         self._cancel_timer()
         if self._watch is None or not self._watches.trust():
             return
@@ -124,25 +126,25 @@ class ServiceChanges:
             self._catalog = Catalog(self._watches.rules)
             self._rules = self._watches.rules
             names |= members.keys()
-        met = self._unfetched | {
+        there_before = self._unfetched | {
             name
             for name, (old, new) in changed.items()
             if is_first or (old is None and new is not None and new.since is None)
         }
-        self._unfetched = {name for name in met if _lacks_services(members.get(name))}
+        self._unfetched = {name for name in there_before if _lacks_services(members.get(name))}
         pairs = [
             pair for name in sorted(self._due(names, members)) for pair in self._take(name, members)
         ]
         if is_first and not self._reports_first_look:
             return
-        for listeners, counts in (
+        for listeners, is_wanted in (
             (self._listeners, _is_change),
             (self._update_listeners, _is_update),
         ):
             if not listeners:
                 continue
-            if chosen := [pair for pair in pairs if counts(*pair)]:
-                event = ServiceEvent(tuple(self._change(*pair, met) for pair in chosen))
+            if chosen := [pair for pair in pairs if is_wanted(*pair)]:
+                event = ServiceEvent(tuple(self._change(*pair, there_before) for pair in chosen))
                 listeners.call(event)
 
     def _due(self, names: Iterable[str], members: Mapping[str, Member]) -> set[str]:
@@ -189,6 +191,7 @@ class ServiceChanges:
         return {instance.key: instance for instance in instances}
 
     def _change(self, old: Instance | None, new: Instance | None, met: set[str]) -> ServiceChange:
+        """Return the change of an instance; `met` are the members that preceded this node."""
         instance = new or old
         assert instance is not None
         member, service, _ = instance.key

@@ -1,4 +1,9 @@
-"""`Watch`: selected members, kept up to date at a cost that depends only on what changes."""
+"""`Watch`: selected members, kept up to date at a cost that depends only on what changes.
+
+The agent has one `Watches`, which passes each change of a member to every open `Watch`. A node
+*trusts* its view while its member list is fit to act on, unlike while it is joining or cut off. A
+watch with `trusted` keeps the last trusted list meanwhile.
+"""
 
 import logging
 from collections.abc import Callable, Hashable, Iterable, Mapping
@@ -45,11 +50,13 @@ class Watches:
         self.open: dict[Watch, None] = {}
         self.reload_listeners: Listeners[[]] = Listeners()
         self._trust: object = None
+        """The trust at the last `update`; None makes the next `update` run in full."""
         self._everybody: dict[str, Member] | None = None
         self.rules: tuple[ServiceRule, ...] = ()
-        """Those of all plugins."""
+        """The rules of all plugins by which tags imply services."""
         self.serves_when_all_fail = False
-        """That setting; `reloaded` applies a change."""
+        """The setting `serve_when_all_fail`: whether critical instances are served if their service
+        has no healthy one. `reloaded` applies a change."""
         self._failing: FailingServices | None = None
         self.failing: frozenset[str] = frozenset()
         """With that setting, the services without a healthy instance, in the last trusted view."""
@@ -103,7 +110,7 @@ class Watches:
     def _review_failing(self, *, is_trusted: bool) -> dict[str, Member]:
         """Update `failing`, and return the members that watches must select again for that.
 
-        This comes before the watches get a change, so that no reader finds a service empty.
+        This comes before the watches get a change, so that no plugin finds a service empty.
         """
         if self.serves_when_all_fail and self._failing is None:
             from serfd.agent.view.failing_services import FailingServices
@@ -137,9 +144,11 @@ class Watch:
         self._by_name: dict[str, Member] = {}
         self._sorted: tuple[Member, ...] | None = None
         self._changes: Changes | None = None
+        """What `changes` will return next; None until its first call."""
         self._groups: dict[Keys, Groups] = {}
         self._version = 0
         self._notify: Callable[[], Deferred[Any]] | None = None
+        """Schedules the call of `on_change`, and fires when that call has ended."""
         self._is_notifying = self._is_due = False
         self.close: Callable[[], None] = self.stop
         """Ends the calls of `on_change`."""
@@ -274,6 +283,7 @@ class Watch:
 
 
 def _regroup(groups: Groups, keys_of: Keys, old: Member | None, new: Member | None) -> None:
+    """Move a member from the groups of its `old` state to those of its `new` state."""
     before = set() if old is None else set(keys_of(old))
     if new is not None:
         name = new.name
