@@ -1,15 +1,15 @@
 """Assembles an agent with its plugins, and runs it as the program serfd.
 
 `Daemon` (`assembly.py`) assembles an agent with its plugins, and `service.py` adds sockets, RPC,
-signals and systemd. The testing kit and the *sweep* (`tests/sweep/`) run the same assembly on a
-`VirtualMachine`. `main.py` chooses the exit status. `advice/` has the warnings about a
-configuration.
+signals and systemd. The testing kit and the *sweep*, a suite of simulated clusters in
+`tests/sweep/`, run the same assembly on a `VirtualMachine`. `main.py` chooses the exit status.
+`advice/` has the warnings about a configuration.
 
 For a reload, systemd's unit runs `serfd --check`, and then sends SIGHUP. If the unit has
-credentials, `delegated_check.py` → `check_server.py` runs the check as a child of the daemon, which
-alone sees them. `serfd/host/loading/plugin_folders.py` tells whether a plugin's folder has changed,
-apart from what `serfd/host/interpreter/own_writes.py` has seen the plugin write. `PluginHost`
-replaces the plugins, `Leftovers` reports the threads that `serfd/host/interpreter/origins.py`
-traces to the old ones, `LeftTimers` ends their timers that repeat, and
-`serfd/host/reload_report.py` describes the result.
+credentials, `delegated_check.py` asks `check_server.py` to run the check as a child of the daemon,
+which alone sees them. `serfd/host/loading/plugin_folders.py` tells whether a plugin's folder has
+changed, apart from what `serfd/host/interpreter/own_writes.py` has seen the plugin write.
+`PluginHost` replaces the plugins, `Leftovers` reports the threads that
+`serfd/host/interpreter/origins.py` traces to the old ones, `LeftTimers` ends their timers that
+repeat, and `serfd/host/reload_report.py` describes the result.
 """

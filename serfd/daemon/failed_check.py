@@ -22,7 +22,8 @@ _FILE = "refused-reload"
 _NO_VERDICT = "serfd --check has crashed or timed out; the unit's journal has the details"
 
 _dismissals: list[Callable[[], object]] = []
-"""Dismisses the child of a check whose verdict lets the reload go on."""
+"""The functions that tell the watching child to end silently. After a check that lets the reload go
+on, they are called only when the process exits."""
 
 
 def run(check: Callable[[], int]) -> int:

@@ -1,4 +1,8 @@
-"""Finds a key or a token that was appended to a file, and so has landed in its last table."""
+"""Finds a key or a token that was appended to a file, and so has landed in its last table.
+
+In TOML, a line at the end of a file belongs to the last [table]. An `encrypt_key` there protects
+nothing, and might even be gossiped.
+"""
 
 from collections.abc import Mapping, Sequence
 
@@ -13,7 +17,10 @@ from serfd.problems import NodeProblem
 
 
 def refuse_unprotected_start(config: Config, refusals: Sequence[Refusal]) -> None:
-    """Raise ConfigError if a drop-in's table is refused for a protection that is otherwise off."""
+    """Raise ConfigError if the only key or RPC token is in the table of a plugin.
+
+    `refusals` say which plugins of `drop_in_dir` were not loaded, and which keys they did not know.
+    """
     is_encrypted = config.encrypt_key or config.keyring_file
     missing = [] if is_encrypted else ["encrypt_key", "keyring_file"]
     missing += [] if config.rpc_auth else ["rpc_auth"]
@@ -27,7 +34,7 @@ def refuse_unprotected_start(config: Config, refusals: Sequence[Refusal]) -> Non
 
 
 def keyring_as_tag(config: Config) -> NodeProblem | None:
-    """Return a problem if `keyring_file` is a tag. The other two settings are refused as tags."""
+    """Return a problem if `keyring_file` is a tag. `Config` refuses the secrets as tags."""
     if "keyring_file" not in config.tags:
         return None
     return NodeProblem(

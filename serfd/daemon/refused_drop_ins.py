@@ -1,4 +1,8 @@
-"""`RefusedDropIns`: the problems of the files in `drop_in_dir` that do not run as they are."""
+"""`RefusedDropIns`: the problems of the plugin files in `drop_in_dir` (*drop-ins*) that are faulty.
+
+A faulty drop-in does not stop the daemon. Either it could not be loaded, or its hook `first_tags`,
+which gives the node its initial tags, has failed.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +26,11 @@ class RefusedDropIns:
         self._problems = ProblemSet(report)
         self._of_loading: Sequence[Refusal] = ()
         self._of_tags: list[tuple[LoadedPlugin, Refusal]] = []
+        """The plugins whose `first_tags` has failed, each with its refusal."""
         self._dropped: set[str] = set()
+        """The names of the drop-ins that are loaded."""
         self.unloaded: set[str] = set()
-        """The names of the dropped plugins that should run, but could not be loaded."""
+        """The names of the drop-ins that should run, but could not be loaded."""
 
     @property
     def current(self) -> list[Refusal]:
@@ -37,7 +43,7 @@ class RefusedDropIns:
         self._of_tags = [pair for pair in self._of_tags if id(pair[0].plugin) in instances]
         self._of_loading = refusals
         names = {refused.name for refused in refusals if PLUGIN_NAME.fullmatch(refused.name)}
-        if FOLDER in names:  # it may still have the files that it had
+        if FOLDER in names:  # the whole directory is refused, and may still have its former files
             names |= self._dropped | self.unloaded
         self._dropped = {plugin.name for plugin in plugins if plugin.found.is_drop_in}
         self.unloaded = names - {plugin.name for plugin in plugins}

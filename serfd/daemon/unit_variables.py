@@ -1,7 +1,8 @@
-"""The variables that the daemon gets, for the commands that read its configuration beside it.
+"""Finds the daemon's environment variables for `--check` and `--print-config`.
 
-A command in a shell lacks what the unit sets. The check of `systemctl reload` has the unit's
-present variables, but the daemon that will reload still has those of its start.
+These commands resolve the table [from_env], but lack the daemon's environment. A command in a shell
+lacks what the systemd unit sets. The check of `systemctl reload` has the unit's present variables,
+but the daemon that will reload still has those of its start.
 """
 
 import glob

@@ -1,4 +1,8 @@
-"""For `--check`: finds the resources whose `follows` cannot work, and which would never run."""
+"""For `--check`: finds the resources whose `follows` cannot work, and which would never run.
+
+A *resource* is something that one member at a time runs, such as a floating IP. With the setting
+`follows`, it runs wherever another resource, its *leader*, runs. Both must be in the same process.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 
@@ -33,9 +37,9 @@ def broken_groups(config: Config, plugins: Sequence[LoadedPlugin]) -> Iterator[s
                 if knows_all:
                     yield f"{what}: {error}"
                 continue
-            apart = sorted({follower.process, leader.process} - {""})
+            own_processes = sorted({follower.process, leader.process} - {""})
             if leader.process != follower.process:
-                tables = " and ".join(f"[plugins.{name}]" for name in apart)
+                tables = " and ".join(f"[plugins.{name}]" for name in own_processes)
                 yield (
                     f"{what}: it follows {leader.name}, which is in another process; "
                     f"remove own_process from {tables}"
@@ -49,6 +53,7 @@ def _followed_by(follower: _Resource, resources: list[_Resource]) -> _Resource:
 
 
 def _resources_of(plugin: LoadedPlugin, config: Config) -> Iterator[_Resource]:
+    """Yield the resources that a plugin's settings declare."""
     settings: Struct | None = plugin.settings
     if plugin.child is not None and plugin.is_bundled:
         # The typed settings are in the other process. A bundled plugin is safe to import here.

@@ -1,4 +1,4 @@
-"""The problem of added packages that an upgrade of serfd or Python has left behind."""
+"""Reports packages of `serfctl plugin install` that were built for another serfd or Python."""
 
 import logging
 
@@ -9,7 +9,7 @@ _log = logging.getLogger("serfd.agent")
 
 
 def report_outdated_packages(report: Report) -> None:
-    """List the problem if it exists at the start. It lasts, as the imported code does."""
+    """List that problem if it exists at the start. It stays, since the imported code does."""
     if are_added_packages_outdated():
         cause = (
             "the packages of `serfctl plugin install` were installed for another serfd or Python"
