@@ -8,6 +8,7 @@ from msgspec import Meta, Struct
 from serfd.config.durations import Seconds
 
 Streak = Annotated[int, Meta(ge=1, le=100)]
+"""A number of results in a row that it takes to change a check's status."""
 
 
 class CheckSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -1,8 +1,9 @@
 """`InstanceFields`: the one declaration of what users can say about an instance of a service.
 
-The configuration (`ServiceSettings`) and the catalog (`Service`) inherit these fields. The formats
-that existed in 0.5.0 spell out the *first* fields. They carry each *later* field by its name, with
-the help of this module, so a new field needs no further code to reach other members and clients.
+The configuration (`ServiceSettings`) and the catalog (`Service`) inherit these fields. The *first*
+fields are those of serfd 0.5.0, and the formats of files and messages name each of them in their
+code. Any *later* field is carried generically, by its name, with the help of this module. So a new
+field needs no further code to reach other members and clients.
 """
 
 from collections.abc import Iterator, Mapping

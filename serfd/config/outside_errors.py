@@ -1,8 +1,9 @@
 """Keeps the values of [from_env] and [from_file] out of errors, and names their lines instead.
 
-The checks of serfd, of libraries and of plugins quote a value in many ways: whole, shortened,
-escaped, or one entry of it. So this module knows no message. It takes an error apart at its quotes
-and ellipses, and hides each piece that occurs in a value.
+These values *from outside* (each an `OutsideText`) come from variables and files, and may be
+secrets. The checks of serfd, of libraries and of plugins quote a value in many ways: whole,
+shortened, escaped, or one entry of it. So this module relies on no particular message. It takes an
+error apart at its quotes and ellipses, and hides each piece that occurs in a value.
 """
 
 import re
@@ -57,9 +58,10 @@ def hide_outside_values(error: ConfigError, *tables: object) -> bool:
 
 @contextmanager
 def naming_outside_lines(*tables: object) -> Iterator[None]:
-    """End the block's error with the lines of those of serfd's own settings that it names.
+    """Append `FILE:LINE` to the block's error for each setting from outside that it mentions.
 
-    Such an error comes when a value is used, as for an address that cannot be resolved.
+    This covers serfd's own settings, not those of plugins and services. Such an error comes when a
+    value is used, as for an address that cannot be resolved.
     """
     try:
         yield

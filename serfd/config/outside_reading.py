@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from serfd.config.outside import Variables
 
 _PROTECTIONS = ("encrypt_key", "keyring_file", "rpc_auth")
+"""The settings whose variable may not be optional (`"NAME?"`)."""
 _TLS_TABLES = ("rpc_tls", "tls")
 _TLS_FILES = ("certificate", "private_key", "client_authority")
 _USUAL_VARIABLE = r"[A-Z]+(\d[A-Z]?)?(_[A-Z0-9]+)*"

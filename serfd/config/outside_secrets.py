@@ -1,7 +1,8 @@
-"""Hides the secrets from variables and files in what plugins and checks log and report.
+"""Hides the secrets of [from_env] and [from_file] in what plugins and checks log and report.
 
-`redacted` sees only exceptions. These secrets are also hidden in other texts, such as the output
-of a program that quotes its arguments. `remember_secrets` keeps this module up to date.
+`redaction.redacted` hides all secrets, but only in exceptions. Those from variables and files are
+also hidden in other texts, such as the output of a program that quotes its arguments.
+`redaction.remember_secrets` keeps this module up to date.
 """
 
 import re
@@ -16,6 +17,7 @@ LENGTH_MIN = 8
 _WORD = r"""[^\s'"…]*[^\s'"….:]"""
 
 _longest_first: list[str] = []
+"""The secrets, in an order in which none is replaced before another that contains it."""
 
 
 def set_outside_secrets(lists: Iterable[list[str]]) -> None:

@@ -3,7 +3,8 @@
 Libraries quote URLs, headers and commands in their exceptions. So whoever turns an exception of a
 plugin into text passes that text through `redacted`, before anything shortens it.
 
-The secrets belong to the process, like the log, which has no daemon to ask.
+The known secrets are global to the process, because the log has no reference to a daemon. An
+`OutsideText` is a value that came from a variable or a file, through [from_env] or [from_file].
 """
 
 import re
@@ -44,7 +45,7 @@ _HARMLESS_OPTION = re.compile(
 only at the start of a command, since an argument may have its name: `mysql -h logger -p WORD`."""
 
 _secrets: dict[str, list[str]] = {}
-"""By the node's name, since the testing kit runs several daemons in one process."""
+"""The secrets by node name, since the testing kit runs several daemons in one process."""
 
 
 def redacted(text: str) -> str:
@@ -99,6 +100,7 @@ def remember_secrets(node: str, values: Iterable[str], *, is_reload: bool = Fals
 
 
 def _forms_of(value: str) -> list[str]:
+    """Return a value as it is, and as URLs and `repr` escape it."""
     # A command line, or a file of Serf's, may have bytes that are not UTF-8.
     try:
         raw = value.encode(errors="surrogateescape")

@@ -51,6 +51,7 @@ _DURATIONS = (
     "tombstone_timeout",
 )  # fmt: skip
 _NO_TIME = re.compile(r"(?:0*\.?0*(?:ns|us|µs|ms|s|m|h))+|0")
+"""Matches a duration of zero."""
 _WORDS: Mapping[type, str] = {
     str: "a string", int: "a number", bool: "true or false", list: "a list of strings",
     dict: "an object",
@@ -176,6 +177,7 @@ def _checked(found: Mapping[str, Any], known: Mapping[str, type], inside: str) -
 
 
 def _value(key: str, value: Any, kind: type) -> Any:
+    """Return the value of `key` if it has the type `kind`, as Go converts it. Raises ValueError."""
     found = type(value)
     if kind is int and found is float:
         return int(value)

@@ -1,4 +1,4 @@
-"""The words for unknown keys that all formats of configuration files share."""
+"""Words the errors for unknown keys in TOML and JSON files, and guesses which key was meant."""
 
 from __future__ import annotations
 

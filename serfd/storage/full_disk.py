@@ -1,4 +1,9 @@
-"""Names a full disk as the one cause of all files that cannot be written for lack of space."""
+"""Names a full disk as the one cause of all files that cannot be written for lack of space.
+
+The owner of a file passes the reason for a failed write through `write_failure`, and makes a
+problem of it with `unwritten`. When the node's problems are read, `with_full_disk` adds one for the
+disk, and makes it their cause (`due_to`).
+"""
 
 import errno
 from collections.abc import Sequence

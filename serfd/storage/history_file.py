@@ -1,4 +1,7 @@
-"""`HistoryFile`: the history in SQLite. Its methods block, and run in one thread at a time."""
+"""`HistoryFile`: the entries of `serfctl history` in SQLite.
+
+Its methods block, and run in one thread at a time.
+"""
 
 import logging
 import re
@@ -15,7 +18,7 @@ from serfd.storage.open_files import DatabaseFiles
 
 VERSION = 1
 ROWS_MAX = 100_000
-"""Entries in the history's file; the oldest give way."""
+"""The most entries in the file; beyond that, the oldest are deleted."""
 
 _SET_UP = f"""
 PRAGMA journal_mode = WAL;
@@ -32,9 +35,9 @@ _log = logging.getLogger("serfd.agent")
 
 
 class HistoryFile:
-    """Opened at its first use, and again after an error or a deletion.
+    """The database, which is opened at its first use, and again after an error or a deletion.
 
-    A damaged file is set aside.
+    A damaged file is renamed to `*.unreadable`.
     """
 
     def __init__(self, path: Path) -> None:

@@ -69,8 +69,9 @@ class KeyringFile:
         self._latest: tuple[bytes, ...] = ()
         self._writer = Writer(self._write_latest, self._report, clock, retry=RETRY_AFTER)
         self.problem = ProblemSlot()
+        """Holds a problem for `serfctl status` while the file cannot be written."""
         self.unknown = ProblemSlot()
-        """That the file has parts which a later release has written."""
+        """Holds a problem if the file has parts that only a later release knows."""
 
     def save(self, keys: tuple[bytes, ...]) -> Deferred[str | None]:
         """Replace the file, which only its owner may read; fires with the error, or with None.
@@ -126,7 +127,7 @@ class _Rotated(msgspec.Struct):
 
 
 class RotatedKeys(KeyringFile):
-    """The keys that have taken the place of `encrypt_key`."""
+    """Stores in `state_dir` the keys to which the cluster has changed from `encrypt_key`."""
 
     _WHAT = f"{ROTATED_KEYS} in state_dir"
     _REMEDY = "make state_dir writable for serfd, or set encrypt_key to the new key"
@@ -138,6 +139,7 @@ class RotatedKeys(KeyringFile):
         self.keys = [configured]
         """The keys to start with."""
         self._is_outdated = False
+        """Whether `encrypt_key` has been edited since the file was written."""
         self._unknown = Unknowns()
         try:
             document = msgspec.json.decode(read_text(self._path))
@@ -163,7 +165,7 @@ class RotatedKeys(KeyringFile):
             _log.warning("encrypt_key was edited, and replaces the keys in %s", self._path)
 
     def record_edit(self) -> None:
-        """Note an edited `encrypt_key`, so that a return to the former one is an edit too."""
+        """Rewrite the file if `encrypt_key` was edited, so that changing it back is noticed too."""
         if self._is_outdated:
             _ = self.save(tuple(self.keys))
 

@@ -1,4 +1,4 @@
-"""`Lookups`: reads files that may be on any disk, such as programs, in a thread."""
+"""`Lookups`: examines files, such as programs to start, in a thread, since any disk may hang."""
 
 from collections.abc import Callable
 from functools import partial
@@ -18,7 +18,7 @@ PATHS_MAX = 1024
 
 
 class Lookups:
-    """Gives each path its own `DiskDeadline`, so that a disk that hangs delays only its paths."""
+    """Notices a hanging disk for each path separately, so that it delays only its own paths."""
 
     def __init__(self, in_thread: InThread, clock: Any, report: Report) -> None:
         """`report` lists the problem of a path whose lookup has taken more than 5 s."""

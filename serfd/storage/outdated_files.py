@@ -1,7 +1,9 @@
 """Judges whether a stored file is outdated, and keeps a copy of one that is (docs/spec/formats.md).
 
-The order of the starts in the history decides. Dates and file times cannot: a clock may have been
-wrong, and a restore from a backup may give a file any time.
+A file is outdated after a downgrade and a new upgrade, if the older serfd did not keep it up to
+date. The node's history records each start with its release, and the order of these starts decides.
+Dates and file times cannot: a clock may have been wrong, and a restore from a backup may give a
+file any time. `NAME.checked` names the older start that has been dealt with for the file NAME.
 """
 
 import logging

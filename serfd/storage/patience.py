@@ -1,20 +1,21 @@
-"""`Patience`: waiting for a thread's write only while that costs next to nothing.
+"""`Patience`: limits how long the reactor blocks while it waits for a thread's write.
 
-A write that the caller has seen end survives a kill, and comes before all that follows from it.
-That is worth some microseconds, but not a stall.
+If the caller waits until a write has ended, the write survives a kill of the process, and precedes
+whatever the caller does next. That is worth some microseconds, but not a stall.
 """
 
 from collections.abc import Callable
 from time import monotonic
 
 WAIT_MAX = 0.05
-"""Seconds for which the reactor waits for a line of the log or a change of a durable mailbox."""
+"""The most seconds of one wait, as for a line of the log or an event that is stored for a
+plugin."""
 SHARE_MAX = 0.1
-"""The share of its time that the reactor spends on each of these two kinds of waiting."""
+"""The largest share of its time that the reactor spends waiting with one `Patience`."""
 
 
 class Patience:
-    """A supply of real seconds to wait, which is used up and grows back."""
+    """A budget of real seconds to wait, which refills like a token bucket."""
 
     def __init__(self, seconds: Callable[[], float] = monotonic) -> None:
         self._seconds = seconds

@@ -31,7 +31,7 @@ class Losses(NamedTuple):
     """Who is told of dropped lines."""
 
     soon: Callable[..., object] = call
-    """Has a function called with its arguments, in the thread in which the other two belong."""
+    """Schedules a call, `soon(function, *args)`, in the thread in which the other two must run."""
     dropped: Callable[[int], object] = lambda lines: None
     """Gets the number of lines that were dropped since its last call."""
     resumed: Callable[[int], object] = lambda lines: None
@@ -51,9 +51,12 @@ class OutputQueue:
         """Whether the last bytes that were accepted end with a newline."""
         self._is_dropping = False
         self._uncounted = 0
+        """The dropped lines that `losses.dropped` has not been told of yet."""
         self._in_gap = 0
+        """The lines that were dropped since `losses.resumed` was last called."""
         self._can_skip_thread = _may_write_without_waiting(descriptor)
         self._patience = Patience()
+        """Limits how long a caller waits for the thread to write its bytes."""
         self._thread: threading.Thread | None = None
         self.write: Callable[[bytes], object] = self._enqueue
         """Takes bytes for the descriptor."""
@@ -74,6 +77,7 @@ class OutputQueue:
         self.write = self._write_now
 
     def _enqueue(self, data: bytes) -> None:
+        """Write the bytes at once if that cannot block; otherwise queue them, or drop them."""
         with self._changed:
             if self._thread is None and not self._start():
                 self._write_now(data)
@@ -159,7 +163,7 @@ class OutputQueue:
 
 
 def _may_write_without_waiting(descriptor: int) -> bool:
-    """Never to a file: a frozen file system holds up even a write that asks not to wait."""
+    """Whether `RWF_NOWAIT` may be tried. Not for a file: a frozen file system blocks even that."""
     return hasattr(os, "RWF_NOWAIT") and not stat.S_ISREG(os.fstat(descriptor).st_mode)
 
 

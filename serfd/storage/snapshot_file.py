@@ -27,7 +27,7 @@ _log = logging.getLogger("serfd.serf")
 
 
 class SnapshotFile:
-    """A file of lines.
+    """Serf's snapshot as a file of lines, which the reactor writes without waiting for the disk.
 
     Once the file is open nothing raises: errors are counted, logged once, and writing is retried.
     """
@@ -49,7 +49,7 @@ class SnapshotFile:
         self._unwritten = bytearray()
         """Lines that are neither in the file nor being written."""
         self._replacement: bytearray | None = None
-        """The wanted content of the file, including lines appended since."""
+        """The content that is to replace the file, with the lines appended since; else None."""
         self._is_behind = False
         """Whether lines are missing from the file that only its replacement contains."""
         self._is_lost = False
@@ -59,7 +59,7 @@ class SnapshotFile:
         self._is_closed = False
         self._flush_call: IDelayedCall | None = None
         self.problem = ProblemSlot()
-        """Whether an error was logged, and something is still not written."""
+        """Holds a problem from a failed write until everything has been written."""
         self.errors = 0
         """Failed attempts to write."""
 
@@ -150,6 +150,7 @@ class SnapshotFile:
         self._appender.write_soon()
 
     async def _append(self) -> str:
+        """Append the waiting lines; return why that has failed, or an empty string."""
         began = self._reactor.seconds()
         async with self._turn:
             batch, self._unwritten = self._unwritten, bytearray()
@@ -184,6 +185,7 @@ class SnapshotFile:
         self._replacer.write_soon()
 
     async def _replace(self) -> str:
+        """Replace the file if that is wanted; return why it has failed, or an empty string."""
         began = self._reactor.seconds()
         try:
             if self._is_lost:

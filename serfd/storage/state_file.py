@@ -1,4 +1,8 @@
-"""`StateFile`: a value in a versioned JSON file, which a thread keeps up to date."""
+"""`StateFile`: a value in a versioned JSON file, which a thread keeps up to date.
+
+The daemon and plugins keep their state in such files. A later release may have written parts that
+this one does not know. `Unknowns` keeps those parts, so that each save writes them back.
+"""
 
 import logging
 import os

@@ -12,6 +12,7 @@ _SHOWN_MAX = 60
 """Characters of a tag's name that an error shows."""
 
 _SPECIAL = re.compile('["\\\\\x00-\x1f<>&\u2028\u2029\ud800-\udfff]')
+"""Matches the characters that Go's JSON encoder escapes, and bytes that were not UTF-8."""
 _SURROGATE = re.compile("[\ud800-\udfff]")
 _SHORT = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t"}
 
