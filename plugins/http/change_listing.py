@@ -1,4 +1,8 @@
-"""A list of which a client reads only the parts that have changed since its last request."""
+"""A list of which a client reads only the parts that have changed since its last request.
+
+A `Listing` is a cached answer with one encoded *part* for each member. This subclass serves
+`/v1/services?since=VERSION`.
+"""
 
 import os
 from collections.abc import Callable, Sequence
@@ -19,10 +23,11 @@ class ChangeListing(Listing):
         super().__init__(encode, self._note_changes, service=service)
         self._epoch = os.urandom(4).hex()
         self._noted: dict[str, bytes] = {}
+        """The parts as they were in the latest version."""
         self._changed_in: dict[str, int] = {}
-        """The number of a version by member, the lowest first."""
+        """By member, the number of the version in which it last changed; the lowest first."""
         self._oldest = self._latest = 0
-        """The changes after each of the versions in this range are known."""
+        """`changed_since` can answer for the versions from `_oldest` to `_latest`."""
 
     @property
     def version(self) -> str:
@@ -40,6 +45,7 @@ class ChangeListing(Listing):
         return sorted(name for name, number in self._changed_in.items() if number > known)
 
     def _note_changes(self, _: Sequence[bytes]) -> bytes:
+        """Begin a new version with the parts that differ now; return that version as the body."""
         self._latest += 1
         for name in {name for name, _ in self.parts.items() ^ self._noted.items()}:
             self._changed_in.pop(name, None)

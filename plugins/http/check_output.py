@@ -1,4 +1,7 @@
-"""Why another member is unwell. The output of checks is not gossiped, so the member is asked."""
+"""`/v1/members/NAME/checks`: the output of a member's failing checks.
+
+That output is not gossiped, so the member is asked with Serf queries.
+"""
 
 from collections import deque
 from collections.abc import Mapping
@@ -16,7 +19,8 @@ from .router import Call, Refused, Route
 
 REQUESTS_MAX = 20
 PERIOD = 10.0
-"""Requests in so many seconds: each is gossiped to the whole cluster."""
+"""At most `REQUESTS_MAX` requests are served in this many seconds, because each query is gossiped
+to the whole cluster."""
 
 
 class UnwellChecks(Struct):
@@ -27,7 +31,7 @@ class UnwellChecks(Struct):
 
 
 class CheckOutput:
-    """Answers with the queries `_checks`, of the registry, and `_health`, of that plugin."""
+    """Sends the query `_checks` about instances, and `_health` about the member's own checks."""
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent

@@ -1,4 +1,8 @@
-"""`/v1/cluster`: what `serfctl status -all` shows, and what `serfctl maint -node` does."""
+"""`/v1/cluster`: what `serfctl status -all` shows, and what `serfctl maint -node` does.
+
+To *drain* a member or an instance is to put it into maintenance, and to wait until everything that
+routes traffic has taken it out. An *undrain*, or *return*, ends the maintenance.
+"""
 
 from collections.abc import Callable
 from functools import partial
@@ -42,7 +46,7 @@ class DrainBody(UndrainBody, kw_only=True, forbid_unknown_fields=True):
 
 
 class Cluster:
-    """Answers these paths."""
+    """Answers the paths under `/v1/cluster`."""
 
     def __init__(self, agent: Agent, streams: Streams) -> None:
         self._agent = agent
@@ -87,7 +91,7 @@ class Cluster:
         return self._follow(call, call.body(UndrainBody), enable=False)
 
     def _follow(self, call: Call, target: UndrainBody, **order: Any) -> HttpAnswer:
-        """Return a stream of `progress` that ends with `done` or `error`."""
+        """Begin a drain or a return; stream its `progress` records, and then `done` or `error`."""
         member = member_named(self._agent, target.member).name
         form = format_for(call.request)
         act = partial(

@@ -1,4 +1,8 @@
-"""Lists of members: what a client may select, and the answer."""
+"""`/v1/members`: which members a client selects, and the answer with its paging and sorting.
+
+A `Listing` is a cached answer with one encoded part for each member. `Listings` keeps these up to
+date, and holds the requests that wait for a change.
+"""
 
 import math
 from bisect import bisect_right
@@ -58,7 +62,7 @@ class Directory:
     """The members as JSON."""
 
     def __init__(self, agent: Agent, listings: Listings, epoch: str) -> None:
-        """`epoch` is different in each run of the plugin."""
+        """`epoch` differs in each run of the plugin, so that an earlier run's index never fits."""
         self._agent = agent
         self.listings = listings
         self._epoch = epoch
@@ -134,6 +138,7 @@ class Directory:
         )
 
     def _encode(self, listing: Listing, page: Page) -> tuple[str, bytes]:
+        """Return a page's version, and the whole JSON answer."""
         version, more, names, body = self._cut(listing, page)
         if not page.is_steady:
             near = page.near or ""

@@ -5,6 +5,10 @@ so that no list holds up the daemon.
 
 A `Listing` is one answer. `ListingCache` keeps the listings within the limits of memory, and
 `LongPolls` has the requests that wait. `Listings` connects both to the changes of the members.
+
+A *question* is the key under which a listing is cached, made from the request. A listing's *index*
+is its version, which a client sends back to wait for a change. A *remembered* member has failed
+before serfd's last restart, so that gossip no longer lists it.
 """
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
@@ -70,7 +74,7 @@ class Listing:
         """
         self.topics = topics
         self.is_touched = False
-        """Whether there was such a change since the index has last moved."""
+        """Whether a change about one of `topics` has come since the index last moved."""
         self.service = service.lower()
         self.node = node.lower()
         self.encode = encode
@@ -78,7 +82,9 @@ class Listing:
         self.needs_trust = needs_trust
         self.has_remembered = has_remembered
         self.parts: dict[str, bytes] = {}
+        """The encoded parts by member; a member without a part is absent."""
         self.outdated: set[str] = set()
+        """The members whose parts must be encoded again."""
         self.is_assembled = False
         self.body = b""
         self.size = 0
@@ -86,7 +92,8 @@ class Listing:
         """Grows when `body` changes or the list is touched. It follows the clock, so that a restart
         does not lower it."""
         self.waits: dict[Deferred[Listing], Callable[[Listing], bool] | None] = {}
-        """With each request, whether its client has this answer; None if any answer will do."""
+        """The waiting requests, each with a test of whether its client has this answer already;
+        None if any answer will do."""
         self.used_at = 0.0
         """When the latest request began or ended, in seconds on the reactor's clock."""
 
@@ -305,11 +312,15 @@ class Listings:
         return self.watch.grouped(self._agent.catalog.names_of).get(service, {})
 
     async def _apply(self, change: MaintenanceChange) -> None:
-        """Let a drain wait until the requests that wait for its change have their answers."""
+        """Wait until the long polls that a change of maintenance concerns have been answered.
+
+        A drain waits for this, so that these clients have been told before the instance stops.
+        """
         self._follow()
         await self._polls.until_answered(change.member)
 
     def _candidates(self, listing: Listing) -> Iterable[str]:
+        """Return the names of the members that may have a part in a listing."""
         listed = self.members_with(listing.service) if listing.service else self.watch.by_name
         names = chain(listed, self._followed) if listing.has_remembered else listed
         return filter(listing.may_have, names) if listing.node else names

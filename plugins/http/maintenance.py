@@ -1,4 +1,9 @@
-"""The paths that begin and end maintenance, and wait until the readers have applied that."""
+"""The paths that begin and end maintenance, and wait until the readers have applied that.
+
+A *reader* is anything that routes traffic by the catalog of services, such as a generated proxy
+configuration or DNS. Maintenance *withdraws* instances from the readers; with the wait, it is a
+*drain*. A *resource* is something that one member at a time runs, such as a floating IP.
+"""
 
 from collections.abc import Mapping, Sequence
 from math import inf
@@ -45,7 +50,7 @@ class Waited(Struct, omit_defaults=True):
 
 
 class Maintenance:
-    """Answers these paths."""
+    """Answers the paths under `/v1/maintenance`."""
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
@@ -101,6 +106,7 @@ class Maintenance:
     async def _wait(
         self, call: Call, instance: str, reason: str, times: Any, asked: Any
     ) -> DrainState:
+        """Drain for PUT, or else undrain; `times` and `asked` are further keyword arguments."""
         if call.request.method != "PUT":
             return await self._agent.undrain(instance, **times)
         force = _flag(call, "force")

@@ -10,7 +10,7 @@ import os
 from serfd.hooks import Agent, HttpRequest
 
 BUILTIN_HEADER = "x-serfd-builtin"
-"""A request with this header, such as the dashboard's, passes the plugin by."""
+"""serfd answers a request with this header, such as the dashboard's, without asking the plugin."""
 
 RESERVED = frozenset(
     f"/v1/{path}"

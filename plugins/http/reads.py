@@ -1,4 +1,8 @@
-"""The requests that change nothing."""
+"""The handlers of the requests that change nothing; `routes.py` has their paths.
+
+Long lists are `Listing`s: cached answers with one encoded part for each member. A client that sends
+the `index` of its last answer waits until the list has changed.
+"""
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -44,7 +44,7 @@ def id_of(call: Call) -> str:
 
 
 class Registration:
-    """Answers these paths."""
+    """Answers the paths under `/v1/instances` and `/v1/checks`."""
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent

@@ -20,7 +20,7 @@ _NOTHING = problem(404, "there is nothing at this path", hint="/openapi.json lis
 
 
 class HttpService:
-    """Everything behind the port."""
+    """Answers each request with a file of the dashboard, a route, or another plugin's answer."""
 
     def __init__(
         self,
@@ -30,7 +30,11 @@ class HttpService:
         files: Mapping[str, HttpAnswer],
         of_consul: Container[str] = (),
     ) -> None:
-        """`files` are those of the dashboard, by path; `of_consul` are names after `/v1/`."""
+        """`files` are those of the dashboard, by path.
+
+        `of_consul` are the names after `/v1/` that belong to Consul's API. A path there without a
+        route gets the status 501 instead of 404.
+        """
         self._of_consul = of_consul
         self._agent = agent
         self._access = access
@@ -43,11 +47,11 @@ class HttpService:
             answer = self._answer(request)
         except (Refused, CommandError) as error:
             answer = _refusal(error)
-        shared = self._access.cors(request)
+        cors_headers = self._access.cors(request)
         if isinstance(answer, HttpAnswer):
-            return _with(answer, shared)
+            return _with(answer, cors_headers)
         later = answer if isinstance(answer, Deferred) else Deferred.fromCoroutine(answer)  # type: ignore[arg-type]
-        return later.addErrback(_caught).addCallback(_with, shared)
+        return later.addErrback(_caught).addCallback(_with, cors_headers)
 
     def _answer(self, request: HttpRequest) -> HttpAnswer | Awaitable[HttpAnswer]:
         if request.path not in OPEN:

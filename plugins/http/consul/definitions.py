@@ -1,4 +1,8 @@
-"""Consul's definitions of services and checks as serfd's tables, with Consul's defaults."""
+"""Translates Consul's JSON definitions of services and checks, with Consul's defaults.
+
+The result is a *table*: a dict with the keys of `[services.ID]` in serfd's configuration. `Refused`
+is the exception that becomes an HTTP error.
+"""
 
 import re
 from collections.abc import Mapping
@@ -119,7 +123,7 @@ def check_table(fields: Fields) -> dict[str, Any]:
     if fields.take("FailuresBeforeWarning", int, table["failures"]) != table["failures"]:
         raise Refused(501, "FailuresBeforeWarning: it must equal FailuresBeforeCritical")
     headers = fields.take("Header", dict[str, list[str]], {})
-    trust = {
+    tls_settings = {
         "server_name": fields.take("TLSServerName"),
         "verify": not fields.take("TLSSkipVerify", bool),
     }
@@ -139,12 +143,15 @@ def check_table(fields: Fields) -> dict[str, Any]:
     if not table["interval"]:
         raise Refused(400, "Invalid check: it needs TTL, or Interval with HTTP, TCP or GRPC")
     if table["http"]:
-        return table | request | trust
-    return table | trust | {"tls": True} if uses_tls else table
+        return table | request | tls_settings
+    return table | tls_settings | {"tls": True} if uses_tls else table
 
 
 def _refuse_mesh(fields: Fields) -> None:
-    """Clients that serialize a whole structure send these fields also when they want no mesh."""
+    """Raise Refused if a definition asks for Consul's service mesh.
+
+    Empty fields do not count: clients that serialize a whole structure always send them.
+    """
     connect = {_plain(key): value for key, value in fields.take("Connect", dict, {}).items()}
     wishes = {
         "Kind": fields.take("Kind") not in ("", "typical"),

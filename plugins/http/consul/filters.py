@@ -54,6 +54,7 @@ class Filter:
         return lambda entry: any(all(test(entry) for test in tests) for tests in choices)
 
     def _term(self) -> Test:
+        """Parse a comparison, a negation, or an expression in parentheses."""
         if self._take("not"):
             inner = self._term()
             return lambda entry: not inner(entry)
@@ -126,6 +127,7 @@ def _values(entry: Any, path: Sequence[str]) -> list[Any]:
 
 
 def _test(operator: str, text: str, example: Any) -> Test:
+    """Return the test of one comparison; `example`, a value of the field, gives its type."""
     match operator, example:
         case "==" | "!=", bool() if text.lower() in ("true", "false"):
             return lambda found: found is (text.lower() == "true")

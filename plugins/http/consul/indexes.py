@@ -1,8 +1,9 @@
-"""Which changes move the index of which list.
+"""Decides which changes of members advance the `X-Consul-Index` of which answers.
 
-Consul has an index for each of its tables and for each service, not for each answer. Programs rely
-on that: Spring Cloud waits at /v1/catalog/services, whose answer has only names and tags, and reads
-the instances again when that index moves. tests/golden/consul-indexes.json has what Consul does.
+A client's blocking query waits for that index to move. Consul has an index for each of its tables
+and for each service, here called *topics*, not for each answer. Programs rely on that: Spring Cloud
+waits at /v1/catalog/services, whose answer has only names and tags, and reads the instances again
+when that index moves. tests/golden/consul-indexes.json has what Consul does.
 """
 
 from collections.abc import Iterator, Mapping
@@ -72,7 +73,11 @@ def _definition(service: Service | None) -> Service | None:
 
 
 def _checks(service: Service | None) -> Service | None:
-    """A registration writes its checks anew. Only that tells Fabio of a new port."""
+    """Return the whole instance if it has checks in Consul's view, or else None.
+
+    Any change of it then counts, since a registration in Consul writes the checks anew. Only that
+    tells the proxy Fabio of a new port.
+    """
     if service is None or (not service.checks and service.health == "passing"):
         return None
     return service

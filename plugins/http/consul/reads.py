@@ -1,5 +1,9 @@
 """Consul's paths for reading nodes and services.
 
+Most handlers return a `Listing`: a cached answer with one encoded part for each member, on which
+blocking queries wait. Its `topics` are the tables and services of Consul whose changes move its
+index. With `has_remembered`, it includes the members that failed before serfd's last restart.
+
 tests/golden/consul.json has the answers of a real Consul that these are compared with.
 """
 
@@ -35,9 +39,11 @@ FAMILIES = frozenset(
      "health", "internal", "kv", "namespace", "namespaces", "operator", "partition", "partitions",
      "peering", "peerings", "query", "session", "snapshot", "status", "txn"}
 )  # fmt: skip
-"""What follows `/v1/` in Consul. Clients would read a 404 there as "no such key"."""
+"""The names that follow `/v1/` in Consul. An unsupported path there gets the status 501, because
+clients would read a 404 as "no such key"."""
 
 _EXAMPLE = Service(id="", name="")
+"""Stands for any instance when a `filter` is checked against the fields of an entry."""
 _HEADERS = {**CURRENT, "X-Consul-KnownLeader": "true", "X-Consul-LastContact": "0"}
 _FALSE = ("0", "f", "false")
 
@@ -149,7 +155,7 @@ class Consul:
         return answer_json(self._by_id(self._agent.me, matches))
 
     def _own_service(self, call: Call) -> Response:
-        """This path waits by a hash of the answer instead of an index."""
+        """Return one instance of this node. A blocking query waits by a hash, not by an index."""
         (instance,) = call.values
         known = call.option("hash")
 
@@ -290,6 +296,7 @@ class Consul:
         return entries
 
     def _of_instances(self, call: Call, entries: Callable[[Member], Iterable[Json]]) -> Listing:
+        """Return the listing of the instances of the service that the path names."""
         name = call.values[0].lower()
 
         def topics() -> Collection[Table | str]:
@@ -380,7 +387,7 @@ def _hash(body: bytes) -> str:
 
 
 def _folded(tags: Iterable[str]) -> set[str]:
-    """Case is ignored, and a member's empty tag is both `primary` and `primary=`."""
+    """Return tags for comparing: in lower case, and `primary=` as `primary`."""
     return {tag.lower().removesuffix("=") for tag in tags}
 
 
@@ -389,7 +396,10 @@ def _ip(member: Member) -> list[str]:
 
 
 def _as_shown(instance: Instance) -> Instance:
-    """A last resort must pass, because many of Consul's clients judge the checks themselves."""
+    """Return an instance as passing if it is served only because all of its service fail.
+
+    Many of Consul's clients judge the checks themselves, and would drop such a *last resort*.
+    """
     member = instance.member
     service = instance.service
     if not service.is_last_resort:

@@ -30,7 +30,7 @@ Change = Callable[[Call], Awaitable[None] | None]
 
 
 class ConsulRegistration:
-    """Answers these paths."""
+    """Translates Consul's requests into calls of this node's registry of services."""
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
@@ -124,6 +124,8 @@ class ConsulRegistration:
 def _put(
     path: str, change: Change, summary: str, options: Mapping[str, str] = {}, body: Any = None
 ) -> Route:
+    """Return a PUT route that calls `change`, waits until that is stored, and has no content."""
+
     async def answer(call: Call) -> HttpAnswer:
         with refusals():
             stored = change(call)
