@@ -2,6 +2,9 @@
 
 A wrong value that gets past the method it was given to fails far from its cause, or on other
 members. So it is refused at the call, unless it can mean only one thing: then it is converted.
+
+The classes of the plugin API use this as a decorator. At a method's first call, each annotation is
+turned into a *conversion*: a function that returns the value in the wanted type, or raises.
 """
 
 import inspect
@@ -42,8 +45,8 @@ _DURATIONS = frozenset({
 })  # fmt: skip
 """The names of the arguments that are numbers of seconds."""
 _NEED_NO_LOOK = (str, bytes, bool, int, float, Member)
-"""The types whose values are all valid, so that an argument of just that type is passed on.
-That is true of a string only if it is ASCII."""
+"""The types whose values are all valid, so that an argument of exactly that type is passed on
+unconverted. A string must also be ASCII for that."""
 _NO = frozenset({"false", "no", "off", "0"})
 """Strings that are true for Python, although their author means the opposite."""
 
@@ -65,7 +68,7 @@ _Convert = Callable[[Any], object]
 class _Parameter(NamedTuple):
     name: str
     usual: object
-    """The type whose values need no further look, if there is one."""
+    """The parameter's type if it is in `_NEED_NO_LOOK`, for the fast path; otherwise None."""
     convert: _Convert
     default: object
 
@@ -154,6 +157,7 @@ class _Unimported:
 
 
 def _hints(method: Any) -> dict[str, Any]:
+    """Return a method's type hints, with an `_Unimported` for each name that is not defined."""
     unimported: dict[str, type] = {}
     while True:
         try:
@@ -182,6 +186,7 @@ def _parameters(method: Any) -> tuple[list[_Parameter], dict[str, _Parameter]]:
 
 
 def _conversion(hint: Any, *, is_duration: bool = False) -> _Convert:
+    """Return the conversion for a type hint."""
     origin = get_origin(hint) or hint
     parts = get_args(hint)
     if origin in (Union, UnionType):
@@ -304,7 +309,7 @@ def _plain_function(value: object) -> object:
 
 
 def _provider(value: object) -> object:
-    """The only interface of Twisted that an argument has is that of a protocol factory."""
+    """Accept a protocol factory, the only Zope interface that any argument is annotated with."""
     if isinstance(value, type) or not hasattr(value, "buildProtocol"):
         raise _Refused(value, "a protocol factory")
     return value
@@ -324,7 +329,7 @@ def _choice(choices: tuple[object, ...], value: object) -> object:
 
 
 def _member(kind: type[Enum], value: object) -> object:
-    """Members of serfd's enums are equal to their text."""
+    """Return the member of an enum that equals `value`; serfd's enums also equal their text."""
     for member in kind:
         if member == value:
             return member
@@ -346,7 +351,7 @@ def _instance(kind: type, value: object) -> object:
 
 
 def _problem(value: Any) -> object:
-    """Check the fields too: plugins fill them in, and all of `serfctl status` depends on them."""
+    """Convert a `NodeProblem` field by field: plugins fill it in, and `serfctl status` shows it."""
     if not isinstance(value, NodeProblem):
         return _instance(NodeProblem, value)
     fields = {
@@ -364,7 +369,7 @@ def _sequence(kind: object, convert: _Convert, value: object) -> object:
 
 
 def _items(convert: _Convert, value: object) -> tuple[object, ...]:
-    """One string stands for a list of one, never for its characters."""
+    """Convert each item of an iterable. One string stands for a list of one, not its characters."""
     if isinstance(value, str):
         return (convert(value),) if value else ()
     if isinstance(value, bytes) or not isinstance(value, Iterable):
@@ -394,6 +399,7 @@ def _mapping(convert_key: _Convert, convert: _Convert, value: Any) -> object:
 
 
 def _any_of(options: Sequence[_Convert], kinds: tuple[object, ...], value: object) -> object:
+    """Convert a value for a union of `kinds`, with the first of the `options` that accepts it."""
     if type(value) in (NoneType, str, bytes) and type(value) in kinds:
         return value
     refusals = []

@@ -1,4 +1,4 @@
-"""A mapping that cannot outgrow its limit, and the list of all that a node holds."""
+"""`BoundedMap`, which cannot outgrow its limit, and `Sizes`, which lists a node's limited state."""
 
 from collections import OrderedDict
 from collections.abc import Callable, Sized
@@ -37,7 +37,7 @@ class BoundedMap(OrderedDict[K, V]):
 
 
 class Sizes:
-    """All that strangers can make grow in one node, each with its limit.
+    """The collections of one node that input from the network can make grow, with their limits.
 
     The simulator checks that no size exceeds its limit.
     """

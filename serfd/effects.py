@@ -2,6 +2,9 @@
 
 The protocol only computes, logs and counts. Everything else leaves it as one of these effects,
 in one ordered list. They are named tuples because a busy node creates thousands of them per second.
+
+The *driver* does the I/O. The node's *owner* is the code that gives it commands and receives its
+events, usually the agent.
 """
 
 from collections.abc import Callable
@@ -34,7 +37,7 @@ class Address(NamedTuple):
 class OwnAddress(Address):
     """The source of a packet that a node has passed to itself, without the network.
 
-    Its value would not tell: a NAT can give the packets of a neighbour the same source.
+    This is a type of its own, since a NAT can give a neighbour's packets the same address.
     """
 
 

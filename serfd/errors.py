@@ -116,7 +116,7 @@ class InvalidTable(ConfigError):
 
 
 class DropInsRefused(SerfdError):
-    """The verdict of `--check` if all is well but some files of `drop_in_dir`."""
+    """The verdict of `--check` if only some plugin files in `drop_in_dir` are faulty."""
 
     HEADING = "The configuration is good, but these drop-ins cannot be loaded: "
     """The beginning of the message; their names follow, separated by commas."""
@@ -130,6 +130,7 @@ class UnavailableError(ConfigError):
 
 
 def _is_passing(error: BaseException) -> bool:
+    """Whether an error may end by itself, without a change of the configuration."""
     if isinstance(error, FileNotFoundError):
         # A link may lead to a secret or a disk that is mounted later.
         return isinstance(error.filename, str | os.PathLike) and os.path.islink(error.filename)

@@ -1,4 +1,9 @@
-"""Members, events and queries: the values that plugins and RPC clients see."""
+"""Members, events and queries: the values that plugins and RPC clients see.
+
+An *instance* is one member's offer of a service. A *resource* is something that one member at a
+time, its holder, runs. A *last resort* is a critical instance that is served because its service
+has no healthy one.
+"""
 
 import ipaddress
 from collections.abc import Callable, Mapping, Sequence
@@ -72,9 +77,10 @@ HEALTH_TAG = "health"
 SERVICES_TAG = "svc~"
 """The tag by which a member announces its services."""
 STICKY = "own-"
-"""The holder of a sticky resource has a tag whose name is this prefix and the resource's name."""
+"""The holder of a resource with the setting `sticky` has a tag whose name is this prefix and the
+resource's name."""
 UNFIT = "unfit-"
-"""A member that cannot serve a resource now has a tag of this and the key."""
+"""A member that cannot hold a resource now has a tag of this prefix and the resource's name."""
 Unattended: TypeAlias = Literal["", "expected", "overdue"]
 """The values of `Member.unattended`."""
 
@@ -111,6 +117,7 @@ class Tags(dict[str, str]):
     def __init__(self, tags: Mapping[str, str]) -> None:
         super().__init__(tags)
         self._derive: object = None
+        """The function that `derived` has last applied; `_derived` is its result."""
         self._derived: Any = None
 
     def __reduce__(self) -> tuple[object, ...]:

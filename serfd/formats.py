@@ -1,7 +1,8 @@
 """`Unknowns`: reads a file or a message that a later release of serfd may have written.
 
-What a reader does not know costs at most the entry that has it, is kept, and is named in
-`serfctl status`. docs/spec/formats.md states that rule, and this module carries it out.
+An unknown key is ignored, and an entry that cannot be read is left out; the rest is used. Such
+parts are kept, so that they can be written back, and `serfctl status` names them.
+docs/spec/formats.md states that rule, and this module carries it out.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -37,6 +38,8 @@ _Path: TypeAlias = tuple[Any, ...]
 
 
 class _Part(NamedTuple):
+    """A part of a document that could not be read, and where it was."""
+
     path: _Path
     value: Any
     fault: str = ""
@@ -130,6 +133,10 @@ class Unknowns:
             raise ValueError(str(error)) from None
 
     def _known(self, value: Any, kind: Any, path: _Path, *, is_entry: bool) -> Any:
+        """Return a value without the parts that `kind` cannot read, and keep those parts.
+
+        With `is_entry`, the value is within an entry, so only unknown keys may be removed.
+        """
         if not isinstance(value, dict | list):
             return value
         fields, element = _layout(kind, is_map=isinstance(value, dict))

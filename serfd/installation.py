@@ -13,6 +13,7 @@ BUILT_FOR = "built-for"
 
 _DEBIAN_PREFIX = "/usr/lib/serfd"
 _DEBIAN_NAMES = {"pyopenssl": "openssl"}
+"""The packages that Debian names differently than PyPI, without Debian's prefix `python3-`."""
 
 
 def install_command(*packages: str) -> str:

@@ -14,7 +14,8 @@ PREFIX = "serf-agent."
 NAMES_MAX = 1024
 """Names that are kept in addition to those in `METRICS`; plugins and event names add them."""
 STRANGERS_NAMES_MAX = 512
-"""Once this many names are kept, strangers cannot add more; the rest is reserved for plugins."""
+"""Once this many names are kept, names from the network, such as those of user events, are refused.
+The rest is reserved for plugins."""
 NAME_LENGTH_MAX = 200
 """The maximum length of a name, in characters."""
 RAW_MAX = 4096
@@ -268,6 +269,7 @@ class Metrics:
         return raw
 
     def _has_room(self, name: str) -> bool:
+        """Return whether a new name may be kept, and count it as kept or as refused."""
         if name in METRICS:
             return True
         if self._names >= NAMES_MAX or len(name) > NAME_LENGTH_MAX:

@@ -31,11 +31,13 @@ def drain_unit(serfctl: str) -> str:
 
 
 def _as_word(path: str) -> str:
+    """Escape a path for a command line in a systemd unit."""
     path = path.replace("%", "%%")
     return f'"{path}"' if " " in path else path
 
 
 def _either(installed: str, in_source: str) -> str:
+    """Return the path of a file within the installed package, or else in the source tree."""
     # pyproject.toml puts them there ("force-include").
     path = os.path.join(_PACKAGE, installed)
     return path if os.path.exists(path) else os.path.join(os.path.dirname(_PACKAGE), in_source)

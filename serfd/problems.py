@@ -1,4 +1,8 @@
-"""What the operator is told: current problems, and entries of the history."""
+"""What the operator is told: current problems, and entries of the history.
+
+A component *lists* a `NodeProblem` for as long as it lasts, usually through a `ProblemSlot` or a
+`ProblemSet`. `serfctl status` and alerts show the listed problems.
+"""
 
 from collections.abc import Callable, Hashable, Iterable, MutableMapping
 from typing import Any, Literal, Protocol, TypeAlias
@@ -73,6 +77,7 @@ class PluginChange(Struct, frozen=True, rename="pascal"):
     hooks: list[str] = []
     warnings: list[str] = []
     keeps_in_step: bool = False
+    """Whether the plugin uses `keep_in_step`."""
 
 
 class Reloaded(Struct, frozen=True):
@@ -158,18 +163,18 @@ class _Listed(Protocol):
 
 
 class Causes:
-    """Decides which problems are no news, because the problem that they follow from is listed."""
+    """Finds the problems that need no mention of their own, because their cause is listed too."""
 
     def __init__(self, listed: Iterable[_Listed]) -> None:
         self._is_outage: dict[str, bool] = {}
-        """For each problem that follows from no other, by its kind and subject."""
+        """Whether it is an outage, for each problem that follows from no other, by its id."""
         for problem in listed:
             if not problem.due_to:  # so that no two problems can hide each other
                 name = problem_id(problem.kind, problem.subject)
                 self._is_outage[name] = problem.is_outage or self._is_outage.get(name, False)
 
     def explain(self, problem: _Listed) -> bool:
-        """Whether a problem's cause is listed. A lesser problem never stands for an outage."""
+        """Whether a problem's cause is listed. Only an outage can explain another outage."""
         is_outage = self._is_outage.get(problem.due_to)
         return is_outage is not None and (is_outage or not problem.is_outage)
 

@@ -14,7 +14,7 @@ EXIT_BROKEN_PIPE = 141
 
 
 def open_closed() -> None:
-    """Open /dev/null for each closed one, before a socket or a file gets its descriptor."""
+    """Put /dev/null in place of a closed stdin, stdout or stderr, before a socket gets there."""
     while (descriptor := os.open(os.devnull, os.O_RDWR)) <= 2:
         os.set_inheritable(descriptor, True)  # noqa: FBT003
     os.close(descriptor)
@@ -28,7 +28,7 @@ def open_closed() -> None:
 
 
 def pass_on_no_others() -> None:
-    """Close all other files that this process inherited in its child processes."""
+    """Keep child processes from inheriting any descriptor but stdin, stdout and stderr."""
     from contextlib import suppress  # It would cost each command of serfctl 2 ms.
 
     for name in os.listdir("/proc/self/fd"):

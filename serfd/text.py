@@ -1,4 +1,4 @@
-"""Which text is printable, untrusted strings in a line of output, and suggestions for names.
+"""Checks, escapes and shortens untrusted text for output, and suggests names for typos.
 
 An escaped string can neither forge another line nor control a terminal.
 """
@@ -16,6 +16,8 @@ ANY_TEXT = "serfd.any_text"
 """An error handler for encoding UTF-8: `surrogateescape`, with U+FFFD for half a character."""
 
 _HALF_CHARACTERS = dict.fromkeys([*range(0xD800, 0xDC80), *range(0xDD00, 0xE000)], "\ufffd")
+"""A table for `str.translate`: the surrogates, but not those in which `surrogateescape` keeps
+bytes."""
 _NOT_PRINTABLE = (
     (0x0000, 0x001F),  # control characters
     (0x007F, 0x009F),  # more of them
