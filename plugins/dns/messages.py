@@ -285,9 +285,8 @@ class Answer:
         if may_recurse:
             flags |= Flag.RECURSION_AVAILABLE
         if is_truncated and size < MESSAGE_SIZE_MAX:
-            flags |= (
-                Flag.TRUNCATED
-            )  # the client asks again over TCP, whose answers are never truncated
+            # The client asks again over TCP, whose answers are never truncated.
+            flags |= Flag.TRUNCATED
         counts = (1, len(aliases) + count, bool(authority), more + bool(edns))
         self._head = HEADER.pack(0, flags, *counts)[2:] + request.question + chain
         self._tail = authority + edns

@@ -133,7 +133,7 @@ class Records:
     def _group(self, labels: Name) -> Sequence[Host] | Code:
         """Return the hosts behind the labels before a domain, or the code for a missing name."""
         if datacenter := self._options.datacenter:
-            if labels[-1:] == (b"dc",) != (datacenter,):
+            if labels[-1:] == (b"dc",) and datacenter != b"dc":
                 labels = labels[:-1]
             if labels[-1:] == (datacenter,):
                 labels = labels[:-1]

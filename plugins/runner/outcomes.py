@@ -143,7 +143,10 @@ class Outcomes:
         Without `is_problem`, the failure only enters the history, and ends an earlier problem.
         `has_begun`: this member has had its turn, so its problem explains those of the others.
         """
-        (self._failed_here.add if has_begun else self._failed_here.discard)(name)
+        if has_begun:
+            self._failed_here.add(name)
+        else:
+            self._failed_here.discard(name)
         self._agent.record("deploy", cause)
         self._update(name, failure=cause if is_problem else "")
 

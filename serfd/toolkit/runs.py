@@ -210,7 +210,8 @@ class Runs:
             )
 
     def _done(self, repeat_in: float | None) -> None:
-        previous, self._work, self._running = self._work, _Work.NONE, None
+        previous, self._work = self._work, _Work.NONE
+        self._running = None
         if previous is _Work.STOPPING:
             if self._has_ended is not None and not self._has_ended.called:
                 self._has_ended.callback(None)

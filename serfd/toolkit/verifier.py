@@ -158,7 +158,8 @@ class Verifier:
             if shown:
                 self._behind(question)
                 if now() >= reload_at:
-                    self._repeats, reload_at = self._repeats + 1, inf
+                    self._repeats += 1
+                    reload_at = inf
                     self._reload()
                 reload_at = min(reload_at, now() + RELOAD_AGAIN.pause(self._repeats + 1))
                 pause = min(pause, max(0.0, reload_at - now()))

@@ -195,6 +195,6 @@ def test_on_a_lan_a_dead_member_gets_no_more_time_whatever_came_before(shop, see
             Wait(cluster, lambda progress: agent.resources.move("x", "n2")),
             Wait(cluster, agent.change_maintenance, "n2", "web", enable=True),
         ]
-        assert answer_time(agent, ["n2"]) == 0.5  # that of a roll call, and of a reporter's claim
+        assert answer_time(agent, ["n2"]) == 0.5  # for a status poll or a reporter's claim
         cluster.run(4)
         assert [round(each.ended_at - began, 2) for each in waits] == [1.25, 1.25, 2, 3.75, 3.75]

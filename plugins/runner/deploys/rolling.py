@@ -184,9 +184,8 @@ class Deploys:
                     Progress(id=run, node=name, state="skipped", text="it has failed")
                 )
         elif me.name in roster and self._is_left_without_instance(me, job):
-            self._announcer.roster(
-                run, job.drain, roster
-            )  # the first member may not know of this one
+            # The first member may not know of this one.
+            self._announcer.roster(run, job.drain, roster)
 
     async def why_no_exceptions(self, run: Run) -> str:
         """Return why a deploy cannot leave members out, or "" if it can."""

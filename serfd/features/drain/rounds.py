@@ -135,7 +135,8 @@ class ReaderRound:
 
     def update(self, members: Iterable[tuple[str, Status, bool | None]]) -> None:
         """Take all members, each with whether it reads the service; None if it does not say."""
-        before, self.waiting, self.unconfirmed = self.waiting, {}, dict(self._stuck)
+        before, self.waiting = self.waiting, {}
+        self.unconfirmed = dict(self._stuck)
         self._gone.clear()
         for name, status, reads in members:
             if reads is False or name in self.confirmed or name in self._stuck:

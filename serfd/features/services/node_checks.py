@@ -122,7 +122,8 @@ class NodeChecks:
         if self._rounds is None:
             return succeed("")
         self._announcement.flush()
-        rounds, self._rounds, self._is_expected = self._rounds, None, True
+        rounds, self._rounds = self._rounds, None
+        self._is_expected = True
         self._health.forget_results(self._plugin)
         return rounds.stop()
 

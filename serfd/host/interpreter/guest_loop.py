@@ -223,7 +223,8 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
             self._next_run = self._reactor.callLater(0, self._run_due)
 
     def _run_due(self) -> None:
-        due, self._due, self._next_run = self._due, [], None
+        due, self._due = self._due, []
+        self._next_run = None
         for callback in due:
             self._run(callback)
 

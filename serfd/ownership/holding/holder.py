@@ -217,7 +217,8 @@ class Holder:
             goal = state.is_wanted
             was_held = state.is_held
             # A step that begins now makes up for a repetition that was asked for before.
-            repeated, self._repeated = self._repeated if goal and was_held else None, None
+            repeated = self._repeated if goal and was_held else None
+            self._repeated = None
             began = self._agent.reactor.seconds()
             state.begin_step(began, is_repetition=repeated is not None)
             if state.is_held is not was_held:

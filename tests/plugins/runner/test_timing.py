@@ -5,7 +5,7 @@ from serfd.hooks import WRITE_TIME_MAX
 from serfd.hooks._bundled import LAN_ANSWER_TIME
 
 ROLL_CALL = 4.0
-"""Seconds that a roll call waits for a member whose round trip is 2 s."""
+"""Seconds that a status poll waits for a member whose round trip is 2 s."""
 
 
 def test_a_slow_disk_makes_no_step_overdue():
