@@ -5,9 +5,14 @@ A *key* names a resource. Its *voters* are the members that grant the lease on i
 has been a member for `settle` seconds, and is *unfit* while it cannot serve the key. `Owners`
 passes the result of `view` to each lease, and uses `elected` for keys without one.
 
-Say twenty members have a resource's tags, and the quorum is 3. Each of them sorts the twenty by the
-resource's key, and so picks the same five voters, and the same candidate to go first. If n1 and n2
-picked different voters, each could get a quorum of its own.
+A member is *unwell* if only its tag `health` keeps it from being a candidate, and *drained* while
+an operator frees it for maintenance.
+
+Two quorums are sure to overlap only if the quorum is a majority of all members that may vote. Then
+each of those members is a voter on every node, so what `view` adds from local state is among them
+already, unless the quorum is below 2. If there are more, say twenty with a quorum of 3, each node
+sorts them by the key and picks the first five. Nodes whose member lists differ may then pick
+different voters, and each get a quorum.
 """
 
 import math
@@ -103,12 +108,15 @@ class Candidates:
         witnesses = sum(status is Status.ALIVE for status in self._index.witnesses.values())
         is_quorum = len(settled) + witnesses >= self._terms.quorum
         self._electable = frozenset(settled if is_quorum else ())
+        # `newcomers` has their times of joining, so this is when the first of them settles.
         self._valid_until = min(newcomers.values(), default=math.inf) + self._terms.settle
         return self._electable
 
     def elected(self, key: str | bytes, besides: Collection[str] = ()) -> str:
         """Return the name of the member that should own a key; empty if there is none."""
         able = self.electable().difference(besides)
+        # Each filter applies only if it leaves somebody: an unfit owner is better than none, and if
+        # nobody has the tag `own-KEY`, the order alone decides.
         able = able - self._index.with_tag(UNFIT + key_text(key)) or able
         able = self._sticking(key_text(key), able) or able
         return max(able, key=rank(key, self._rules.prefer, self._index.hashes), default="")
@@ -138,21 +146,27 @@ class Candidates:
         elected = self.elected(key)
         order = rank(key, self._rules.prefer, self._index.hashes)
         voters = self._voters(order)
+        # If the first members in the order are all unfit or new, or a later one has `own-KEY`, the
+        # elected one is not among them. It must be a voter to be able to hold.
         if elected:
             voters.add(elected)
-        # An owner that is no candidate any more may be the only one that knows its request. n1
-        # loses its tags and is still stopping when n2 gets them: unless n2 asks n1, it starts too
-        # early (leases.md §3, "Without a majority").
+        # A quorum of 0 or 1 does not rely on overlapping votes, so there this node may add two
+        # voters from its own knowledge. The first is the last owner, which may be the only one that
+        # knows its request. n1 loses its tags and is still stopping when n2 gets them: unless n2
+        # asks n1, it starts too early (leases.md §3, "Without a majority").
         last = self._agent.member(last_owner) if self._terms.quorum < 2 and last_owner else None
         if last is not None and last.status is Status.ALIVE:
             voters.add(last_owner)
+        # The second is the target of a move, which may come too late in the order to be a voter.
         if self._terms.quorum < 2 and chosen in self._index.candidates:
             voters.add(chosen)
         candidates = voters & self._index.candidates
-        # A drained holder lets go when it has a successor, and not because of its tag `health`.
+        # A drain sets `health=maint`, which can make the holder unwell. It stays a candidate in its
+        # own view, so that it lets go only when it has a successor (`Overrides.apply`).
         if is_held and me in self._index.unwell and self._agent.resources.is_drained:
             voters.add(me)
             candidates.add(me)
+        # This node knows its own fitness better than its tag, which may be late or lack room.
         unfit = self._index.with_tag(UNFIT + key) - {me}
         if not is_fit:
             unfit.add(me)
@@ -162,6 +176,8 @@ class Candidates:
         worst_first = sorted(
             candidates, key=lambda name: (name not in unfit, name in sticking, order(name))
         )
+        # `index.failed` has no witnesses. Unless one has failed, the view gets that very set, which
+        # the index updates in place.
         failed = [name for name, status in self._index.witnesses.items() if status is Status.FAILED]
         return View(
             voters=tuple(sorted(voters)),
@@ -172,6 +188,7 @@ class Candidates:
             failed=self._index.failed.union(failed) if failed else self._index.failed,
             elected=elected,
             minds_maintenance=self._minds_maintenance,
+            # Everybody who may vote, witnesses aside, is in maintenance: no holder is no outage.
             is_taken_out=0 < len(self._index.in_maintenance) == len(self._index.hashes),
         )
 
@@ -193,16 +210,20 @@ class Candidates:
     def _voters(self, order: Rank) -> set[str]:
         """Return the witnesses, and the first members in a key's order.
 
-        Every member must pick the same voters. If n1 and n2 asked different ones, each could get
-        a quorum of its own (leases.md §1).
+        The result depends only on the member list and the settings, so that members which agree on
+        those ask the same voters (leases.md §1).
         """
         index = self._index
+        # 2 * quorum - 1 is the most voters of which the quorum is a majority.
         size = max(VOTERS, 2 * self._terms.quorum - 1) - len(self._rules.witnesses)
         voters = {*index.witnesses, *nlargest(size, index.candidates, key=order)}
+        # `hashes` has all that may vote except witnesses: the candidates, and the unwell, leaving
+        # and failed members. The unwell and leaving go on voting, or a pair would lose its quorum
+        # when one enters maintenance. They are picked separately, and so displace no candidate.
         if len(index.hashes) > len(index.candidates):
             voters.update(nlargest(size, index.hashes.keys() - index.failed, key=order))
-        # A failed member is asked too, unless others have replaced it: it may have been cut off,
-        # and its vote can arrive long before gossip has brought it back.
+        # Failed members fill the voters up to `terms.members`, the N of "majority of N". One may
+        # only have been cut off, and its vote can arrive long before gossip has brought it back.
         if self._terms.quorum > 1:
             voters.update(nlargest(self._terms.members - len(voters), index.failed, key=order))
         return voters
@@ -212,8 +233,10 @@ class Candidates:
         if not self._terms.is_sticky:
             return frozenset()
         sticking = able & self._index.with_tag(STICKY + key)
+        # n1 restarts with its old `own-KEY` from the tags file. If n2 has the tag too, n2 has taken
+        # over meanwhile, and keeps the key.
         if self._agent.uptime < self._terms.settle and len(sticking) > 1:
-            sticking -= {self._agent.name}  # its tag is from the tags file, from before its restart
+            sticking -= {self._agent.name}
         return sticking
 
     # Changes.
@@ -225,6 +248,8 @@ class Candidates:
     def _happened(self, event: Event) -> None:
         if not isinstance(event, MemberEvent):
             return
+        # An update of tags is left to `VoterIndex`, which calls `_outdated` only if the change
+        # concerns ownership. This node's own update may also have made room for a missing tag.
         if event.kind is not MemberEventKind.UPDATE:
             self._newcomers.note_event(event)
             self._outdated()

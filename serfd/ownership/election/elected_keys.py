@@ -72,6 +72,8 @@ class ElectedKeys:
                 if agent.resources.is_drained:
                     self._ordered(Order(is_drained=True))
             if owner != key.owner:
+                # Another member that already owns a key when it is first listed may have done so
+                # for long, so the time is unknown.
                 is_seen = name in self._keys or owner == agent.name
                 key = key._replace(owner=owner, since=agent.reactor.seconds() if is_seen else None)
             self._keys[name] = key
@@ -115,5 +117,6 @@ class ElectedKeys:
         """Return why this drained node keeps a key; empty while it may still be taken over."""
         if UNFIT + name not in tags:
             return f"its tags have no room for {UNFIT}{name}"
+        # With the tag set, any fit candidate that has settled would have been elected instead.
         is_settled = UNFIT + name in self._agent.tags and not self._has_newcomer()
         return "it has no other candidate" if is_settled else ""

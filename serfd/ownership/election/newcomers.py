@@ -51,6 +51,7 @@ class Newcomers:
 
     def settled_among(self, names: set[str]) -> set[str]:
         """Return those of these members that had settled at the last `refresh`."""
+        # `_joined` never has this node, which is judged by its own start and first meeting.
         settled = names - self._joined.keys()
         if self._agent.reactor.seconds() < self.own_settled_at or self._agent.awaits_others:
             settled.discard(self._agent.name)

@@ -139,13 +139,16 @@ class Owners:
         """
         self._note_sticky(key_text(key))
         if (lease := self._leases.get(key_text(key))) is not None:
+            # Either name may be empty, or no candidate any more; `member` then returns None.
             for name in lease.holder, lease.first_candidate:
                 if name in besides:
                     continue
                 if member := self._candidates.member(name):
                     return member
+            # A follower runs only where its leader does, so an election would say nothing.
             if self._rules.follows:
                 return None
+        # The plugin relies on the election from now on, so `_election` must report its changes.
         self._has_unleased_keys |= lease is None or bool(besides)
         return self._candidates.member(self._candidates.elected(key, besides))
 
@@ -161,6 +164,7 @@ class Owners:
         if (lease := self._leases.get(key_text(key))) is not None:
             return lease.is_held
         self._has_unleased_keys = True
+        # Without a lease, only the member list shows that there is a quorum, so it must be trusted.
         return self._is_elected(key) and (self._rules.terms.quorum < 2 or bool(self._agent.trust))
 
     def lease(self, key: str, changed: Callable[[], object], *, start_max: float = 0.0) -> Lease:
@@ -337,6 +341,7 @@ class Owners:
         name = key_text(key)
         if name in self._leases:
             return
+        # `_stop` has closed the leases, but the hook `stop` may still cause a call.
         if self._rules.terms.quorum and len(self._leases) < LEASES_MAX and not self._is_stopped:
             changed = partial(self._declared_lease_changed, name)
             lease = self._add_lease(name, self._rules.scope, changed, self._agent.hook_timeout)
@@ -368,6 +373,7 @@ class Owners:
         # In a reload, one hook lets go, and another may take as long to start.
         until = now + 2 * agent.hook_timeout
         for key, lease in self._leases.items():
+            # An heir passes its claim on, in case a second reload comes before it has won.
             if lease.is_held or lease.is_heir:
                 inheritance = Inheritance(until, lease.is_chosen)
                 self._inheritances.leave(agent.plugin, key, inheritance, now=now)
@@ -395,6 +401,7 @@ class Owners:
         """Make `lease` an heir if this node held `key` until a recent reload."""
         plugin = self._agent.plugin
         now = self._agent.reactor.seconds()
+        # After `release`, the inheritance is the one that this object has left for its successor.
         if self.is_released:
             return
         if left := self._inheritances.take(plugin, key, now=now):
@@ -410,6 +417,7 @@ class Owners:
             chosen=lease.chosen,
             is_held=lease.is_held or lease.is_heir,
         )
+        # In both cases the others see no tag, so the lease must say in its votes that it is unfit.
         lacks_tag = state.votes_as_unfit or UNFIT + key in self._tags.missing
         view = lease_view(view, own, is_held_back=state.is_held_back, lacks_unfit_tag=lacks_tag)
         if not self._rules.follows:
@@ -529,6 +537,8 @@ class Owners:
     def _sticks(self, key: str) -> bool:
         """Whether this node should have the tag `own-KEY`."""
         lease = self._leases.get(key)
+        # Until its first votes arrive, as after a restart, a lease is not held. Deleting the tag
+        # for that reason would cost this node its place, so the election decides meanwhile.
         if lease is None or (lease.is_undecided and STICKY + key in self._agent.tags):
             return self._is_elected(key)
         return lease.is_held

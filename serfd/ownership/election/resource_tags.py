@@ -6,6 +6,11 @@ A *key* names a resource. `unfit-KEY` tells the other members that this node can
 Say n1 comes first for a key without a lease, but cannot serve it. n1 sets `unfit-KEY`, so all
 members elect n2. Without the tag, they would go on electing n1. With `sticky`, n2 then sets
 `own-KEY`, so that the key does not move back when n1 has recovered.
+
+A node also sets `unfit-KEY` while it is *drained* (an operator frees it for maintenance) or
+*booting* (it has started after a shutdown, and not all its checks have passed yet). The value is
+then `DRAINED` instead of "1". Elections read only a tag's name; the value tells this node which
+tags to delete afterwards.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -77,7 +82,10 @@ class ResourceTags:
             self._changed()
 
     def first_tags(self, besides: Mapping[str, str]) -> dict[str, str]:
-        """Return the tags of all unfit keys; none unless they fit together with `besides`."""
+        """Return `unfit-KEY` for each unfit key, to be set before this node first gossips.
+
+        The result is empty unless all of them and the tags `besides` leave `TAGS_SPARED` bytes.
+        """
         tags = {UNFIT + key: "1" for key, is_fit in self._is_fit.items() if not is_fit}
         return tags if self._agent.tags_room({**besides, **tags}) >= TAGS_SPARED else {}
 
@@ -101,6 +109,7 @@ class ResourceTags:
             UNFIT + key: not (is_fit or is_released) for key, is_fit in self._is_fit.items()
         }
         drain = self._drain_tags(is_booting=is_booting)
+        # If `set_fit` needs a tag too, that decides: the end of a drain must not delete it.
         drain = {tag: is_due for tag, is_due in drain.items() if not is_needed.get(tag)}
         is_needed |= drain
         wanted = {tag: DRAINED if tag in drain else "1" for tag in is_needed if is_needed[tag]}
@@ -117,19 +126,26 @@ class ResourceTags:
         Tags that are neither needed nor set are left out.
         """
         tags = self._agent.tags
+        # A lease tells of a drain in its votes. It *needs* the tag as well if a candidate runs
+        # 0.3.0, which cannot read that. Such a tag may take the last room, as may a booting node's.
         due = {
             UNFIT + key: is_booting or lease.needs_unfit_tag for key, lease in self._leases.items()
         }
-        fitting = self._elected.unfit_tags(is_booting=is_booting)
-        due |= {UNFIT + key: UNFIT + key in fitting for key in self._elected.names}
-        # Any failed candidate makes all leases want their tags, so these must not fill the room.
+        # A key without a lease has only the tag, and gets it if that leaves `TAGS_SPARED` bytes.
+        with_room = self._elected.unfit_tags(is_booting=is_booting)
+        due |= {UNFIT + key: UNFIT + key in with_room for key in self._elected.names}
+        # A lease without a majority *wants* the tag if a candidate does not answer, and so may not
+        # hear its votes. One silent member can cause that for all leases at once, so these tags
+        # must leave `TAGS_SPARED` bytes. One that is set already stays.
         for tag in (UNFIT + key for key, lease in self._leases.items() if lease.wants_unfit_tag):
             new = {name: DRAINED for name in due if (due[name] or name == tag) and name not in tags}
             due[tag] |= tag in tags or self._agent.tags_room(new) >= TAGS_SPARED
+        # False makes the caller delete a tag, so it is returned only for the value DRAINED. A "1"
+        # comes from `set_fit`, perhaps that of another plugin with the same key.
         return {tag: is_due for tag, is_due in due.items() if is_due or tags.get(tag) == DRAINED}
 
     async def _apply(self, wanted: Mapping[str, str], *, unwanted: Collection[str]) -> None:
-        """Delete the `unwanted` tags, and set as many `wanted` ones as fit, in their order."""
+        """Delete the `unwanted` tags, and set the `wanted` ones in order, while there is room."""
         leased = [prefix + key for key in self._leases for prefix in (STICKY, UNFIT)]
         agent = self._agent
         self._wanted = wanted
@@ -137,8 +153,9 @@ class ResourceTags:
         old = [tag for tag in unwanted if tag in tags]
         new = dict[str, str]()
         for tag, value in wanted.items():
-            # A lease's votes can replace its `unfit-KEY`, so that tag leaves room for the one
-            # which shows that this node has problems.
+            # A lease's votes can replace its `unfit-KEY`, so that tag leaves room for the one which
+            # shows that this node has problems. For a DRAINED tag, `_drain_tags` has already
+            # decided whether it must leave room.
             is_dispensable = tag in leased and tag.startswith(UNFIT) and value != DRAINED
             spared = TAGS_SPARED if is_dispensable else 0
             if tag not in tags and agent.tags_room({**new, tag: value}, delete=old) >= spared:
@@ -147,11 +164,13 @@ class ResourceTags:
         if missing != self.missing:
             self.missing = missing
             self._changed()
+        # Only a key without a lease depends on its tags, so only that is worth a problem.
         self._report(sorted(missing.difference(leased)))
         if new or old:
             # The tags file reports its own problem. If other tags have just taken the room, their
             # change brings the next attempt.
             with suppress(CommandError):
+                # The others should hear of the change at once, even if the disk is slow or full.
                 await agent.update_tags(new, delete=old, store_first=False)
 
     def _report(self, missing: Collection[str]) -> None:

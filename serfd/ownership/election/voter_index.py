@@ -81,6 +81,8 @@ class VoterIndex:
         if member.name in self._rules.witnesses:
             return self._matches_witness(member)
         has_tags = self._rules.has_tags
+        # A member with the wrong `health` still votes, so that failed checks and maintenance do not
+        # cost the quorum. One without that tag votes only if it matches `tags` all the same.
         return self._matches_but_health(member) and (HEALTH in member.tags or has_tags(member))
 
     def _facts(self, name: str) -> object:
@@ -109,6 +111,8 @@ class VoterIndex:
             self.in_maintenance.add(name)
         if member.status is Status.FAILED:
             self.failed.add(name)
+        # `_may_vote` has checked the other tags, so only `health` can be the mismatch. A leaving or
+        # failed member that matches is neither unwell nor a candidate.
         if not self._rules.has_tags(member):
             self.unwell.add(name)
         elif member.status is Status.ALIVE:
