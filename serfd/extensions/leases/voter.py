@@ -172,9 +172,13 @@ class Voter:
         """
         entry = self._entry(now, ballot.key)
         before = self._last_request(now, entry, member, ballot.session)
+        # Ignore a ballot that a later one has overtaken. An equal number is answered again: the
+        # asker repeats a ballot whose vote had no room in the ack.
         if ballot.number < before.number:
             return None, []
         last = entry.renewal
+        # The cache only saves time. It is not for an expired request, which loses its place in
+        # line.
         if last and _repeats(now, member, ballot, last) and before.until > now:
             return self._renew(now, entry, ballot, last)
         has_held = before.has_held and before.until > now
@@ -185,6 +189,11 @@ class Voter:
         if ballot.is_holding:
             entry.knows_holder = True
             entry.given_back_at = -math.inf
+        # Which of this node's leases get an unprompted vote depends on the ballot:
+        #   this node's own, and it takes charge    the other sessions that have a request
+        #   another's that makes or ends a request  the sessions without a request
+        #   another's question, about a move        all sessions
+        #   any other                               none
         news = []
         if member == self._name:
             was_in_charge = _is_in_charge(now, entry, ballot.session)
@@ -209,6 +218,8 @@ class Voter:
             ]
         vote = self._answer(now, entry, member, ballot)
         entry.renewal = None
+        # Cache only what the next renewal would repeat. The news that a session has taken charge is
+        # given once, so it is not cached.
         if has_held and _is_undisputed(now, entry, ballot) and not (news and member == self._name):
             ends = [local.until for local in entry.local.values() if local.until > now]
             entry.renewal = _Renewal(member, ballot, vote, news, now, min(ends, default=math.inf))
@@ -243,6 +254,7 @@ class Voter:
                 if whose[0] == member
                 and request.restart_wait
                 and request.until > now
+                # A holder's `restart_wait` is not part of `until`, so there is nothing to cut.
                 and not request.is_holding
             }
             for whose, request in waits.items():
@@ -300,10 +312,12 @@ class Voter:
                 )
 
     def _is_remembered(self, now: float, member: str, request: _Request) -> bool:
-        if member == self._name:  # its bids end with its process
+        # Of this node's own requests, only a holder's matters: the resource may outlive the daemon.
+        if member == self._name:
             return request.until > now and request.has_held
-        # n1 stops while n2 is starting. n2 later gives the lease back and leaves. When n1 returns
-        # with that request, only this voter can tell it that the request has ended.
+        # Other members' requests are stored even if they have ended. n1 stops while n2 is starting;
+        # n2 later gives the lease back and leaves. When n1 returns with that request, only this
+        # voter can tell it of the end. A refused request was never kept, so its end is unknown.
         return not request.is_refused
 
     def _entry(self, now: float, key: bytes) -> _Entry:
@@ -315,6 +329,7 @@ class Voter:
             if any(request.until > now for request in entry.requests.values()):
                 entries[oldest] = entry  # the next ballot tries another one
                 raise TableFullError(f"this node votes on {KEYS_MAX} leases already")
+        # Inserting the key again moves it to the end, so the dict is in order of last use.
         entries[key] = entries.pop(key) if key in entries else _Entry()
         return entries[key]
 
@@ -367,9 +382,12 @@ class Voter:
         if not is_renewal:
             entry.requests.pop(own, None)  # it loses its place
             # n2 bids while n1 holds, is refused, and crashes. If its request stood in line, it
-            # would keep n3 waiting when n1 gives the lease back.
+            # would keep n3 waiting when n1 gives the lease back. A holder's request is kept even
+            # behind a rival: other voters have granted it, and the resource is running.
             if not ballot.is_holding and self._ahead(now, entry, own):
                 duration = 0.0
+        # This stays true while the holder is stopping, so that its last ballot counts as giving
+        # back.
         has_held = ballot.is_holding or (is_renewal and before.has_held)
         is_question = not ballot.duration and before.until <= now
         chosen_until = (
@@ -393,6 +411,7 @@ class Voter:
         for member, session, number in ballot.ended:
             whose = member.decode("utf-8", "surrogateescape"), session
             request = entry.requests.get(whose)
+            # The test of the number spares a request that was made after the reported end.
             if request is not None and request.until > now and request.number < number:
                 entry.requests[whose] = _Request(number, now, announced=request.announced)
 
@@ -405,7 +424,10 @@ class Voter:
         does not if n1's clock merely goes on until 3:00: then the job is due.
         """
         old = entry.discarded
+        # A mere question has ANY_MARK, which says nothing about its sender's clock.
         if old is not None and ballot.mark_max < ANY_MARK:
+            # Watermarks are times in seconds: this was the sender's limit at the time of the
+            # discard.
             mark_max_then = ballot.mark_max - (now - old.at)
             if entry.mark < old.mark <= mark_max_then:
                 entry.mark = old.mark
@@ -413,6 +435,7 @@ class Voter:
                 entry.discarded = None
         if entry.mark > ballot.mark_max:
             entry.discarded = _Discarded(entry.mark, entry.mark_since, now, ballot.mark_max)
+        # Take the ballot's watermark if it is higher, or if this voter's has just been discarded.
         if not ballot.mark <= entry.mark <= ballot.mark_max:
             entry.mark = ballot.mark
             entry.mark_since = min(ballot.mark_since, ballot.mark)
@@ -429,6 +452,8 @@ class Voter:
     def _ahead(self, now: float, entry: _Entry, own: tuple[str, int]) -> dict[str, float]:
         """Return the members whose requests are ahead of session `own`, with their expiry times."""
         ahead: dict[str, float] = {}
+        # A session without a standing request comes after all others. A member's other sessions are
+        # never ahead of it, so it can hold again at once after a restart or a reload.
         for (member, session), request in entry.requests.items():
             if (member, session) == own and request.until > now:
                 break
@@ -451,6 +476,8 @@ class Voter:
             if name == member and session != ballot.session and request.until > now
         )
         roles = [local.local_role for local in entry.local.values() if local.until > now]
+        # In a reload this node has two sessions. The one that wants the resource more speaks for
+        # it, and among equals the newer one.
         local_role = max(reversed(roles), key=lambda local: local.role, default=_NO_ROLE)
         news = NO_NEWS
         if member == self._name:
@@ -471,6 +498,8 @@ class Voter:
             ended=self._ended(now, entry, member, ballot),
             announced=_announced(entry, (member, ballot.session)),
             is_unfit=local_role.is_unfit,
+            # The discarded watermark had replaced a right one, which was at most `mark_max`. Until
+            # `mark` has got that far, it may be too low.
             has_lost_mark=entry.discarded is not None and entry.mark < entry.discarded.mark_max,
             local=news,
         )
@@ -514,6 +543,7 @@ class Voter:
         """
         if member != self._name and not ballot.waits_for:
             return ()
+        # A refused request may still stand with other voters, so it is not reported as ended.
         ended = tuple(
             (name.encode("utf-8", "surrogateescape"), session, request.number)
             for (name, session), request in entry.requests.items()
@@ -549,6 +579,7 @@ def _is_undisputed(now: float, entry: _Entry, ballot: Ballot) -> bool:
         return False
     requests = entry.requests.values()
     is_moved = any(request.chosen_until > now for request in requests)
+    # The one standing request is that of `ballot`, which has been recorded already.
     return not is_moved and sum(request.until > now for request in requests) == 1
 
 
@@ -557,6 +588,8 @@ def _repeats(now: float, member: str, ballot: Ballot, last: _Renewal) -> bool:
     before = last.ballot
     if member != last.member or now >= last.until or ballot.mark_max < before.mark_max:
         return False
+    # A watermark above its own ballot's limit is discarded by the next ballot, so that needs the
+    # full path.
     is_kept = before.mark <= before.mark_max
     return is_kept and before == replace(ballot, number=before.number, mark_max=before.mark_max)
 
@@ -585,4 +618,5 @@ def _chosen(now: float, entry: _Entry) -> str:
         for (member, _), request in entry.requests.items()
         if request.chosen_until > now
     )
+    # False sorts before True, and among equals the lower name wins.
     return min(chosen, default=(False, ""))[1]

@@ -34,10 +34,12 @@ class Lateness:
     def note_vote(self, now: float, vote: Vote) -> None:
         """Take in a vote that has arrived."""
         known = self._state.known
+        # Only the first vote on each ballot is measured, which is that of the quickest voter.
         if vote.ballot.number > self._number and vote.voter != known.name:
             self._number = vote.ballot.number
             term = known.terms.term
             sent = self._state.grants.sent.get(self._number)
+            # `sent` forgets a ballot after a term, so this vote has taken at least that long.
             self._round_trip = term if sent is None else now - sent.at
             self._until = now + term if self._round_trip > known.terms.step else -math.inf
 

@@ -317,6 +317,7 @@ class Lease:
 
         `is_chosen` says whether an operator's move had brought the resource here.
         """
+        # `terms.memory`, about `lease` plus `allowance`, is how long the new lease has to win.
         self._session.overrides.inherit(self._now() + self.terms.memory)
         if is_chosen:
             self.choose(self.terms.memory)
@@ -336,6 +337,7 @@ class Lease:
         """The member that will probably hold the lease next; empty if this node cannot tell."""
         view = self._known.view
         present = [name for name in view.voters if name not in view.failed]
+        # Only a voter follows the lease, and without a living quorum nobody will hold.
         is_known = self._state.is_involved() and len(present) >= self._known.terms.quorum
         return view.order[0] if is_known and view.order else ""
 
@@ -359,8 +361,10 @@ class Lease:
         self._status.set_excluded(excluded)
         now = self._now()
         before = self.view.voters
+        # Former voters matter only for counting a quorum (`grants.would_know_holder`).
         if view.voters != before and self.terms.quorum:
             self._departures.note_voters(now, before, view.voters, most=self.terms.members)
+        # In a reload, the replaced lease keeps its request until `end_reservation` is called.
         is_reserved = self.end_reservation is not None
         view = view._replace(departures=self._departures.times(), is_reserved=is_reserved)
         self._session.set_members(now, view)

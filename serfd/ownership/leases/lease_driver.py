@@ -93,6 +93,7 @@ class LeaseDriver:
         began = self._now()
         self._is_stepping = True
         try:
+            # Only the timer may take the short path: any other caller has changed an input.
             if is_timed:
                 self._must_step = False
                 self._timed_step_once()
@@ -113,6 +114,7 @@ class LeaseDriver:
                 self._renewed()
                 self._set_timer()
             return
+        # A witness only votes. One of 0.2.0 sends a plain ack, which `Session.voted` ignores.
         if vote.voter in self._session.witnesses:
             self._status.problems.note_witness(
                 vote.voter, can_vote=vote.release is not Release.V0_2
@@ -135,6 +137,7 @@ class LeaseDriver:
         self._advanced()
         now = self._now()
         ballots = session.ballots(now)
+        # The first ballot is for this node's own voter; a second one goes to the other voters.
         if len(ballots) > 1:
             self._status.note_asked(now)
         self._send(ballots)
@@ -148,9 +151,12 @@ class LeaseDriver:
             self._at_rest[self] = None
         else:
             self._at_rest.pop(self, None)
+        # The update of the status may itself have caused an input, which needs a full step.
         if not self._must_step:
             self._routine.begin(self._status.due)
         self._set_timer()
+        # A closed lease goes on until nothing is due: it must still end its request with the
+        # voters.
         if self._state.known.view.is_closed and min(self._state.due, self._status.due) == math.inf:
             self._status.listing.close()
             if self._unsubscribe is not None:
@@ -185,6 +191,7 @@ class LeaseDriver:
     def _timed_step_once(self) -> None:
         """Advance the lease after its timer has fired, by a cheap routine renewal if possible."""
         now = self._now()
+        # `fail_after` limits the term, and only a full step applies a new value.
         is_same_term = (self._agent.fail_after or math.inf) == self._fail_after
         self._set_patience(now)
         ballots = self._routine.ballots(now) if is_same_term else None

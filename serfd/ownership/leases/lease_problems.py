@@ -111,11 +111,14 @@ class LeaseProblems:
             self._set(self._outage, None)
             return math.inf
         self._unheld_since = min(self._unheld_since, now)
+        # A normal failover takes `terms.memory`, the time until the last holder's request expires.
         due = max(self._unheld_since + state.known.terms.memory + GRACE, unheard_until)
         if now < due:
             self.outage = ""
             self._set(self._outage, None)
             return due
+        # From `due` on this is a warning. It is also an outage, unless a holder's restart is still
+        # awaited, or all that might hold are in maintenance (`is_taken_out`).
         is_restarting = bool(state.rivals) and state.known.terms.awaits_restart
         outage_at = self._unheld_since + RESTART_MAX if is_restarting else due
         is_outage = now >= outage_at and not state.known.view.is_taken_out
@@ -137,6 +140,7 @@ class LeaseProblems:
 
     def _update_witness(self, now: float, state: LeaseState) -> float:
         """Warn of a silent witness: without it, a pair works only until one of the two fails."""
+        # In these phases a member asks all voters often enough for silence to mean something.
         is_asking = state.phase in (Phase.LOOKING, Phase.HOLDING) and state.known.view.has_joined
         answering = {vote.voter for vote in state.known.answering} if self._witnesses else ()
         silent = [name for name in self._witnesses if name not in answering]
@@ -168,6 +172,8 @@ class LeaseProblems:
         """As the holder, warn if no voter is to spare, unless a silent witness is reported."""
         known = state.known
         terms = state.known.terms
+        # `terms.members` is the N of "majority of N". If the quorum is N, none was ever to spare. A
+        # follower has its leader's voters, so the leader warns for it.
         is_judged = state.phase is Phase.HOLDING and 1 < terms.quorum < terms.members
         answering = known.answering if is_judged and not self._facts.leader else None
         if answering is None or len(answering) != terms.quorum:
@@ -203,6 +209,8 @@ class LeaseProblems:
             for name in view.voters
             if name in view.unwell and name not in view.failed and name in known.heard
         ]
+        # `population` has the candidates and witnesses. An unwell member, which only its tag
+        # `health` excludes, adds to them if its vote shows that it has the resource.
         size = view.population + len(known.counted(unwell))
         if size < 2 * quorum:
             return None
@@ -241,6 +249,8 @@ class LeaseProblems:
         }
         kind = "owner"
         at_fault = set()
+        # The first cause that applies is reported. `at_fault` has the failed members that explain
+        # it.
         if self._is_held_by_stranger(state):
             why = f"a voter has granted it to {state.holder}, which is no candidate"
             remedy = "resources that have a witness in common need different names"
@@ -254,6 +264,7 @@ class LeaseProblems:
             why = f"its quorum is {quorum}, and of its voters {who} {verb}"
             remedy = "start the other voters, or check that UDP reaches them: run serfctl doctor"
             failed = down.intersection(view.voters)
+            # Even if all other voters answered, they would be no quorum.
             if max(len(view.voters), state.known.terms.members) - len(failed) < quorum:
                 at_fault = failed
         elif self._facts.leader and not state.rivals:

@@ -141,6 +141,8 @@ class HolderState:
         if self.is_taking:
             self.was_taken = True
             self._stop_by = None
+        # Only the first attempt to release sets the deadline. A release of what was never taken, as
+        # at the daemon's start, sets none: if it fails, `stuck_for` stays 0.
         elif self.was_taken and self._stop_by is None:
             self._stop_by = now + self._timeout
         if not is_repetition:
@@ -160,6 +162,7 @@ class HolderState:
         pause = self._backoff.pause(self._failures + 1)
         self.error = error
         self.has_failed_start = self.is_taking
+        # If the goal has changed during the step, this failure does not count against the new one.
         self._failures = self._failures + 1 if self.is_step_wanted else 0
         return pause
 

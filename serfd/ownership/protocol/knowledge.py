@@ -73,6 +73,8 @@ class Knowledge:
     def note_own_vote(self, vote: Vote) -> None:
         """Record what this node's own voter says, whether it was asked or not."""
         self.own = vote
+        # `remaining` is the time until all rivals' requests expire, and `silence` the time since
+        # the last ballot of any rival. `terms.memory` is the length of a request without a start.
         self.own_until = self.now + vote.local.remaining
         self.overdue_at = self.now - vote.local.silence + self.terms.memory
 
@@ -140,4 +142,5 @@ class Knowledge:
         """
         if vote.voter not in self.view.unwell or not self.terms.quorum:
             return True
+        # V0_4 means 0.4.0 or later. Older votes have no role, so they cannot show this.
         return vote.release is Release.V0_4 and vote.role is not Role.STRANGER

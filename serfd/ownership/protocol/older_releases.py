@@ -102,6 +102,7 @@ class OlderReleases:
             asked_at = self._older_questions.get(view.elected, -math.inf)
             if release is Release.V0_2 or asked_at >= known.now - known.terms.term / 2:
                 return view.elected
+        # A member of 0.2.0 does not elect this one before it has settled, and may hold until then.
         if known.name in view.settled:
             return ""
         return next((name for name in view.order if self.release_of(name) is Release.V0_2), "")

@@ -103,6 +103,7 @@ class Overrides:
             return
         self._inherits_until = -math.inf
         if now < self._wanted_until:
+            # The move is used up. From now on only the holding keeps this node chosen.
             self._holds_by_choice = True
             self._wanted_until = -math.inf
 

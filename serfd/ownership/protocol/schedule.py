@@ -57,6 +57,7 @@ class Schedule:
         known = self._known
         now = self._known.now
         voters = self._known.view.voters
+        # A standby's other ballots go only to its own voter, which hears the holder anyway.
         if phase is Phase.STANDBY:
             asks_all = now >= self.surveys_at or voters != self._surveyed
         else:
@@ -66,6 +67,7 @@ class Schedule:
             others = [name for name in voters if name != known.name]
             self._surveyed_at = now
             self._surveyed = voters
+        # This ballot ends any request, so it also goes to all that may keep one, voters or not.
         if phase not in REQUESTING:
             return others + [name for name in self.requested if name not in others]
         for name in others:
@@ -82,6 +84,7 @@ class Schedule:
         terms = self._known.terms
         if phase is Phase.HOLDING:
             return self._after(terms.term / (RENEWALS if is_calm else STEPS), phase)
+        # While `requested` has a voter, the end of a request is unconfirmed, and is repeated below.
         if phase is Phase.STANDBY and not self.requested:
             return self.surveys_at
         if phase is Phase.IDLE and not self.requested:
@@ -95,5 +98,7 @@ class Schedule:
         `patience` may prolong it, but not so far that a request or the votes so far would expire.
         """
         term = self._known.terms.term
+        # A looking member has no request to renew, but begins its round anew after a term without a
+        # ballot (`LeaseState.has_overslept`). All others keep at least the pace of renewals.
         longest = term - term / RENEWALS if phase is Phase.LOOKING else term / RENEWALS
         return self._known.sent_at + max(pause, min(self.patience, longest))

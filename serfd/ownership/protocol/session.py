@@ -97,6 +97,7 @@ class Session:
         """Record what one user does with the resource; the request covers all users."""
         state = self.state
         before = (self.state.work, self.state.stuck_until)
+        # `Work(True)` is RUNNING. The values are ordered, so `max` finds the one that needs most.
         self._work[user] = Work.STARTING if is_starting else Work(is_running)
         self._stuck_until[user] = now + stuck_for if stuck_for else -math.inf
         state.work = max(self._work.values())
@@ -147,6 +148,7 @@ class Session:
     def set_members(self, now: float, view: View) -> None:
         """Take over what membership says."""
         self.state.known.view = self.members = view
+        # Only the first call sets this: half a term is also the time that a bid may take.
         self._decided_by = min(self._decided_by, now + self.term / 2)
 
     def set_drained(self, now: float, *, is_drained: bool) -> bool:
@@ -170,6 +172,7 @@ class Session:
             return False
         if vote.voter == self.state.known.name:
             self._note_own_vote(now, vote)
+        # The number 0 marks news of a move from the own voter. It answers no ballot.
         if vote.ballot.number:
             self.state.known.view = self._view(now)
             self.state.voted(now, vote)
@@ -178,6 +181,7 @@ class Session:
     def _note_own_vote(self, now: float, vote: Vote) -> None:
         state = self.state
         chosen = vote.local.chosen
+        # A move has begun or ended, which changes the order, so the last votes may be outdated.
         self.is_urgent |= chosen != self.overrides.chosen(now)
         self.overrides.note_chosen(now, chosen)
         # A holder answers each ballot of a move's target with one of its own. n1 may have asked n2
@@ -209,6 +213,8 @@ class Session:
         state = self.state
         was_held = self._told
         is_held = state.phase is Phase.HOLDING
+        # Users are told if a confirmation that they await has come, or if `is_held` differs from
+        # what they were last told. `was_held` is None before the first notice, which may wait.
         if self.is_confirmed(now, self._doubted_at):
             self._doubted_at = math.inf
         elif is_held is was_held or (was_held is None and self._may_win_soon(now)):
@@ -223,12 +229,15 @@ class Session:
         if not self.overrides.is_chosen(now):
             return ballots
         term = float(self.state.known.terms.term)
+        # Each ballot renews the choice for a term, so the voters forget it if this node dies.
         return [(voters, replace(ballot, chosen_for=term)) for voters, ballot in ballots]
 
     def _view(self, now: float) -> View:
         """Return what membership says, as the votes of unfit members and the overrides amend it."""
         view = self.members
         known = self.state.known
+        # `is_unfit` in a vote stands in for a tag `unfit-KEY` that its voter does not have. The
+        # stable sort below moves such members behind the fit ones, as the tag would.
         untagged = {name for name, heard in known.heard.items() if heard.vote.is_unfit}
         untagged.discard(known.name)
         if untagged:
@@ -245,5 +254,6 @@ class Session:
         state = self.state
         if state.phase is Phase.HOLDING or now >= self._decided_by or not state.is_wanted:
             return False
+        # Another member comes first, so this one will not win soon.
         is_in_line = bool(state.rivals) or state.defers_to_fit_rival
         return state.is_involved() and state.known.view.may_begin and not is_in_line

@@ -130,11 +130,16 @@ class LeaseState:
             known.note_own_vote(vote)
         self.watermark.note_vote(vote)
         self.older.note_vote(vote)
+        # `vote.local` is empty unless the vote is from this node's own voter. That voter says
+        # unasked when a holder has ended its request. A member with a request keeps its round,
+        # because a new one would discard its grants.
         if vote.local.given_back_by and self.phase not in REQUESTING:
             self._succession.note_given_back(vote.local.given_back_by)
             self._begin_round()  # the votes so far name the holder
         else:
             self._succession.note_holder_in(vote)
+        # A vote counts only if its ballot is still in `sent`, which keeps those of the last term,
+        # and if the voter has not answered a later one.
         sent = self.grants.sent.get(vote.ballot.number)
         if sent is not None and not known.is_overtaken(vote):
             self._schedule.note_vote(vote)
@@ -153,10 +158,12 @@ class LeaseState:
         """Make the transitions that are due."""
         self.known.now = now
         self._succession.note_unfit()
+        # Count before the transitions, since `has_expired` goes by the last granted ballot.
         if self.phase in REQUESTING:
             self._count_grants()
         if self.is_involved() and self.known.view.may_begin:
             self._succession.note_able()
+        # Another member may have taken over during the stall; see `NoQuorum.is_outvoted`.
         if self.phase is Phase.HOLDING and self.known.has_slept:
             self._no_quorum.woke_at = now
         while (phase := self._next_phase()) is not None:
@@ -166,6 +173,8 @@ class LeaseState:
         """Return what to send now, and to whom; set `due`."""
         self._schedule.forget_expired()
         occasion = self._present_occasion()
+        # A member that has never been a voter has no news for anybody. One that has just become
+        # IDLE must still tell of that.
         has_begun = self.phase is not Phase.IDLE or self.known.number > 0
         is_due = is_urgent or self.known.now >= self._next_ballot()
         ballots = []
@@ -199,6 +208,8 @@ class LeaseState:
         known = self.known
         if self.phase is Phase.HOLDING:
             return known.name
+        # The own voter hears each request, so it is believed first. Its `holder` is empty while the
+        # rival only bids or is stopping.
         if known.own is not None and known.own_rivals():
             return known.own.holder
         for name, vote in known.votes.items():
@@ -254,6 +265,7 @@ class LeaseState:
         """Whether the voters have granted a ballot that was sent since then, and to no other."""
         if self.grants.last.at < since:
             return False
+        # Without a quorum, a single grant counts, and does not rule out a second holder.
         return bool(self.known.terms.quorum) or not self._no_quorum.is_replaced()
 
     # The conditions of `TRANSITIONS`.
@@ -268,6 +280,8 @@ class LeaseState:
 
     def has_overslept(self) -> bool:
         """Whether the process did not run for a term, so the voters had no chance to answer."""
+        # The first test asks whether this round has had a ballot. Without it, the new round that
+        # this condition begins would at once have overslept too, for ever.
         return self.known.number >= self.known.first and self.known.has_slept
 
     def sees_request(self) -> bool:
@@ -297,6 +311,7 @@ class LeaseState:
         own = self.known.own
         if own is None or not own.local.given_back_by or self.known.own_rivals():
             return False
+        # `place` is the number of members that should bid before this one.
         return self._may_take() and not (self._succession.place() or self.defers_to_fit_rival)
 
     def is_next(self) -> bool:
@@ -342,6 +357,8 @@ class LeaseState:
         Only then is the request withdrawn. n2 starts one round trip later, so n1 must not withdraw
         it while `lost` still runs, or has failed within `timeout` (leases.md §4, Exclusion).
         """
+        # After a bid that has failed, `_has_held` is false: whatever `work` says did not begin
+        # under this request, and is no reason to keep the winner waiting.
         return not (self._has_held and (self.work or self.known.now < self._kept_until))
 
     # Phases.
@@ -369,6 +386,7 @@ class LeaseState:
         return None
 
     def _enter(self, phase: Phase) -> None:
+        # Read the rivals before the new round discards the votes that name them.
         if self.phase is Phase.BIDDING:
             rivals = self.rivals
             if rivals:
@@ -380,6 +398,7 @@ class LeaseState:
             self._succession.note_won()
             return
         self.watermark.withdraw_announcement()
+        # It stays set from STOPPING to BIDDING, because the resource may still be running.
         if phase not in REQUESTING:
             self._has_held = False
         self._begin_round()
@@ -396,11 +415,14 @@ class LeaseState:
             case Phase.HOLDING:
                 return self.expiry
             case Phase.LOOKING:
+                # A rival here is overdue, or the phase would be STANDBY. It blocks until it
+                # expires.
                 return known.own_until if known.own_rivals() else self._bid_time()
             case Phase.STANDBY | Phase.ASKING:
                 return min(known.own_until, known.overdue_at)
             case Phase.STOPPING if known.now < self._kept_until:
                 return self._kept_until
+            # A bid's time limit needs no timer: it is checked whenever the bid is repeated.
             case _:
                 return math.inf
 
@@ -455,8 +477,11 @@ class LeaseState:
         duration = self._duration()
         restart_wait = 0.0
         if self.phase is Phase.HOLDING and known.terms.assumes_restart:
+            # This does not prolong the request. Only a voter that stops adds it to what it stores.
             restart_wait = known.terms.restart_wait
         elif self.phase is Phase.STOPPING and known.now < self.restarts_until:
+            # The daemon is about to restart, so the request lasts until `restarts_until`. If this
+            # member leaves instead, the voters cut it back to what an unfinished stop has `needed`.
             needed = duration if self.work else max(0.0, self.stuck_until - known.now)
             duration = max(duration, self.restarts_until - known.now)
             restart_wait = duration - needed
@@ -469,6 +494,7 @@ class LeaseState:
             known.number,
             duration,
             mark=watermark.mark,
+            # A voter discards a watermark above `mark_max`. A mere question must not cause that.
             mark_max=watermark.limit if duration else ANY_MARK,
             is_holding=self.phase is Phase.HOLDING,
             mark_since=watermark.since,
@@ -479,6 +505,7 @@ class LeaseState:
         )
         own = [known.name], replace(watermark.for_own_voter(ballot), local_role=self._local_role())
         others = self._schedule.address(self.phase, duration)
+        # `requested` has the other voters that may keep a request of this session.
         if not self._schedule.requested:
             # Only a holder spreads its watermark: that of a standby may come from a wrong clock.
             ballot = replace(ballot, mark=0, mark_since=0)
@@ -488,6 +515,7 @@ class LeaseState:
         """Return for how long the voters are to keep the request, unless the daemon restarts."""
         if self.phase not in REQUESTING:
             return 0.0
+        # A failed stop counts as running for this long, even if this daemon ends meanwhile.
         stuck = self.stuck_until - self.known.now
         if not self.known.terms.quorum:
             return max(self._no_quorum.request_duration(), stuck)
@@ -499,6 +527,8 @@ class LeaseState:
     def _role(self) -> Role:
         """Return the interest in the resource that this node's voter is to declare to others."""
         known = self.known
+        # ASKING makes the holder let go, so it is declared only if this member could then win.
+        # Otherwise n2, which reaches no quorum, would stop n1, and nobody would hold.
         is_asking = self.phase is Phase.ASKING and self._no_quorum.could_succeed(self.holder)
         if is_asking and would_know_holder(known.answering, known.terms, known.left_ago):
             return Role.ASKING
@@ -508,12 +538,16 @@ class LeaseState:
         """Return what this node's voter is to tell others about this member, and for how long."""
         role = self._role()
         terms = self.known.terms
+        # The voter forgets the role after `lasts` seconds, in case the plugin's process has died.
+        # So `lasts` must exceed the pause between ballots: at most a quarter of a term while asking
+        # or requesting, and a whole `survey` for a standby. An idle member lets it lapse.
         if role is Role.ASKING:
             lasts = terms.term / 2
         elif self.phase is Phase.IDLE or self.phase in REQUESTING:
             lasts = terms.term
         else:
             lasts = 3 * max(terms.survey, terms.term)
+        # This tells an older session on this node that its failed stop no longer counts.
         is_in_charge = self.knows_resource and not self.known.view.is_closed
         return LocalRole(role, terms.digest, lasts, is_in_charge, self._is_unfit_without_tag())
 
@@ -542,18 +576,23 @@ TRANSITIONS: tuple[tuple[tuple[Phase, ...], Callable[[LeaseState], bool], Phase]
     # In these phases, if this is true, then. The first row that applies is taken, until none does.
     ((Phase.IDLE,), LeaseState.is_involved, Phase.LOOKING),
     ((Phase.LOOKING, *_WAITING), LeaseState.is_uninvolved, Phase.IDLE),
+    # This row only begins a new round, so that the waits for votes start again.
     ((Phase.LOOKING,), LeaseState.has_overslept, Phase.LOOKING),
     ((Phase.LOOKING,), LeaseState.sees_request, Phase.STANDBY),
     ((Phase.LOOKING,), LeaseState.is_next, Phase.BIDDING),
+    # When the holder gives the lease back, both of the next two rows apply. The first lets the
+    # successor skip LOOKING, which saves a round trip.
     (_WAITING, LeaseState.is_successor, Phase.BIDDING),
     (_WAITING, LeaseState.sees_no_request, Phase.LOOKING),
     ((Phase.STANDBY,), LeaseState.should_start_asking, Phase.ASKING),
     ((Phase.ASKING,), LeaseState.should_stop_asking, Phase.STANDBY),
+    # A failed bid with nothing to stop passes through STOPPING to LOOKING at once.
     ((Phase.BIDDING,), LeaseState.has_failed_to_win, Phase.STOPPING),
     ((Phase.BIDDING,), LeaseState.is_free, Phase.HOLDING),
     ((Phase.HOLDING,), LeaseState.must_let_go, Phase.STOPPING),
     ((Phase.HOLDING,), LeaseState.has_expired, Phase.STOPPING),
     ((Phase.HOLDING,), LeaseState.is_outvoted, Phase.STOPPING),
     ((Phase.STOPPING,), LeaseState.has_stopped, Phase.LOOKING),
+    # n1 lost its quorum, and gets it back while it is still stopping: it bids again.
     ((Phase.STOPPING,), LeaseState.is_free, Phase.BIDDING),
 )

@@ -52,7 +52,8 @@ class Succession:
 
     def note_free(self, *, is_free: bool) -> None:
         """Record whether the lease seems to be free; the wait for a bid counts from then."""
-        # To a fit rival, the lease is not free while a leftover of this member stands.
+        # Infinity means not free. A leftover, a request from an earlier run of this member's
+        # plugin, keeps fit rivals from winning. So their head start begins only when it is gone.
         if not is_free or (self.fit_rivals_first() and self._has_leftovers()):
             self._free_since = math.inf
         else:
@@ -65,6 +66,7 @@ class Succession:
 
     def note_holder_in(self, vote: Vote) -> None:
         """Remember the holder that a vote names, unless it is known to have stopped since."""
+        # The own voter is the one that reports a give-back, so its word is never older than that.
         if vote.holder and (vote.voter == self._known.name or not self._is_outdated(vote)):
             if vote.holder != self.last_holder and self._known.view.has_given_up:
                 self._turns[vote.holder] = False
@@ -101,10 +103,13 @@ class Succession:
         is_sticky = self._known.terms.is_sticky
         if name == holder:
             return False
-        if name in view.unfit:  # If all are, as after a power cut, `rank` must still decide.
+        # An unfit member replaces only an unfit holder, and only if it is chosen. That lets a
+        # ranking program, whose winner is chosen as in a move, decide even if all are unfit.
+        if name in view.unfit:
             return name == view.chosen and holder in view.unfit
         if holder in view.unfit and name in view.order:
             return True
+        # `outranks` also requires that `name` has been up for `settle` seconds.
         return name == view.chosen or (not is_sticky and view.outranks(name, holder))
 
     def is_asked(self) -> bool:
@@ -141,7 +146,8 @@ class Succession:
             # After a collision the names decide: the two bidders disagree about the order, but each
             # has learned the other's name from the refusal.
             return 1 if self._collided_with < known.name else 0
-        # A candidate that has never answered may run 0.2.0, and hold without a request.
+        # A candidate that has never answered may run 0.2.0, and hold without a request. One more
+        # step gives its answer time to arrive.
         is_known = {known.name, self.last_holder, *known.heard}.issuperset(known.view.order)
         return min(len(self._better()) + (0 if is_known else 1), PLACES_MAX)
 
@@ -151,6 +157,8 @@ class Succession:
         terms = self._known.terms
         if self._free_since == math.inf:
             return math.inf
+        # In a reload, the request of this node's old lease still blocks all others. Waiting for
+        # them would only prolong the interruption.
         if view.is_reserved and not self._collisions:
             return self._free_since
         # The step grows with each collision, because packets may take longer than it.
@@ -159,8 +167,9 @@ class Succession:
         # When a cluster starts, a better candidate gets a term to become ready. Otherwise n2, which
         # is up a second before n1, would take the resource only to hand it over.
         if self._known.name not in view.settled and not self.last_holder and self._better():
-            # One that is ready has had no chance before the lease was free: n1 and n2 wait for n3,
-            # which joins through n2 while n1 is busy.
+            # If the better one already answers as a candidate, its term counts from when the lease
+            # became free, since it could not bid before. That may be much later: new voters grant
+            # nothing until all of them answer.
             since = self._free_since if self._hears_better_candidate() else self._able_since
             return max(at, since + terms.term)
         return at
@@ -173,6 +182,7 @@ class Succession:
         One that answers this member nearly always does, so it gets the time to repeat a failed bid.
         """
         known = self._known
+        # `is_reserved` means that this node's old lease blocks them anyway, as in `bid_time`.
         rivals = self.fit_rivals() or self._due_for_turn()
         if not rivals or known.view.is_reserved:
             return 0.0
@@ -194,6 +204,7 @@ class Succession:
         bids, and its ballot reaches n3 before n1's does. If n1 has crashed lately, n2 needs n3.
         """
         known = self._known
+        # Only a round that began within a step of the give-back can have overtaken it.
         if known.since >= self.given_back_at + known.terms.step:
             return False
         return any(self.last_holder in vote.rivals for vote in known.votes.values())
@@ -207,6 +218,7 @@ class Succession:
             for name in view.order
             if name != self._known.name
             and name not in view.unfit
+            # A VOTER has said that it takes nothing, and a STRANGER lacks the resource.
             and (name not in heard or heard[name].vote.role not in (Role.VOTER, Role.STRANGER))
         ]
 
@@ -225,6 +237,9 @@ class Succession:
         """Return the candidates before this one, without those that seem to be out."""
         votes = self._known.votes
         line = self._line()
+        # A member is out if it answers as a VOTER, which takes nothing, or if it is the last holder
+        # and is silent. Any other silent one may be about to bid, and a STRANGER may only be
+        # starting its plugin.
         return [
             name
             for name in line[: line.index(self._known.name)]
@@ -249,6 +264,8 @@ class Succession:
         """
         known = self._known
         view = self._known.view
+        # `vote.uptime` is that at the time of the vote, so the vote's age is added. It is None for
+        # 0.2.0. The target of a move keeps its place however new it is.
         new = {
             name
             for name, (vote, asked_at) in known.heard.items()
@@ -256,6 +273,7 @@ class Succession:
         } - {view.chosen}
         if not new or self._has_leftovers():
             return view.order
+        # The sort is stable, so the order still decides among equals.
         return sorted(view.order, key=lambda name: (name in view.unfit, name in new))
 
     def _has_leftovers(self) -> bool:

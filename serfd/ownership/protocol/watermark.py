@@ -40,6 +40,7 @@ class Watermark:
         """Raise the watermark, discarding any above `limit`. The first one begins at `since`."""
         if mark > limit:
             self._rejected = mark, since
+        # There is no watermark yet, or it comes from a wrong clock: begin anew.
         if not 0 < self.mark <= limit:
             self.mark = 0
             self.since = since if mark <= limit else 0
@@ -62,5 +63,6 @@ class Watermark:
 
     def withdraw_announcement(self) -> None:
         """Let the next ballot say so if the announced work has not begun."""
+        # The watermark is raised just before the work begins, so a higher announcement has not.
         if self.announced > self.mark:
             self.announced = 0
