@@ -74,13 +74,19 @@ class Orders:
         agent = self._agent
         key = (member, ask.ticket)
         now = agent.reactor.seconds()
+        # The setting is checked only before an order begins, so a reload that turns it off does not
+        # keep the sender from following or cancelling that order.
         if key not in self._begun:
             if not agent.allows_remote_maint:
                 return Reply(error=_NOT_ALLOWED)
+            # A question with the ticket 0 asks for one. `knows_until_gone` tells the sender that
+            # this release does not ignore that field of an order.
             if not ask.ticket:
                 ticket = agent.random.randrange(1, 1 << 63)
                 self._tickets[member, ticket] = now + TICKET_TIME
                 return Reply(ticket=ticket, knows_until_gone=True)
+            # An unknown ticket counts as expired. One that comes without an order is a cancellation
+            # that has overtaken its order; it is used up, so that cannot begin.
             if self._tickets.pop(key, now) <= now or ask.order is None:
                 return Reply(error=_UNKNOWN_TICKET)
             self._begun[key] = _Begun(self, member, ask.order)

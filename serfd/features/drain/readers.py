@@ -90,6 +90,9 @@ class _Index:
 
 def _shared_work(jobs: Mapping[_Reader, _Job]) -> tuple[str, ...]:
     """Return short names of the shared jobs; none while any other job is unfinished."""
+    # Such work, like a call on the holder of a lease, is done once for several readers. If this
+    # node fails, the drain accepts their confirmations of these names in its place. So the names
+    # must cover all that is left to do here: an incomplete list is not sent.
     if any(not job.shared_as and job.outcome is not Outcome.APPLIED for job in jobs.values()):
         return ()
     names = {ascii((reader.plugin, job.shared_as)) for reader, job in jobs.items() if job.shared_as}
@@ -175,6 +178,7 @@ class Readers:
 
     def read_for_clients(self, service: str) -> None:
         """Make drains of `service` wait for this node from now on, as a client here follows it."""
+        # Once that covers all services, more names add nothing, and would only grow the set.
         if self._announced(self._for_clients) != READS_ALL:
             self._for_clients.add(service.lower())
             self._announce()
@@ -213,11 +217,13 @@ class Readers:
 
     def _announce(self) -> None:
         services = self._for_clients.union(*self._declared.values(), *self._unloaded.values())
+        # `READS_ALL` is short, and is the fallback if the tags leave no room for the list.
         self._node.announce_readers((self._announced(services), READS_ALL))
 
     def _review_all(self) -> None:
         now = self._node.reactor.seconds()
         for key, request in tuple(self._requests.items()):
+            # No message says that a drain is over: its member merely stops asking.
             if now - request.asked_at > SILENCE_MAX:
                 self._end_jobs(self._requests.pop(key), request.jobs)
             else:
@@ -228,6 +234,7 @@ class Readers:
     def _review_reported(self) -> None:
         reported, self._reported = self._reported, {}
         for request in reported:
+            # The request may have been dropped since the report.
             if self._requests.get((request.member, request.apply)) is request:
                 self._review(request)
 
@@ -248,15 +255,19 @@ class Readers:
         """Have the affected plugins apply a drain or return; return the slowest one's progress."""
         progress = partial(Progress, request.apply.wait, request.apply.incarnation)
         trust = self._node.trust
+        # A confirmation is final, so a repeated question gets the same answer.
         if request.told is not None and request.told.outcome is Outcome.APPLIED:
             return request.told
-        # Another member that can ask is about to end the isolation; this node itself is not. Some
-        # of its plugins apply its own change all the same, but none can confirm it.
+        # Plugins work on a request only while this node trusts its member list. If another member's
+        # request has arrived, an isolation is about to end, so the request can wait. This node's
+        # own drain cannot count on that: its jobs run, but the result is STUCK at best.
         is_own = request.member == self._node.name
         is_isolated = is_own and trust is Trust.ISOLATED
         if not (trust or is_isolated):
+            # A node that has left regains no trust, so its own forced drain must not wait for it.
             is_stuck = is_own and trust is Trust.LEFT
             return progress(Outcome.STUCK if is_stuck else Outcome.PENDING, trust.reason)
+        # When an isolation begins or ends, the jobs are dropped, and begun anew below.
         if request.is_isolated is not is_isolated:
             request.is_isolated = is_isolated
             self._end_jobs(request, request.jobs)
@@ -265,8 +276,12 @@ class Readers:
             return progress(Outcome.PENDING, "the change has not reached it")
         services = self._affected(member, request.apply)
         self._start_jobs(request, services)
+        # A reader of `MEMBER_LIST` follows whole members, and may be a mere inventory. So for a
+        # single instance it is optional: awaited while it works, but excused if it cannot.
         optional = {MEMBER_LIST} if request.apply.instance else set()
         excuses = []  # why a reader that is not waited for cannot confirm
+        # A plugin that reads an affected service but is not running holds up the request, because
+        # the proxy that it has configured may still send traffic.
         running = {reader.plugin for reader in self._attached}
         for plugin, reads in self._declared.items():
             if plugin in running:
@@ -280,6 +295,7 @@ class Readers:
             if reader.service in optional and job.outcome is Outcome.STUCK:
                 excuses.append(f"{reader.plugin}: {awaited.pop(reader).why}")
         progress = partial(progress, shared=_shared_work(awaited))
+        # PENDING goes first: a forced drain stops waiting at STUCK, but must let other jobs finish.
         for outcome in (Outcome.PENDING, Outcome.STUCK):
             for reader, job in awaited.items():
                 if job.outcome is outcome:
@@ -289,6 +305,7 @@ class Readers:
         for plugin, reads in self._unloaded.items():
             if not services.isdisjoint(map(str.lower, reads)):
                 excuses.append(f"drop-in {plugin} is not loaded")
+        # APPLIED with a reason ends the wait, but the drain lists this node as unconfirmed.
         return progress(Outcome.APPLIED, one_line(excuses[0]) if excuses else "")
 
     def _cannot_start(self, plugin: str) -> bool:
@@ -305,12 +322,15 @@ class Readers:
         # only of the first drain, confirms, and then lists n1 once more.
         if self._node.incarnation(member.name) < apply.incarnation:
             return False
+        # For a return, this node must be able to list the instances, so it needs their definitions.
         if not apply.is_withdrawn:
             return member.status is Status.ALIVE and not self._node.lacks_services(member.name)
-        if not apply.instance:
+        if not apply.instance:  # the whole member
             return health_in(member.tags) == MAINTENANCE
         index = self._index_of(member)
         instance = index.by_id.get(apply.instance)
+        # An instance that is gone gets no requests either. `apply.service` is empty unless a whole
+        # service is drained, in which case none of its instances may be left in use.
         is_withdrawn = instance is None or instance.health == MAINTENANCE
         return is_withdrawn and apply.service not in index.not_withdrawn
 
@@ -332,10 +352,12 @@ class Readers:
         return self._last_index
 
     def _start_jobs(self, request: _Request, services: set[str]) -> None:
+        # Drop the jobs of readers that have detached. A reader that attaches again gets a new job.
         self._end_jobs(request, request.jobs.keys() - self._attached.keys())
         for reader in tuple(self._attached):
             if reader.service in services and reader not in request.jobs:
                 job = request.jobs[reader] = _Job(next(self._numbers), request)
                 self._jobs[job.number] = job
-                self._watches.update()  # so that a plugin's own process hears of it first
+                # This sends a plugin in its own process the member's change before it gets the job.
+                self._watches.update()
                 reader.listener(job.number, request.member, request.apply)

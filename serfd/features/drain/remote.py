@@ -63,6 +63,7 @@ async def _give(
     try:
         return await _follow(agent, member, Ask(ticket=ticket, order=order), progress)
     except CancelledError:
+        # The ticket without the order tells the member to end its wait.
         _ = Deferred.fromCoroutine(agent.maintenance_topic.ask(member, Ask(ticket=ticket)))
         raise
 

@@ -56,6 +56,7 @@ class PeerRound:
     @property
     def staying(self) -> int:
         """The number of instances that their members have confirmed will stay in service."""
+        # An answer no longer counts once gossip shows no healthy instance on that member.
         return sum(answer.staying for name, answer in self._answers.items() if name in self._listed)
 
     @property
@@ -90,6 +91,8 @@ class PeerRound:
             and name not in self._pending
             and (name not in self._answers or self._answers[name].claimed)
         ]
+        # Those that were never asked come first. Only as many are asked as would suffice with one
+        # instance each, plus the spares, so a large service does not cost a question to all.
         doubtful.sort(key=lambda name: self._asked_at.get(name, -inf))
         chosen = doubtful[: min(BURST_MAX, self._keep - self.staying + SPARE_PEERS)]
         self._asked_at |= dict.fromkeys(chosen, now)
@@ -124,6 +127,7 @@ class ReaderRound:
         self._shared: dict[str, tuple[str, ...]] = {}
         """For each reader, the names of work that any one of several readers can do for all. It
         names none while it has other work left."""
+        # The names of the shared work that some reader has confirmed.
         self._shared_done: set[str] = set()
         self._gone: set[str] = set()
         """The readers in `waiting` that are not alive."""
@@ -148,6 +152,7 @@ class ReaderRound:
                 self.waiting[name] = before.get(name, SILENT)
                 self._awaited.add(name)
             elif status is Status.LEFT:
+                # It is not awaited, and is worth a mention only if it left during the wait.
                 if name in self._awaited:
                     self.unconfirmed[name] = "it has left"
             elif name in self._awaited:
@@ -166,11 +171,13 @@ class ReaderRound:
             self.progressed(member, answer)
         elif member in self.waiting:
             self.silent.add(member)
+            # For a reader that is not alive, its status is the more useful reason.
             if member not in self._gone:
                 self.waiting[member] = SILENT
 
     def progressed(self, member: str, progress: Progress) -> None:
         """Take a reader's progress, whether it was asked for or not."""
+        # A late message must not revive a reader that has confirmed or was given up.
         if member not in self.waiting:
             return
         self.silent.discard(member)
@@ -178,7 +185,7 @@ class ReaderRound:
         if progress.outcome is Outcome.APPLIED:
             self._shared_done.update(progress.shared)
             del self.waiting[member]
-            if progress.why:  # one of its plugins cannot be loaded
+            if progress.why:  # It has done what it can, but had to leave out a plugin.
                 self.unconfirmed[member] = self._stuck[member] = progress.why
             else:
                 self.confirmed.add(member)
@@ -202,6 +209,7 @@ class ReaderRound:
         """Stop waiting for failed readers whose only work was shared, and has been done."""
         for name in self._gone.intersection(self.waiting):
             shared = self._shared.get(name)
+            # An empty `shared` means that the reader had work of its own left, or never answered.
             if shared and self._shared_done.issuperset(shared):
                 del self.waiting[name]
                 self.unconfirmed[name] = "it has failed, and another member has done its work"

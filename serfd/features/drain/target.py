@@ -50,12 +50,15 @@ class DrainTarget:
         A drain then need not wait for a reader that keeps listing them for lack of better ones.
         """
         healths = {instance.health for instance in self.instances()}
+        # A whole service also counts as broken if some or all of its instances are withdrawn
+        # already, or if it has none.
         return healths <= {"critical", "maint"} if self.scope.service else healths == {"critical"}
 
     def changed(self, *, is_withdrawn: bool) -> list[str]:
         """Return the ids of the instances whose change readers must confirm, or `NODE`."""
         if is_withdrawn:
-            # Readers may still list an instance that has gone a moment ago.
+            # Readers may still list an instance that went a moment ago. So with none left they are
+            # asked all the same, under the name of the scope.
             return self._ids() or [self.scope.name]
         return [instance for instance in self._ids() if not self._is_held_by_others(instance)]
 
@@ -107,6 +110,8 @@ class DrainTarget:
         if not self._ids():
             if self.scope.service:
                 return f"there is no instance of {self.scope.service}"
+            # The instance does not exist now. If it still has a withdrawal, it is expected back,
+            # like a stopped container. Otherwise its withdrawal has ended with it.
             if all(withdrawal.scope != self.scope for withdrawal in self._registry.withdrawals()):
                 raise CommandError(f"the instance {self.what} was removed meanwhile")
             return "its plugin has not provided it yet"
@@ -120,8 +125,10 @@ class DrainTarget:
         fault = self.fault()
         registry = self._registry
         ids = self.changed(is_withdrawn=False)
+        # `authors` ignores withdrawals that only wait for checks, so this one must be new.
         if any(map(registry.authors, ids)):
             raise CommandError(f"the maintenance of {self.what} was begun again meanwhile")
+        # Without `ids`, other authors keep everything withdrawn: readers have nothing to see.
         if fault or not ids:
             return fault
         withdrawn = registry.maintenance()
@@ -129,6 +136,8 @@ class DrainTarget:
             return "the whole node is in maintenance"
         if health_in(self._context.node.tags) == "critical":
             return "the checks of the whole node do not pass"
+        # The checks pass, but readers go by what this node announces, which can lag behind. An
+        # instance whose program has ended, or that stays withdrawn, is not waited for.
         is_late = any(
             not (
                 instance.is_healthy
@@ -154,6 +163,8 @@ class DrainTarget:
             return ". Maintenance has not begun"
         registry = self._registry
         ids = self._ids()
+        # An *ending* withdrawal only waits for the checks. Without an instance to look at, the
+        # withdrawals of the scope itself must tell.
         is_ending = any(
             withdrawal.is_ending
             for withdrawal in registry.withdrawals()

@@ -70,6 +70,7 @@ class DrainWait:
         self._node = node = context.node
         self._registry = context.registry
         self._target = target
+        # Identifies this wait in its messages, and in the claims that it makes.
         self.number = node.random.getrandbits(63)
         self._what = target.what
         self._timeout = timeout
@@ -81,6 +82,7 @@ class DrainWait:
         self._stage: Stage | None = None
         self._peers: dict[str, PeerRound] = {}
         """For each drained service, the count of the instances that stay."""
+        # The rounds in `_peers` that have not yet found enough instances that stay.
         self._ungranted: set[PeerRound] = set()
         self._readers: dict[Apply, ReaderRound] = {}
         """For each drained or returning instance, the record of which members have confirmed it."""
@@ -99,14 +101,17 @@ class DrainWait:
 
     async def drain(self, withdrawal: Withdrawal, keep: int, *, force: bool) -> DrainState:
         """Make sure that `keep` other instances stay, withdraw the target, and wait for readers."""
-        # A reader with nothing better may keep an instance that fails requests anyway. Waiting for
-        # it would only hold up the repair.
         target = self._target
+        # A reader may keep the last instance on its list, and is then *stuck*. If that instance
+        # fails its checks anyway, waiting for the reader would only hold up the repair. This is
+        # read first, because the withdrawal turns the health into `maint`.
         is_broken = target.is_broken()
         is_node = target.scope == WHOLE_NODE
         try:
             if is_node and not force:
                 await self._claim_resources()
+            # The claim comes before the count, and lasts until the withdrawal is in effect. So if
+            # n1 and n2 drain at the same time, at least one finds that the other will not stay.
             self._context.claims[self.number] = target.scope
             await self._count_peers(keep)
             stored = self._registry.withdraw(withdrawal)
@@ -116,6 +121,7 @@ class DrainWait:
                 self._context.parts.resources.deciding.discard(self.number)
             self._end_questions()
         storing = self._outcome_of(stored)
+        # The handover runs alongside the wait for the readers, which also waits for its end.
         handover = self._hand_over() if is_node else None
         try:
             await self._await_readers(is_withdrawn=True, is_forced=force or is_broken)
@@ -124,6 +130,8 @@ class DrainWait:
                 handover.cancel()
         if self._kept and not force:
             raise DrainIncomplete("; ".join(self._kept) + target.consequence())
+        # A drained node still votes on who holds a resource, but only until its serfd is stopped.
+        # So the operator is warned of each resource that would then lack a quorum.
         if is_node:
             in_maintenance = {
                 member.name
@@ -140,12 +148,16 @@ class DrainWait:
     async def undrain(self, healthy_for: float | None) -> DrainState:
         """End maintenance when the checks pass afresh; wait until readers use the target again."""
         target = self._target
+        # A plain `undrain` of an operator leaves the end of maintenance to the registry, so it
+        # still happens if this wait times out. With `healthy_for`, or for a caller that ends only
+        # its own withdrawal (`own`), as a deploy does, this wait judges the checks and ends it.
         if healthy_for is None and target.own is None:
             stored = self._registry.end_maintenance_when_passing(target.scope.name)
         else:
             await self._await_steady_checks(healthy_for or 0.0)
             stored = target.release()
         storing = self._outcome_of(stored)
+        # If the checks fail again before all readers have confirmed, both steps start over.
         while True:
             await self._await_checks(target.obstacle)
             if await self._await_readers(is_withdrawn=False, is_forced=False):
@@ -154,7 +166,8 @@ class DrainWait:
     def progressed(self, member: str, progress: Progress) -> None:
         """Record a member's unprompted report of how far it has applied this drain or return."""
         for apply, readers in self._readers.items():
-            # The incarnation tells two changes of one wait apart: an instance may return twice.
+            # One wait asks anew if its instance fails and recovers during the return. The
+            # incarnation keeps a report about the first return from counting for the second.
             if (apply.wait, apply.incarnation) == (progress.wait, progress.incarnation):
                 readers.progressed(member, progress)
                 self._wake_if_done(readers)
@@ -165,6 +178,7 @@ class DrainWait:
         self._unsubscribe()
 
     def _happened(self, event: Event) -> None:
+        # A change of this node's own tags or services may be the health that the wait needs.
         if isinstance(event, MemberEvent) and any(
             member.name == self._node.name for member in event.members
         ):
@@ -202,7 +216,7 @@ class DrainWait:
             self._ungranted.discard(round_)
             is_due = not self._ungranted
         else:
-            is_due = True
+            is_due = True  # The answer may mean that the drain must be refused.
         if is_due:
             self._wakeup.wake()
 
@@ -219,10 +233,12 @@ class DrainWait:
         from beginning to count on this node.
         """
         resources = self._context.parts.resources
+        # This repeats if the drain has given way, so its last look is always made under its claim.
         while self.number not in resources.deciding:
             resources.deciding.add(self.number)
-            # A drain that has given way claims again only when the way is free. If it claimed at
-            # each look, the drain that goes first could see that claim at each of its own looks.
+            # An obstacle without `keeps_claim` goes first, so this drain *gives way*: it drops its
+            # claim, and renews it only when no obstacle is left. If it claimed at each look, the
+            # other drain could find that claim at each of its own looks, and never go on.
             while obstacles := await resources.drain_obstacles():
                 if not all(obstacle.keeps_claim for obstacle in obstacles):
                     resources.deciding.discard(self.number)
@@ -237,17 +253,22 @@ class DrainWait:
         """
         node = self._node
         context = self._context
+        # Withdrawing an unhealthy instance takes nothing from its service, and needs no count.
         services = {
             instance.service.name.lower()
             for instance in self._target.instances()
             if instance.is_healthy
         }
+        # `keep` is 0 for a forced drain, or on request. No peer is asked then.
         for service in sorted(services) if keep else ():
             self._peers[service] = peers = PeerRound(node.name, keep)
+            # This node's instances outside the target count too, and need no question.
             peers.answered(node.name, context.count(service, without=self.number))
         version = None
         while open_rounds := {k: v for k, v in self._peers.items() if not v.is_granted}:
             waiting = {node.name: node.trust.reason}
+            # While the member list is being completed, as after a start, it may lack the very peers
+            # that stay. The drain then waits, rather than being refused.
             if not is_completing(node.trust):
                 if version != node.members_version:
                     version = node.members_version
@@ -259,6 +280,7 @@ class DrainWait:
 
     def _list_instances(self) -> None:
         """Tell each round of peers how many healthy instances gossip shows on each member."""
+        # A round counts only the answers of listed members, so this node is always listed.
         listed: dict[str, dict[str, int]] = {name: {self._node.name: 0} for name in self._peers}
         for instance in self._context.catalog.instances(self._node.members()):
             if not instance.is_healthy:
@@ -329,6 +351,8 @@ class DrainWait:
 
         def done(kept: list[str]) -> None:
             self._is_handing_over = False
+            # After a timeout `_kept` stays None, so `_pause` raises its usual error, with these
+            # resources as the reason. An earlier result names those that nobody else can take.
             if kept and self._now >= self._deadline:
                 self._handover_delay = "; ".join(kept)
             else:
@@ -349,14 +373,19 @@ class DrainWait:
         node = self._node
         version = None
         target = self._target
+        # This node's announcement has the change by now, so a reader has heard of the change once
+        # it knows the node at this incarnation.
         incarnation = node.incarnation(node.name)
+        # Set only for the drain of a whole service: readers must then see all of it withdrawn.
         service = target.scope.service if is_withdrawn else ""
         self._readers = {}
         for instance in target.changed(is_withdrawn=is_withdrawn):
+            # A reader's `Progress` names no instance, so each instance needs a number of its own.
             number = node.random.getrandbits(63) if self._readers else self.number
             apply = Apply(number, incarnation, instance, is_withdrawn, service)
             self._readers[apply] = ReaderRound(is_forced=is_forced)
         names = {covered.service.name for covered in target.instances()} | {target.scope.service}
+        # Each member gossips hashes of the services that it reads, in a *trailer* after its tags.
         hashes = wire.hashes_of(names - {""})
         decode = lru_cache(TRAILERS_MAX)(wire.decode_trailer)
         while self._holds(is_withdrawn=is_withdrawn):
@@ -368,10 +397,13 @@ class DrainWait:
             waiting = {
                 k: why for round_ in self._readers.values() for k, why in round_.waiting.items()
             }
+            # While resources are being handed over, this node counts as one more awaited member.
             if self._kept is None:
                 waiting.setdefault(node.name, self._handover_delay)
+            # A node that distrusts its member list may not know all readers, so it waits for trust
+            # too. A forced drain does without that if the node is cut off or has left.
             is_hopeless = is_forced and is_on_its_own(node.trust)
-            if not (node.trust or is_hopeless):  # it may not know all readers
+            if not (node.trust or is_hopeless):
                 waiting[node.name] = node.trust.reason
             if not waiting:
                 self._end_questions()
@@ -386,6 +418,7 @@ class DrainWait:
         count = 0
         for apply, readers in self._readers.items():
             for member in readers.to_ask(self._now) if count < BURST_MAX else ():
+                # A reader that left the last question unanswered gets its copies at the slow pace.
                 interval = RENEWAL if member in readers.silent else INTERVAL
                 self._ask(member, apply, readers, interval=interval)
                 count += 1
@@ -415,11 +448,12 @@ class DrainWait:
     async def _finish(self, storing: list[Failure | None], *, is_withdrawn: bool) -> DrainState:
         """Wait for the delay and for the write in `storing`; return the final state."""
         until = self._now + self._delay
+        # The readers have confirmed in time, and the timeout does not cover the rest.
         self._deadline = inf
         while self._now < until:
             await self._pause("delay", {}, until=until)
             if is_withdrawn:
-                self._holds(is_withdrawn=True)
+                self._holds(is_withdrawn=True)  # raises if somebody has ended the maintenance
         while not storing:
             await self._pause("delay", {self._node.name: "storing the change"})
         if storing[0] is not None:
@@ -450,7 +484,9 @@ class DrainWait:
             self._stage = stage
             self._stage_began = self._now
             is_due = True
-        if set(waiting.values()) == {SILENT}:  # answers that are on their way are no news
+        # If only first answers are outstanding, they usually come at once. That is not worth a
+        # report until the stage has lasted for one interval.
+        if set(waiting.values()) == {SILENT}:
             is_due = is_due and self._now >= self._stage_began + PROGRESS_INTERVAL
         if self._progress is not None and (is_over or is_due):
             before, self._shown = self._shown, self._state(stage, waiting)
@@ -458,10 +494,12 @@ class DrainWait:
                 self._shown_at = self._now
                 self._progress(self._shown)
         if is_over:
+            # The stage "peers" is the only one of a drain that comes before its withdrawal.
             then = self._target.consequence(has_begun=stage != "peers")
             text = f"after {self._timeout:g} s, still waiting for {_named(waiting)}{then}"
             _log.warning("maintenance of %s: %s", self._what, text)
             raise DrainIncomplete(text)
+        # The deadline can have passed here only during a handover. It must not make the loop spin.
         deadline = self._deadline if self._now < self._deadline else inf
         await self._wakeup.wait(min(PROGRESS_INTERVAL, min(until, deadline) - self._now))
 
@@ -476,6 +514,7 @@ class DrainWait:
 
     def _state(self, stage: Stage, waiting: Mapping[str, str]) -> DrainState:
         rounds = self._readers.values()
+        # There is a round for each instance, and a reader must have confirmed in all of them.
         confirmed = sorted(
             set.intersection(*(round_.confirmed for round_ in rounds)) if rounds else ()
         )
