@@ -132,6 +132,7 @@ class Checks:
             self._outdated[check] = None
             if check not in defined:
                 self._before_result.pop(check, None)
+        # Only now: `_before_first_result` has judged the new checks by the previous instances.
         self._defined = defined
         self._instances = self._registrations.instances
         if self._rounds is None and self._defined:
@@ -175,6 +176,7 @@ class Checks:
         """Take a program's report for a check with a `ttl`, as `Registry.report` describes."""
         if status not in _STATUSES:
             raise ValueError(f"status is {status[:40]!r}, expected {', '.join(_STATUSES)}")
+        # `service:ID` is the id of an instance's only check, so the instance's id will do.
         name = check if check in self._defined else f"service:{check}"
         if self._rounds is None or name not in self._defined:
             raise LookupError(f"this node has no check {one_line(check)!r}")
@@ -277,6 +279,7 @@ class Checks:
         for rounds, check in self._checks_of([instance]):
             if fault := rounds.fault(check):
                 return fault
+            # `rounds.fault` has found nothing, but the check may still have its initial status.
             if rounds is self._rounds and self._status(check) is Health.CRITICAL:
                 return f"check {check!r} has no result yet"
         return ""
@@ -289,6 +292,7 @@ class Checks:
         """
         verdicts: list[bool | None] = []
         if instances:
+            # The best instance decides: one that passes, or else one that still may.
             found = set(map(self._instance_passes, instances))
             verdicts.append(next(best for best in (True, None, False) if best in found))
         if name in self._defined:
@@ -302,6 +306,7 @@ class Checks:
                 verdicts.append(verdict.health is not Health.CRITICAL)
         if verdicts:
             return _all_pass(verdicts)
+        # The name may be that of a check which a plugin has yet to declare.
         if any(checks.is_expected for checks in self._of_plugins.values()):
             return None
         raise LookupError(f"this node has no check or service {one_line(name)!r}")
@@ -332,6 +337,7 @@ class Checks:
             for candidate in all_rounds
             if candidate is not None and name in candidate.verdicts
         ]
+        # If an instance really passes, the name does not depend on any warning.
         if not any(instance.health == Health.PASSING for instance in instances):
             named += self._checks_of(instance.id for instance in instances)
         for rounds, check in named:
@@ -388,6 +394,7 @@ class Checks:
             return health
         settings = self._defined[check].settings
         inherited = self._before_result[check].inherited
+        # A `status` that the check sets explicitly wins over the one from before the restart.
         if settings.sets_status or inherited is None:
             return _STATUSES[settings.status]
         return inherited
@@ -395,6 +402,7 @@ class Checks:
     def _instance_passes(self, instance: Service) -> bool | None:
         if instance.health != Health.CRITICAL.text:
             return instance.health != MAINTENANCE
+        # The instance may be critical only because a check has had no result yet.
         checks = [check for check in instance.checks if check in self._defined]
         return _all_pass([self._check_passes(check) for check in checks])
 
@@ -406,6 +414,8 @@ class Checks:
         has_result = self._rounds.verdicts[check].health is not None
         if has_result or self._defined[check].settings.sets_status:
             return False
+        # The check is critical only for lack of a result. If a reload has added it to a passing
+        # instance, it counts as passing meanwhile, so that nothing which depends on it stops.
         return True if self._before_result[check].has_joined_passing else None
 
     def _is_withdrawn(self, check: str) -> bool:
@@ -425,6 +435,7 @@ class Checks:
             self._outdated[check] = None
             self._announce()
         elif is_first or self._maintenance.ending() or self._is_warning_command(check):
+            # The status is the same, but `passes`, a return or `silent_warning` may have changed.
             self._announce()
 
     def _is_warning_command(self, check: str) -> bool:

@@ -69,6 +69,7 @@ class Maintenance:
     def authors(self, instance: str) -> set[str]:
         """Return who has withdrawn an instance or `NODE`, ignoring withdrawals that are ending."""
         covering = self.withdrawals.covering(instance)
+        # The tag health=maint without a withdrawal was set by hand, so it counts as an operator's.
         if not covering and instance == NODE and self._health.is_in_maintenance:
             return {"operator"}
         return {withdrawal.author for withdrawal in covering if not withdrawal.is_ending}
@@ -98,7 +99,9 @@ class Maintenance:
         """Add a withdrawal, replacing any with the same author and scope. Raises CommandError."""
         scope = withdrawal.scope
         if scope == WHOLE_NODE and withdrawal.author != "operator" and self._is_only_a_tag:
-            # The end of this withdrawal must not delete a tag that somebody has set by hand.
+            # Somebody has set the tag by hand, and the end of this withdrawal must not delete it.
+            # So one that is not lasting, such as a shutdown's, is not recorded. A deploy's is, but
+            # the tag first becomes an operator's withdrawal, which outlasts the deploy's.
             if not withdrawal.is_lasting:
                 return
             self.withdrawals.add(Withdrawal(author="operator"))
@@ -111,6 +114,7 @@ class Maintenance:
             if earlier.author == withdrawal.author
         ]
         self.withdrawals.add(withdrawal)
+        # A deploy renews its withdrawal at each step, which is logged only if the reason changes.
         if withdrawal.author != "deploy" or before != [withdrawal.reason]:
             begins = "begins, until the restart" if withdrawal.author == "shutdown" else "begins"
             self._log(scope, f"{begins}: {withdrawal.reason or 'no reason given'}")
@@ -124,12 +128,15 @@ class Maintenance:
 
     def hand_down(self, shutdown: Withdrawal, instances: Iterable[str]) -> None:
         """Replace the whole node's `shutdown` withdrawal with one for each of `instances`."""
+        # The node's withdrawal ends last, so that these instances are never in service meanwhile.
         for instance in instances:
             self.begin(replace(shutdown, instance=instance, is_from_node=True))
         self.end(shutdown)
 
     def end_all(self, scope: Scope) -> None:
         """End the withdrawals of all authors within a scope, whatever the checks say."""
+        # A single instance also leaves any withdrawal of its whole service, which goes on for the
+        # others. For a service or the node, `exempt` finds nothing.
         self.withdrawals.exempt(scope.instance)
         for withdrawal in self.withdrawals.within(scope):
             self.withdrawals.remove(withdrawal)
@@ -138,12 +145,16 @@ class Maintenance:
     def end_all_when_passing(self, scope: Scope) -> None:
         """Mark all withdrawals within `scope` to end as soon as the checks pass."""
         ending = self.withdrawals.within(scope)
+        # A tag that was set by hand needs a withdrawal now, so that something waits for checks.
         if scope == WHOLE_NODE and self._is_only_a_tag:
             ending.append(Withdrawal(author="operator"))
+        # An instance that leaves the withdrawal of its service must not return unchecked, so it
+        # gets a copy of its own.
         for withdrawal in self.withdrawals.exempt(scope.instance):
             ending.append(replace(withdrawal, instance=scope.instance, service="", returned=()))
         for withdrawal in ending:
             self.withdrawals.add(replace(withdrawal, is_ending=True))
+        # The tag stays, but the other members learn that it should now end by itself.
         if scope == WHOLE_NODE and self.withdrawals.of(scope):
             self._write_tag()
 
@@ -198,6 +209,7 @@ class Maintenance:
     def _write_tag(self) -> None:
         """Set health=maint, and tell the others whether it should end by itself or is overdue."""
         withdrawals = self.withdrawals.covering(NODE)
+        # Empty tells the others that a person wants this maintenance, so it has no time limit.
         unattended: Unattended = ""
         if all(withdrawal.is_unattended for withdrawal in withdrawals):
             unattended = "overdue" if self._is_overdue else "expected"
@@ -213,7 +225,9 @@ class Maintenance:
             return
         self._log(scope, "ends")
         if scope == WHOLE_NODE:
-            self.set_drained(is_drained=False)  # first: `follow_tag` gets the change of the tag
+            # This comes first. Otherwise `follow_tag` would find a drained node without the tag,
+            # and take that for a deletion by hand.
+            self.set_drained(is_drained=False)
             self._health.end_maintenance()
             self._remove_old_files()
 

@@ -213,6 +213,7 @@ class NodeChecks:
         unwell = {name: health for name, health in known.items() if health is not Health.PASSING}
         results = PluginResults(
             worst=max(unwell.values(), default=Health.PASSING),
+            # If all checks have been replaced and none has a result, `worst` would claim passing.
             is_complete=self._is_complete and (bool(known) or not verdicts),
             tagged=unwell if self._tag_each else {},
             hold=self._hold,

@@ -58,7 +58,9 @@ class NodeHealth:
         self._plugins: dict[str, PluginResults] = {}
         self._listeners: Listeners[[str]] = Listeners()
         """Plugins that write the tag `health` themselves; see `leave_tag_to`."""
+        # Stays true until `end_maintenance`, so that a deletion of the tag by hand is noticed.
         self._was_in_maintenance = False
+        # The health tags that `_announce` last wrote, and when. A time of None lifts the `hold`.
         self._announced: Mapping[str, str] = {}
         self._announced_at: float | None = None
         self._held = Timer(node.reactor, self._review)
@@ -85,6 +87,7 @@ class NodeHealth:
         before, self._registered = self._registered, status
         if status is not before:
             self._listeners.call(self._registered_text)
+        # A node that neither has nor had registered checks must keep a tag that a person has set.
         if status is not None or before is not None:
             self._review()
 
@@ -110,6 +113,7 @@ class NodeHealth:
         was_lasting = HEALTH_TAG not in self._node.unstored_tags
         self._node.unstored_tags = set() if is_lasting else {HEALTH_TAG}
         self._node.mark_maintenance(unattended)  # first, so that one rumour carries both
+        # A tag that is set already is written again if it must enter or leave the tags file.
         if not self.is_in_maintenance or is_lasting != was_lasting:
             self._write({HEALTH_TAG: MAINTENANCE}, {})
 
@@ -117,6 +121,7 @@ class NodeHealth:
         """Replace health=maint at once with the status of the node's checks."""
         self._node.unstored_tags = set()
         was_in_maintenance, self._was_in_maintenance = self._was_in_maintenance, False
+        # If a person has already replaced the tag, that value stays unless the node has checks.
         if self.is_in_maintenance or (was_in_maintenance and self.status is not None):
             self._announced_at = None
             self._announce()
@@ -173,8 +178,8 @@ class NodeHealth:
             self._problem.set(None)
             return
         now = self._node.reactor.seconds()
-        # Tags that were changed by hand come back too, but not immediately: somebody else may be
-        # changing them all the time.
+        # Urgent is a tag that turns critical, unless these very tags were announced last time. Then
+        # somebody else has changed them, and may do so all the time, so `hold` applies.
         is_urgent = tags != self._announced and any(
             value == Health.CRITICAL.text != before.get(tag) for tag, value in tags.items()
         )
@@ -193,13 +198,15 @@ class NodeHealth:
 
     def _is_own(self, tag: str, value: str) -> bool:
         """Whether this class manages a tag, and so may replace or delete it."""
+        # Without a plugin's checks, or with another value, such a tag is the user's own.
         is_of_a_check = tag.startswith(_CHECK_PREFIX) and value in _UNWELL
         return tag == HEALTH_TAG or (is_of_a_check and bool(self._plugins))
 
     def _wanted(self, before: Mapping[str, str]) -> Mapping[str, str]:
         """Return the health tags that the node should have, given its current ones in `before`."""
         if self._listeners and not self._plugins:
-            # After maintenance the listener sets the tag; without one the node would seem healthy.
+            # A plugin writes the tag itself. When maintenance ends, `maint` must go all the same:
+            # `critical` stands in until the plugin writes, since no tag would mean healthy.
             return {HEALTH_TAG: Health.CRITICAL.text} if self.is_in_maintenance else before
         status = self.status
         if status is None:

@@ -111,6 +111,7 @@ class Provisions:
             return ""
 
         if lack_of_room(len(keys)):
+            # Find how many of the first keys fit. All later ones are refused, even if small.
             counts = range(1, len(keys) + 1)
             fitting = bisect_left(counts, x=True, key=lambda count: bool(lack_of_room(count)))
             self._refused |= dict.fromkeys(keys[fitting:], lack_of_room(fitting + 1))
@@ -192,6 +193,7 @@ class Provisions:
             if provided.has_ended and provided.status != "critical":
                 raise ValueError(f"status is {provided.status!r}, but has_ended needs 'critical'")
             if provided.status is not None:
+                # The plugin's verdict is a check that is never run, and whose report never expires.
                 verdict = ServiceCheck(ttl=Seconds(inf))
                 found = found.with_checks([(_verdict_id(plugin, instance), instance, verdict)])
             self._check_room(found)
@@ -204,6 +206,8 @@ class Provisions:
         if self._entries[key].provided.has_ended:
             return inf, key
         before = self._admitted.get(key)
+        # Admitted instances rank as 0, or as 1 if their checks have changed. Any other ranks by its
+        # size in bytes, which is always more.
         if before is not None and before.instances == definitions.instances:
             return (0 if before.checks == definitions.checks else 1), key
         return len(msgspec.json.encode(definitions.instances, enc_hook=duration_text)), key

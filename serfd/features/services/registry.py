@@ -222,12 +222,14 @@ class Registry:
         For `NODE`, raise CommandError if the node's tags have no room for the tag `health`.
         """
         if instance == NODE:
+            # `critical` is longer than `maint`, and may have to replace it when maintenance ends.
             self._node.check_tags({HEALTH_TAG: Health.CRITICAL.text})
         elif instance not in self._all.instances:
             raise LookupError(f"this node has no instance {one_line(instance)!r}")
 
     def check_withdrawal(self, withdrawal: Withdrawal) -> None:
         """Raise the error that `withdraw` would raise for a withdrawal, but change nothing."""
+        # A struct does not check the types of its fields, so this round trip does.
         convert(to_builtins(withdrawal), Withdrawal)
         if withdrawal.instance and withdrawal.service:
             raise ValueError("a withdrawal is of an instance or of a service, not of both")
@@ -235,6 +237,8 @@ class Registry:
             ids = self.instances_in(withdrawal.scope) if withdrawal.service else []
             hint = f", such as {ids[0]!r}" if ids else ""
             raise ValueError(f"maintenance that ends with an instance needs its id{hint}")
+        # The instance must exist, unless it is withdrawn already, like a stopped container in
+        # maintenance. With `until_gone` it must exist in any case. A service needs no instance.
         is_known = withdrawal.instance and self._maintenance.withdrawals.of(withdrawal.scope)
         if withdrawal.until_gone or not (withdrawal.service or is_known):
             self.check_exists(withdrawal.instance)
@@ -264,6 +268,7 @@ class Registry:
     def end_maintenance_when_passing(self, instance: str) -> Deferred[None]:
         """Rerun the checks of an instance, service or node; end maintenance when they pass."""
         scope = self.scope_of(instance)
+        # The old results are voided first, so that they cannot end the maintenance at once.
         for instance_id in self.instances_in(scope):
             self.recheck(instance_id)
         self._maintenance.end_all_when_passing(scope)
@@ -494,6 +499,8 @@ class Registry:
 
     def _publish(self) -> None:
         """Update the statuses, end the withdrawals that are due, and announce what has changed."""
+        # The order matters: returns go by the new statuses, only the withdrawals that remain can be
+        # overdue, and the announced health depends on both.
         self._checks.update_statuses()
         if not self._first_review.is_set:
             self._returns.review()
@@ -520,6 +527,8 @@ class Registry:
             and event.kind is MemberEventKind.UPDATE
             and any(member.name == self._node.name for member in event.members)
         ):
+            # A tag health=maint that was set by hand becomes a withdrawal only while a plugin
+            # checks the node.
             self._maintenance.follow_tag(remember=self._checks.is_plugin_running)
             self._health.tags_changed()
             self._checks.review_outages()

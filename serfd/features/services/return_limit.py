@@ -127,15 +127,19 @@ class ReturnLimit:
     def _overdue_problems(self, announced: Iterable[Service]) -> Iterator[NodeProblem]:
         critical = {service.id for service in announced if service.health == "critical"}
         withdrawals = self._maintenance.withdrawals
+        # What a person keeps in maintenance is no outage, even if an overdue withdrawal covers it
+        # too. That goes for the node here, and for a scope and an instance below.
         if self._is_held_by_person(NODE):
             return
         for withdrawal in withdrawals:
             is_overdue = _key(withdrawal) in self._overdue
             if not is_overdue or self._has_attended_withdrawal(withdrawal.scope):
                 continue
+            # After a reboot, the checks of a standby may pass only once it holds the resource.
             if self._returns.may_wait_as_standby(withdrawal):
                 continue
             instances = withdrawals.instances_in(withdrawal.scope)
+            # `returned` has the instances that an operator has brought back singly.
             away = [
                 instance
                 for instance in instances

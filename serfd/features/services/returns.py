@@ -53,6 +53,7 @@ class Returns:
     def note_withdrawal(self, withdrawal: Withdrawal) -> None:
         """Remember which instances have exited already, if this withdrawal begins a deploy."""
         latest = self._deploys.get(withdrawal.scope)
+        # A deploy renews its withdrawal at each step. Only the first shows the state before it.
         is_new_run = latest is None or latest.run != withdrawal.run
         if withdrawal.author == "deploy" and withdrawal.service and is_new_run:
             self._deploys[withdrawal.scope] = _Deploy(withdrawal.run, self._exited())
@@ -66,6 +67,7 @@ class Returns:
         """
         instances = self._maintenance.withdrawals.instances_in(scope)
         excused = self._exited()
+        # A deploy whose beginning was not noted, as after a restart of serfd, excuses nothing.
         if is_deploy:
             excused &= self._deploys[scope].exited_before if scope in self._deploys else set()
         return [instance for instance in instances if instance not in excused] or instances
@@ -99,6 +101,7 @@ class Returns:
             if deploy.exited_before:  # a container that the job restarts is judged like a new one
                 deploy.exited_before.intersection_update(self._exited())
         for withdrawal in self._maintenance.ending():
+            # If this is empty, no check can show that the scope works, and the withdrawal stays.
             instances = self.awaited(withdrawal.scope, is_deploy=False)
             if withdrawal.author == "shutdown" and withdrawal.scope == WHOLE_NODE:
                 self._review_shutdown(withdrawal)
@@ -136,20 +139,25 @@ class Returns:
         maintenance = self._maintenance
         if self._checks.fault(NODE) or self.expected_providers:
             return
+        # An instance that is held until the node knows of any missed deploy will return without a
+        # look at its checks. So it is judged here too, and gets its own withdrawal if it fails.
         unversioned = filter(self._only_awaits_version, self._registrations.defined.instances)
         instances = [*self._instances_in_service(), *unversioned]
         failing = [instance for instance in instances if self._checks.fault(instance)]
         passing = set(instances).difference(failing)
-        # An instance that has exited does not delay those that pass. It may yet be started, so it
-        # gets a withdrawal of its own too.
+        # The node is ready if nothing fails, or if something passes and only exited instances fail.
+        # Those may yet be started, so they get withdrawals of their own too.
         is_ready = self._exited().issuperset(failing) if passing else not failing
-        # An instance without a check says nothing about the host. But the standby of a resource may
-        # never pass its other checks, and would then keep that instance withdrawn for good.
+        # From here on, `passing` is the evidence that the host works. An instance without a check
+        # is none, except on a possible standby of a resource: that may never pass its other checks,
+        # and would then keep this instance withdrawn for good.
         if not self.may_hold_resources:
             passing &= self._registrations.instances.checks.keys()
         if is_ready or passing or self.health_tag_users:
             maintenance.hand_down(shutdown, failing)
             self._store()
         elif maintenance.is_drained and not maintenance.authors(NODE):
+            # The tag stays, but the node may take resources again, unless another author, such as
+            # an operator, has withdrawn it too.
             maintenance.set_drained(is_drained=False)
             self._store()

@@ -233,6 +233,8 @@ class WithdrawalSet:
             if returned.issuperset(existing):
                 self.remove(withdrawal)
             else:
+                # Ids of instances that have gone are dropped, so the list cannot grow without
+                # limit.
                 returned.intersection_update(existing)
                 self.add(replace(withdrawal, returned=tuple(sorted(returned))))
         return of_service
@@ -270,6 +272,8 @@ class WithdrawalSet:
     def _is_within(self, withdrawal: Withdrawal, scope: Scope) -> bool:
         if withdrawal.scope == scope:
             return True
+        # What is left of the node's withdrawal for a reboot still belongs to the node, unlike other
+        # withdrawals of its instances.
         if withdrawal.is_from_node and scope == WHOLE_NODE:
             return True
         if not withdrawal.instance:
@@ -292,6 +296,7 @@ class WithdrawalSet:
             return False
         if withdrawal.instance not in self._present:
             return True
+        # Only a withdrawal with `until_gone` has an identity, and so notices a replacement.
         if not withdrawal.identity:
             return False
         return withdrawal.identity != self._identities.get(withdrawal.instance)
