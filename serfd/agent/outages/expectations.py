@@ -84,6 +84,7 @@ class Expectations:
     def _apply(self) -> None:
         """Give `Outages` the current counts, and follow it for as long as anything is expected."""
         counts = dict.fromkeys(self._implied, 1) | dict(self._configured)
+        # A configured 0 cancels the expectation of a plugin.
         expected = {name: count for name, count in sorted(counts.items()) if count}
         self._outages.expect(expected, self._file.records)
         if self._outages.expected and self._unfollow is None and not self._is_stopped:
@@ -99,7 +100,8 @@ class Expectations:
         records: Mapping[str, Record] = {}
         verdict = self._outages.verdict() if self._outages.expected else None
         if verdict is not None:
-            # Every member can see for itself that a service with a critical instance is down.
+            # Only a service without a broken instance needs this problem. Every member can see for
+            # itself that one with a critical instance is down.
             down = [
                 outage for outage in vanished_services(verdict.outages) if not outage.is_pending
             ]

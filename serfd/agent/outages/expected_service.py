@@ -63,21 +63,27 @@ def judged(
 
     `broken` are the outages of its instances. Until `starts_until`, it may not have started yet.
     """
+    # A service that serves starts afresh: only where it runs is remembered.
     if census.healthy:
         return Record(expected=expected, last=_some(census.healthy))
     last = record.last
+    # With web = 3, draining all three instances is planned. If one is drained and two vanish, it is
+    # not. Nor is it if the last healthy one was on a member without planned work.
     is_covered = census.planned.total() >= expected
     is_planned = is_covered and all(census.planned[member] for member in last) and not broken
-    # Neither a reboot nor a deploy ends an outage, but a person who expects another number may.
+    # Starting a reboot or a deploy does not end an outage. Only a person does, by taking out all
+    # members in `last`, or by changing the expected number to one that the planned work covers.
     stays_down = record.is_down and record.expected == expected
     if is_planned and (not stays_down or (last and census.taken_out.issuperset(last))):
         return Record(expected=expected, last=last)
+    # The grace is fixed at the first look that finds the service neither serving nor excused.
     down_at = record.down_at
     if down_at is None:
         down_at = max(now, census.restarts_until, starts_until)
-    # Instances that are down have a grace of their own.
+    # If instances are down, their own grace (`is_pending`) decides instead of `down_at`.
     is_due = not all(outage.is_pending for outage in broken) if broken else now >= down_at
     if is_down := record.is_down or is_due:
+        # The members with broken instances must then be taken out too, to end the outage.
         last = _some({*last, *(outage.member for outage in broken)})
     return Record(expected=expected, last=last, down_at=down_at, is_down=is_down)
 
@@ -100,7 +106,8 @@ def shortage(
         cause += f"; {', '.join(names[:NAMED_MAX])}{more} {verb}"
     remedy = "repair or start an instance on any member, or lower expected_instances here"
     due_to = ""
-    # The instance of a member that has just failed is down, and also still counts as present.
+    # Would the number be met if the broken instances worked? That of a member which has just failed
+    # is both down and awaited, so `present` has it already, and it is not added again.
     if census.present + (down - census.awaited).total() >= expected:
         first = min(broken, key=attrgetter("key"))
         if first.since is None:  # its member runs

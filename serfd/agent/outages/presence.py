@@ -142,7 +142,9 @@ class Presence:
             had = [instance for instance in before if instance.key[1] == service]
             has = [instance for instance in after if instance.key[1] == service]
             _replace(self._services[service], name, now, had=had, has=has)
-        if was_attended and not is_attended:  # its instances get time to come back
+        # While a person kept the member in maintenance, the gaps of withdrawn instances did not
+        # expire. Now that this has ended, their time starts anew.
+        if was_attended and not is_attended:
             for counted in self._services.values():
                 if name in counted.gaps:
                     counted.gaps[name] = replace(counted.gaps[name], since=now)
@@ -165,12 +167,14 @@ class Presence:
         def is_attended(name: str) -> bool:
             return name in self._attended or (name in missing and is_taken_out(missing[name]))
 
+        # The tag of a failed deploy makes maintenance unplanned, unless a person has taken over.
         def is_left_down(name: str) -> bool:
             marked = _left_down(missing[name]) if name in missing else self._left_down.get(name, ())
             return service in marked and not is_attended(name)
 
         counted = self._services[service]
         census = Census()
+        # The members on which an instance has maintenance of its own, not just its member's.
         drained = {name for name, share in counted.shares.items() if share.is_drained}
         census.healthy.update({name: share.healthy for name, share in counted.shares.items()})
         census.withdrawn.update({name: share.withdrawn for name, share in counted.shares.items()})
@@ -178,16 +182,19 @@ class Presence:
             census.withdrawn[instance.member.name] += 1
             if instance.service.health == "maint":
                 drained.add(instance.member.name)
-        census.healthy = +census.healthy
+        census.healthy = +census.healthy  # The unary plus drops the members with a count of 0.
         census.withdrawn = +census.withdrawn
         planned = census.withdrawn.copy()
         for name, gap in list(counted.gaps.items()):
+            # An instance that vanished during maintenance gets as long as a reboot or a deploy may
+            # take, and has no limit while a person keeps its member in maintenance.
             until = gap.since + (return_timeout if gap.was_withdrawn else RESTART_TIME)
             if gap.was_withdrawn and is_attended(name):
                 until = inf
             if now >= until:
                 _note_loss(counted, name, counted.gaps.pop(name).present)
                 continue
+            # Instances that the member still has, or has again, must not count twice.
             awaited = max(0, gap.present - census.healthy[name] - census.withdrawn[name])
             census.awaited[name] = awaited
             census.valid_until = min(census.valid_until, until)
@@ -200,9 +207,11 @@ class Presence:
                 del counted.rebooted_at[name]
             else:
                 census.valid_until = min(census.valid_until, at + return_timeout)
-        # A person may also take out a member that has lost its instance.
+        # If a person takes out a member that has lost its instance, the instance counts as planned,
+        # though not as present. That lets the person end the outage of the service.
         planned |= Counter({name: had for name, had in counted.lost.items() if is_attended(name)})
         census.planned.update({name: n for name, n in planned.items() if not is_left_down(name)})
+        # Maintenance that an instance has inherited from a reboot is not a person's decision.
         drained -= counted.rebooted_at.keys()
         census.taken_out = {name for name in census.planned if name in drained or is_attended(name)}
         return census
@@ -223,16 +232,23 @@ def _replace(
     if healthy or withdrawn:
         is_drained = any(instance.service.health == "maint" for instance in withdrawn)
         counted.shares[member] = _Share(healthy, len(withdrawn), is_drained)
+    # An instance that is withdrawn only with its whole member, for a reboot, may get maintenance of
+    # its own when the member returns. Note that now, and forget it when none is withdrawn.
     if any(instance.member.unattended and instance.service.health != "maint" for instance in has):
         counted.rebooted_at[member] = now
     elif has and not withdrawn:
         counted.rebooted_at.pop(member, None)
+    # A loss is made good when the member has as many instances as before, in any health.
     if len(has) >= counted.lost.get(member, inf):
         del counted.lost[member]
-    # A deploy may start the new container first, and remove the old one while it is withdrawn.
+    # A gap closes when the instances are back. After maintenance one healthy instance suffices: a
+    # deploy may start the new container first and remove the old one while both are withdrawn, so
+    # the old number is never reached again.
     gap = counted.gaps.get(member)
     if gap is not None and (len(has) >= gap.present or (gap.was_withdrawn and healthy)):
         del counted.gaps[member]
+    # If instances that counted as present have vanished, they leave a gap; an open gap keeps its
+    # start. If only others have, such as critical ones, they are lost at once.
     was_present = list(filter(_is_present, had))
     if len(has) < len(was_present) and member not in counted.gaps:
         was_withdrawn = not (healthy or any(instance.is_healthy for instance in was_present))
@@ -242,6 +258,7 @@ def _replace(
 
 
 def _note_loss(counted: _Counted, member: str, had: int) -> None:
+    # `pop` moves the member to the end, so the oldest loss is the first to be forgotten.
     counted.lost[member] = max(had, counted.lost.pop(member, 0))
     if len(counted.lost) > REMEMBERED_MAX:
         del counted.lost[next(iter(counted.lost))]

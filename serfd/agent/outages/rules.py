@@ -100,6 +100,9 @@ class OutageRules:
         for name in (records.keys() & set(expected)) - self._records.keys():
             self._records[name] = record = records[name]
             self._presence.restore(name, record.gaps, record.lost)
+            # `last` names the members that had the last healthy instances. If each has a gap, the
+            # instances had vanished before the restart, and the time limits of those gaps go on.
+            # Any other restored service may only be starting with the cluster.
             is_awaited = record.last and record.gaps.keys() >= set(record.last)
             (self._started if is_awaited else self._resumed).add(name)
         self._records = {name: self._records.get(name, Record()) for name in expected}
@@ -107,6 +110,7 @@ class OutageRules:
         self._started.intersection_update(expected)
         self._catalog = catalog
         self._healthy.clear()
+        # `_critical` is not cleared, so that instances which are critical keep their deadlines.
         for member in alive:
             self.replace(None, member, now)
 
@@ -121,7 +125,8 @@ class OutageRules:
         after = self._catalog.instances([new]) if new else []
         is_relevant = self._presence.replace(member.name, new, now, before=before, after=after)
         critical = []
-        # Adding comes first, so that no count touches 0 for an instance that stays healthy.
+        # Adding comes first. Otherwise the count of a service whose only instance stays healthy
+        # would touch 0, and `_count` would report a change.
         for instance in after:
             if instance.is_healthy:
                 is_relevant |= self._count(instance, 1)
@@ -132,6 +137,8 @@ class OutageRules:
                 is_relevant |= self._count(instance, -1)
         was_critical = self._critical.pop(member.name, {})
         if critical:
+            # Only a new instance gets the grace. One that the member had before is down at once
+            # (-inf), unless it was critical already: then it keeps its deadline.
             pending_until = dict.fromkeys((instance.key for instance in before), -inf)
             pending_until |= {key: entry.pending_until for key, entry in was_critical.items()}
             self._critical[member.name] = {
@@ -151,6 +158,7 @@ class OutageRules:
         The services in `expected` must be those that `recount` was last given.
         """
         found: list[Outage] = []
+        # The times at which something changes without an event. Past ones are dropped at the end.
         deadlines: list[float] = []
         for instances in self._critical.values():
             for instance, pending_until in instances.values():
@@ -162,6 +170,8 @@ class OutageRules:
             deadlines += (down_at, pending_until)
             if now >= down_at:
                 found += self._of_missing(absentee, is_pending=now < pending_until)
+        # A service is down if it has an instance that is down, and no healthy one. It is pending
+        # only while all those instances are.
         is_pending_by_service: dict[str, bool] = {}
         for outage in found:
             if outage.service and outage.service not in self._healthy:
@@ -172,6 +182,7 @@ class OutageRules:
             name: _of_service(name, is_pending=is_pending_by_service[name])
             for name in is_pending_by_service
         }
+        # An expected service can also be down without a broken instance: all may have vanished.
         shortages = []
         is_starting = now < expected.due_at
         for name, census in self._censuses(expected.counts, missing, now, return_timeout):
@@ -183,8 +194,12 @@ class OutageRules:
             if record.is_down:
                 services[name] = _of_service(name, is_pending=False) if broken else vanished(name)
             elif record.down_at is not None and not broken and now >= census.restarts_until:
+                # It does not serve, and no instance can merely be restarting. But its grace has not
+                # ended, as while the cluster starts.
                 services[name] = vanished(name, is_pending=True)
+            # While the cluster is starting, no shortage begins, but a known one goes on.
             is_short = census.present < count and (was_short or not is_starting)
+            # A service that is listed as down needs no warning that it is short, too.
             if is_short and name not in services:
                 shortages.append(shortage(name, count, census, broken, record.lost))
             self._records[name] = replace(record, is_short=is_short)
@@ -198,6 +213,8 @@ class OutageRules:
         """Yield each of these services with its census; `timeout` is `return_timeout`."""
         if not services:
             return
+        # A missing member's instances count as withdrawn, not as down, while it is expected back,
+        # and so does any instance that was in maintenance of its own. `key[1]` is its service.
         away: dict[str, list[Instance]] = {}
         for absentee in missing:
             is_expected_back = now < absentee.at + _time_to_return(absentee.member, timeout)
@@ -213,6 +230,7 @@ class OutageRules:
     ) -> Record:
         """Return the record of an expected service as it is now."""
         count = expected.counts[name]
+        # Once a restored service has served, its absence can no longer be blamed on the start.
         if census.healthy and name in self._resumed:
             self._resumed.remove(name)
             self._started.add(name)
@@ -236,6 +254,7 @@ class OutageRules:
     def _of_missing(self, missing: Missing, *, is_pending: bool) -> Iterator[Outage]:
         """Yield the outage of a missing member, and those of its instances."""
         member = missing.member
+        # `verdict` gets here for a rebooting member only when its time to return is over.
         is_overdue = bool(missing.member.unattended)
         if is_overdue:
             state = "has not come back from its maintenance within return_timeout"
@@ -255,6 +274,7 @@ class OutageRules:
         )
         yield whole
         for instance in self._catalog.instances([member]):
+            # An instance in maintenance of its own was out of service before its member went.
             if instance.service.health != "maint":
                 yield replace(
                     whole,

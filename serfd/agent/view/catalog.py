@@ -120,7 +120,8 @@ class Catalog:
             ):
                 marked.append(replace(service, is_last_resort=True))
             elif service.health != "maint" and node == "critical":
-                # A file may select this member for the failing service, and list all of its own.
+                # `as_served` may show this critical member as a warning, for the failing service.
+                # Its other services must still look critical to a file that lists them all.
                 marked.append(replace(service, health="critical"))
             else:
                 marked.append(service)
@@ -131,6 +132,7 @@ class _Rules:
     """The services of members by one set of rules, whether or not any service is failing."""
 
     def __init__(self, rules: Sequence[ServiceRule]) -> None:
+        # Reversed, so that the first rule with a name wins.
         self.named = {rule.name.lower(): rule for rule in reversed(rules) if rule.name}
         self._tables = [(rule, Selection(tags=rule.tags)) for rule in self.named.values()]
         """Each rule that has a name, with the selection of the members to which it applies."""
@@ -164,6 +166,7 @@ class _Rules:
     def _imply(self, tags: Mapping[str, str]) -> tuple[Service, ...]:
         """Return the instances that the rules derive from these tags."""
         found = [(rule, rule.name) for rule, wanted in self._tables if wanted.has_tags(tags)]
+        # A name that has a rule of its own comes only from that rule, and an empty one is none.
         taken = {"", *self.named}
         for rule in self._by_tag:
             for tag, name in tags.items():

@@ -122,16 +122,22 @@ class ServiceChanges:
         members = self._watch.by_name
         is_first, self._has_looked = not self._has_looked, True
         names = set(changed)
+        # New rules can change which services the tags of any member imply.
         if self._rules != self._watches.rules:
             self._catalog = Catalog(self._watches.rules)
             self._rules = self._watches.rules
             names |= members.keys()
+        # The instances of these members are new only to this node, and are marked `is_initial`.
+        # `since` is None if the member's status dates from before this node met the cluster. A
+        # member stays in the set until its services have been fetched.
         there_before = self._unfetched | {
             name
             for name, (old, new) in changed.items()
             if is_first or (old is None and new is not None and new.since is None)
         }
         self._unfetched = {name for name in there_before if _lacks_services(members.get(name))}
+        # All members are recorded before any event is made, so that each change has the final
+        # counts of its service. A first look that is not reported must record them too.
         pairs = [
             pair for name in sorted(self._due(names, members)) for pair in self._take(name, members)
         ]
@@ -153,6 +159,8 @@ class ServiceChanges:
         due = set()
         for name in names:
             has_failed = name in members and members[name].status is Status.FAILED
+            # A failed member without reported instances has nothing to hold back. One that comes
+            # back in time leaves `_failed` below, and its failure is never reported.
             if has_failed and name in self._reported:
                 self._first_failure = self._first_failure if self._failed else now
                 self._last_failure = now
@@ -216,8 +224,10 @@ def _is_change(old: Instance | None, new: Instance | None) -> bool:
 def _is_update(old: Instance | None, new: Instance | None) -> bool:
     if old is None or new is None:
         return False
+    # An instance without an address of its own moves with its member.
     if old.member.addr != new.member.addr and old.host != new.host:
         return True
+    # Of the other fields only the declared ones count, and not the health, for example.
     is_same = old.service == new.service
     return not is_same and declared_fields(old.service) != declared_fields(new.service)
 

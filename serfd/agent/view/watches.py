@@ -72,9 +72,13 @@ class Watches:
         self.reload_listeners.call()
         if are_new := rules != self.rules:
             self.rules = rules
+            # Forces the `update` below to run, although no member has changed.
             self._trust = None
         if are_new or not self.serves_when_all_fail:
+            # `_review_failing` builds it anew if it is still needed.
             self._failing = None
+        # `failing` without the setting means that it has just been switched off. One more review
+        # then empties the set.
         if self.serves_when_all_fail or self.failing:
             self._trust = None
         is_switched_off = bool(self.failing) and not self.serves_when_all_fail
@@ -117,6 +121,8 @@ class Watches:
 
             self._failing = FailingServices(self.rules, self.everybody().values())
         names = set() if self._failing is None else self._failing.names
+        # A distrusted view must not change the set: a node that is cut off sees nearly all
+        # instances gone. Switching the setting off takes effect in any case.
         if names == self.failing or (self.serves_when_all_fail and not is_trusted):
             return {}
         before, self.failing = self.failing, frozenset(names)
@@ -231,13 +237,16 @@ class Watch:
 
     def apply(self, changed: Mapping[str, Member | None], trust: object) -> None:
         """Take over changed members, unless the last trusted list must be kept."""
+        # A change of the trust is news in itself, even if the selected members stay the same.
         if trust is not self._trust and self._needs_trust:
             self.report_change()
         self._trust = trust
         self._was_trusted |= bool(trust)
+        # Before the first trust there is no good list to keep, so changes pass as they come.
         if self._needs_trust and self._was_trusted and not trust:
             for name, member in changed.items():
                 self._missed[name] = member
+                # A member that is gone and was never selected needs no entry.
                 if member is None and name not in self._by_name:
                     del self._missed[name]
             return
@@ -246,6 +255,7 @@ class Watch:
         if self._is_behind:
             self._is_behind = False
             selected = filter(self._selection, self._watches.everybody().values())
+            # Each selected member counts as gone (None), unless it is selected again.
             changed = dict.fromkeys(self._by_name) | {member.name: member for member in selected}
         version = self._version
         for name, member in changed.items():
@@ -258,6 +268,7 @@ class Watch:
 
     def _update(self) -> None:
         self._watches.update()
+        # A watch that is not started, or is stopped, is told of no change.
         if self not in self._watches.open:
             self._is_behind = True
             self.apply({}, self._watches.trust())
@@ -272,12 +283,14 @@ class Watch:
         for keys_of, groups in self._groups.items():
             _regroup(groups, keys_of, old, new)
         if self._changes is not None:
+            # Several changes between two calls of `changes` merge into one, or cancel out.
             first, _ = self._changes.pop(name, (old, None))
             if first != new:
                 self._changes[name] = first, new
 
     def _notified(self, _: object) -> None:
         self._is_notifying = False
+        # A change that came during the call of `on_change` needs another call.
         if self._is_due:
             self.report_change()
 
