@@ -2,7 +2,8 @@
 
 For `serfctl event -wait`, the members are asked in *rounds*. Each answers with an *outcome* for
 each of its plugins. If a plugin has the setting `once`, one member, the *caller*, handles the event
-for all, and the others report `ELSEWHERE`.
+for all, and the others report `ELSEWHERE`. `IGNORED` means that a hook has declined the event, and
+`MISSED` that a plugin has no record of it; clients see neither state.
 
 n1 sends a deploy. n2 runs it, and n3 restarts just as it arrives. Nobody reports a failure, but n3
 still has the old version. So only a member's own report counts as a success, and whatever nobody
@@ -107,8 +108,10 @@ class OutcomeTally:
             self._members[name] = _Respondent(is_new)
         for name in self._members.keys() - self._settled:
             member = self._members[name]
+            # Every living member was asked, and has an entry in `answers` even if it was silent.
             member.is_living = name in answers
             if member.is_living:
+                # Should it be gone in the next round, its time to return counts from now.
                 member.expected_until = now + RETURN_TIME
                 self._take(member, _as_outcomes(answers[name]))
                 continue
@@ -117,6 +120,7 @@ class OutcomeTally:
             self._take(member, self._of_absent(member, is_down=name in attendance.down))
         self.rows = list(self._rows())
         awaited = {row.member for row in self.rows if self._is_awaited(row)}
+        # An absent member is never settled, since it may return while others are awaited.
         self._settled |= answers.keys() - awaited
         self.is_complete = not awaited or self._is_called_once()
 
@@ -130,6 +134,7 @@ class OutcomeTally:
             return WaitResult.FAILED
         if states & _UNFINISHED:
             return WaitResult.UNFINISHED
+        # Nobody is known to have handled the event. That outranks members that cannot tell.
         if not states & {State.HANDLED, State.ELSEWHERE}:
             return WaitResult.UNHANDLED
         # `ELSEWHERE` may rest on news of an earlier or a newer event, so the caller must report.
@@ -144,6 +149,7 @@ class OutcomeTally:
         """Return the outcomes that stand in for the answer of a member that was not asked."""
         if is_down:
             return [PluginOutcome("", State.DOWN, WHY_UNANSWERED[State.DOWN])]
+        # A member that has left for good adds no row, but `_take` keeps what it had reported.
         return [_JUST_LEFT] if self._now < member.expected_until else []
 
     def _take(self, member: _Respondent, answer: Sequence[PluginOutcome]) -> None:
@@ -156,9 +162,12 @@ class OutcomeTally:
             if earlier.state in _FINAL:  # a restart must not make the member forget it
                 outcomes[plugin] = earlier
             elif plugin and earlier.state in (State.RUNNING, State.UNKNOWN):
+                # A run that is no longer mentioned may have been cut short, so it must not pass for
+                # "no handler". `UNKNOWN` is kept too, or it would last only one round.
                 latest = outcomes.get(plugin)
                 if latest is None or latest.state is State.NONE:  # as after a reload
                     outcomes[plugin] = _lost_run(earlier)
+        # A newcomer that has got the event after all counts like any other member.
         if any(outcome.state in (State.RUNNING, *_FINAL) for outcome in outcomes.values()):
             member.is_new = False
         member.is_confirmed = outcomes == member.outcomes
@@ -173,6 +182,7 @@ class OutcomeTally:
         if is_older and outcome.state not in _NO_HANDLER:
             why = "it has taken the event for an earlier, equal one"
             return PluginOutcome(outcome.plugin, State.UNKNOWN, why, once=outcome.once)
+        # The age grows with each round, and would keep two answers from ever being equal.
         return replace(outcome, age=0.0)
 
     def _is_awaited(self, row: OutcomeRow) -> bool:
@@ -184,7 +194,8 @@ class OutcomeTally:
         if state is State.DOWN:
             return self._now < member.expected_until
         if state in (State.UNKNOWN, State.JOINED):
-            # A question can overtake the event, if both arrive in one iteration of the reactor.
+            # A question can overtake the event, if both arrive in one iteration of the reactor. So
+            # "no record" is believed only when the member has said it twice.
             return member.is_living and not member.is_confirmed
         return state is State.SILENT or state in _UNFINISHED
 
@@ -202,12 +213,15 @@ class OutcomeTally:
         for name, member in sorted(self._members.items()):
             for outcome in _shown(member, ignoring):
                 caller = callers.get(outcome.plugin) if outcome.once else None
+                # With `once`, one success stands for all members, even for one whose own try
+                # failed.
                 if caller is not None and outcome.state is not State.HANDLED:
                     outcome = _called_by(caller, outcome)
                 yield OutcomeRow(name, outcome)
 
     def _is_called_once(self) -> bool:
         """Return whether the only plugin that counts has `once` everywhere, and has succeeded."""
+        # Rows about whole members are left out: after that one call, absent ones do not matter.
         outcomes = [row.outcome for row in self.rows if row.outcome.plugin]
         if not self._plugin or not all(outcome.once for outcome in outcomes):
             return False
@@ -241,6 +255,8 @@ def _shown(member: _Respondent, ignoring: Collection[str]) -> list[PluginOutcome
     states = {outcome.state for outcome in outcomes}
     if not states:
         return [PluginOutcome("", State.NONE)] if member.is_living else []
+    # Having no record is fine for a member that joined after the send. Any other may have lost the
+    # event, as in a restart.
     if member.is_new and states == {State.MISSED}:
         return [_JOINED]
     return [

@@ -137,6 +137,7 @@ class ProblemFeed:
     async def _collect(self) -> MemberProblems:
         """Ask this node and the members with a new digest; return all cached problems."""
         agent = self._agent
+        # An announced digest replaces `_CRITICAL`. A member with neither has no problem any more.
         digests = dict.fromkeys(self._critical.by_name, _CRITICAL) | self._signs.problems
         heard = self._heard = {name: last for name, last in self._heard.items() if name in digests}
         changed = [
@@ -150,13 +151,18 @@ class ProblemFeed:
         for name, answer in answers.items():
             if isinstance(answer, _Answer):
                 problems = [_checked(aged) for aged in answer.problems[:ANNOUNCED_MAX]]
-                # Its problems may change and change back before gossip has brought either digest.
+                # The digest is that of the answer, not the gossiped one, which may be older. If the
+                # problems change back before gossip tells, the two differ, and it is asked again.
                 heard[name] = _Heard(digest_of(answer.problems) or _CRITICAL, problems, now)
             elif answer is not NoAnswer.SILENT:
+                # It does not know the question, so asking again is useless until its digest
+                # changes.
                 is_older = digests[name] == _CRITICAL
                 problems = [AgedProblem(_OF_AN_OLDER_MEMBER, 0.0)] if is_older else []
                 heard[name] = _Heard(digests[name], problems, now)
             elif digests[name] != _CRITICAL:
+                # It announces problems but is silent, which is a problem in itself. The empty
+                # digest has it asked again, and an earlier such entry stays, to keep its age.
                 silent.append(name)
                 if name not in heard or heard[name].digest:
                     heard[name] = _Heard("", [AgedProblem(_OF_A_SILENT_MEMBER, 0.0)], now)
