@@ -42,6 +42,7 @@ class Outlook:
                 continue
             for member in event.members:
                 age = max(0.0, date - (member.since or 0.0))
+                # Date a stored change back to when it happened, since questions give its age.
                 self._sightings.add(event.kind, member, now - age)
         for member in self._agent.members():
             if member.status in _LIVING:
@@ -69,6 +70,7 @@ class Outlook:
         """Note a change of members, and return it without the members that need no call."""
         if event.kind is MemberEventKind.REAP:
             return event
+        # Only a member that comes or goes restarts the wait of `is_in_doubt`.
         if event.kind is not MemberEventKind.UPDATE:
             self._members_changed_at = self._now()
         elif not self._has_started():
@@ -84,6 +86,8 @@ class Outlook:
         `claims` returns whether this node would handle an event.
         """
         has_lasted = self._now() >= self._members_changed_at + may_act.ALONE_TIME
+        # Just after a restart, this node has nobody to ask, although others may have handled its
+        # stored events. So it waits until it sees a member, unless it would handle none of them.
         if self._stored and (has_lasted or self.others() or not any(map(claims, self._stored))):
             self._stored = []
         if self._agent.trust is Trust.LEFT:  # it could never take back a false report

@@ -60,6 +60,7 @@ class CallerStanding:
         self.is_quick = result.outcome is Outcome.DONE and now <= began_at + PAUSE
         if result.outcome is Outcome.DONE:
             self.forgive()
+        # A hook that only postpones its event has not failed.
         elif result.retry_in is None:
             self._failed.setdefault(digest, set())
             self._yields = YIELDS_MAX if now > began_at + PAUSE else 1
@@ -76,9 +77,11 @@ class CallerStanding:
     def handled_elsewhere(self, digest: bytes, member: bytes) -> None:
         """Note that another member has handled an event."""
         if digest in self._failed:
+            # If it had failed on that member too, the fault was probably not on this one.
             if member not in self._failed.pop(digest):
                 self._outdone += 1
         elif self._yields:
+            # This member has let the event go, so it shows nothing about this member's hook.
             self._yields -= 1
         elif not self.keeps_failing:  # or brief outages that are months apart would add up
             self._outdone = 0
