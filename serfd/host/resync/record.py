@@ -82,6 +82,7 @@ class HeldState(Struct, eq=False, gc=False):
 
     def fits(self, member: Member) -> bool:
         """Return whether a member at this state's place is in this state."""
+        # If services do not count, the member is compared with itself, so only the tags decide.
         own = self.member if self.has_services else member
         is_alike = own.services == member.services and own.unattended == member.unattended
         return is_alike and self.member.tags == member.tags
@@ -164,6 +165,7 @@ class ResyncRecord:
         for member in members:
             place = place_of(member)
             states = self._list_at(place)
+            # A place that was forgotten only just now is still in the file, and needs no write.
             if not states and self._forgotten.pop(place, None) is None:
                 self._unwritten.add(place)
             if state := next((known for known in states if known.fits(member)), None):

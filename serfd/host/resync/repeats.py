@@ -73,6 +73,8 @@ class Repeats:
             self._failures[key] = _Failures(
                 in_a_row, half, is_error=retry_in is None, failed_at=now
             )
+        # The member with the fewest failures sets the pause, and a pause that is running is never
+        # extended. So a member that always fails does not slow down the repeats for the others.
         in_a_row = min(self._failures[key].in_a_row for key in keys)
         due_at = now + (retry_in if retry_in and 0 < retry_in < inf else RETRY.pause(in_a_row))
         self.due_at = min(due_at, self.due_at) if self.due_at > now else due_at
