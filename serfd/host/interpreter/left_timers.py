@@ -104,6 +104,8 @@ class LeftTimers:
                 timer.stop()
                 yield callee.plugin
                 continue
+            # A new timer is taken for the successor of the one that fired first. If it would run
+            # code that has led to it, it is a repeat.
             del self._restarts[:1]
             if callee in self._called:
                 timer.cancel()
@@ -139,6 +141,7 @@ class LeftTimers:
         """Return what a function calls of a stopped plugin; None if it leads to no such plugin."""
         reached = [function]
         places = list[object]()
+        # A breadth-first search: `reached` grows during the loop.
         for target in reached:
             plugin = next(
                 (name for name, instance in self._instances.items() if instance is target), ""

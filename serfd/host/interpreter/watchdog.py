@@ -161,6 +161,7 @@ class Watchdog:
             if took > self._blocking_max / 10:  # `OffCpu` cannot judge a shorter time
                 self._blocked_time += step.own_time(took)
         elif self._step is not None:
+            # Only the outermost step is looked at, so an inner one reports the stack noted there.
             step.place = self._step.place
         return took if took <= self._blocking_max else self._charged(step, took)
 
@@ -224,6 +225,7 @@ class Watchdog:
         own = step.own_time(took)
         if own >= self._blocking_max:
             return took
+        # The machine is to blame only if the wait for a CPU would have been a stall by itself.
         if took - own > self._blocking_max:
             self._starved_at.append(self._seconds())
         return own
@@ -253,11 +255,15 @@ class Watchdog:
         took = now - step.began
         if took < self._blocking_max:
             wait = self._blocking_max - took
+        # `place` is empty until the step has been found to stall. So far this one is slow only for
+        # lack of a CPU, so look again when its own time could have reached the threshold.
         elif not step.place and (own := step.own_time(took)) < self._blocking_max:
             step.excuse(now, own=own)
             wait = self._blocking_max - own
         else:
             self._note_stall(step, took, frame)
+            # Until the next log line, the limit or the next feeding. Past the limit this is
+            # negative, so an interruption that was not safe is tried again after `_RETRY`.
             wait = min(min(step.next_report, step.time_max) - took, self._feeder.interval)
             if took >= step.time_max:
                 self._interrupt_if_safe(step, took, frame)
@@ -289,6 +295,7 @@ class Watchdog:
         if catcher is None:
             return
         # Twisted copes with both errors, so a callback that has swallowed one gets the stronger.
+        # `last_place` is set once the step has been interrupted.
         is_repeated = catcher is Catcher.TWISTED and bool(step.last_place)
         error = Interrupted if catcher is Catcher.PREPARED or is_repeated else TimeoutError
         step.last_place = place_of(frame)
@@ -298,6 +305,7 @@ class Watchdog:
     def _look_for_unannounced(self, frame: FrameType | None, now: float) -> None:
         """Follow the outermost call of a plugin's code on the stack as a step, if there is one."""
         calls = self._authors.on_stack(frame)  # pairs of a frame and a plugin, the innermost first
+        # The same frame as at the last look means that the same call still runs.
         if self._unannounced is not None and calls and calls[-1][0] is self._unannounced.entry:
             self._unannounced.seen_at = now
             return
@@ -308,6 +316,7 @@ class Watchdog:
 
     def _end_unannounced(self) -> None:
         step, self._unannounced = self._unannounced, None
+        # Only a step that has stalled has a `place`.
         if step is not None and step.place:
             self._to_report.append(step)
             self._blocked_time += step.own_time(step.took)
