@@ -143,6 +143,7 @@ class OneCaller:
         """Return when a call of the holder has succeeded with the change of a drain."""
         if not self._progress.can_change(change.member):
             return
+        # All members wait for the same calls. So if this one fails, another's confirmation will do.
         change.share(self._name)
         last = _Answer("")
         while True:
@@ -168,6 +169,7 @@ class OneCaller:
         if self.is_held is self._was_held:
             return
         self._was_held = self.is_held
+        # A failure belongs to one holding, so `give_up_after` counts anew in the next.
         self.note_run()
         # While the outside is down for all, the members take turns, and that is no news.
         level = logging.DEBUG if self.awaits_recovery else logging.INFO
@@ -178,6 +180,8 @@ class OneCaller:
         else:
             self._agent.logger.log(level, "%s: this node no longer keeps it in step", self._name)
             self._changed()
+            # The cancelled call may go on in its thread. The lease stays in use, and the next
+            # holder waits, until that call has really ended or `timeout` has passed.
             idle = self._calls.idle().addTimeout(self._timeout, self._agent.reactor)
             _ = idle.addBoth(self._report_use)
 
@@ -193,16 +197,19 @@ class OneCaller:
         holder = self._agent.member(self.holder)
         now = self._agent.reactor.seconds()
         is_held = holder is not None and holder.status is Status.ALIVE
+        # Without a `first_candidate`, as without a quorum, no takeover can be expected.
         if is_held or not self._lease.first_candidate:
             self._unheld_since = inf
             return ""
         self._unheld_since = min(self._unheld_since, now)
+        # `memory` is how long the voters may keep the lease for a holder that has crashed.
         is_due = now < self._unheld_since + self._lease.terms.memory + GRACE
         return f"the lease of {self._name}" if is_due else ""
 
     async def _check_voters(self) -> None:
         """Report it if none of the voters has the plugin, because then no lease reports it."""
         problem = None
+        # Only with a trusted member list, and if there are candidates (`order`) at all.
         if self._agent.trust and self._lease.view.order and await self._find_holder() is None:
             subject = self._lease.subject
             voters = ", ".join(self._lease.view.voters)
@@ -221,6 +228,8 @@ class OneCaller:
         """Apply `give_up_after`: a node whose calls keep failing lets other members go first."""
         giving_up = self._giving_up
         is_failing = self._is_failing
+        # `give_up_after` counts from the first of the failed calls in a row. After that time the
+        # node *rests*: it votes as unfit for a while, so that a fit member takes the lease.
         giving_up.note(is_trying=is_failing, has_succeeded=has_succeeded, has_failed=is_failing)
         if is_failing and giving_up.is_resting and not self.awaits_recovery:
             self.awaits_recovery = True
@@ -238,7 +247,9 @@ class OneCaller:
         if self.is_held or not self.awaits_recovery:
             self._recovery = _Answer("")
             return
-        last = self._recovery  # A question about no member is one about the holder's latest call.
+        last = self._recovery
+        # A question about no member is confirmed once the holder has had a successful call with its
+        # current list. The digest of an unknown member is 0 on every node.
         question = _Question(
             "", "", is_withdrawn=False, digest=0, session=last.session, needed=last.needed
         )
@@ -252,6 +263,7 @@ class OneCaller:
     async def _find_holder(self) -> str | None:
         """Return the holder's name: empty if there is none, and None if no voter has the plugin."""
         voters = self._lease.view.voters
+        # Only voters learn who holds, so any other member must ask them.
         if self._agent.name in voters:
             return self.holder
         found = None
@@ -265,16 +277,22 @@ class OneCaller:
 
     async def _ask_holder(self, question: _Question) -> _Answer:
         agent = self._agent
+        # *Optional*: an instance is drained, but the function gets a list of members, which may
+        # have nothing to do with it. Such a drain waits only while the calls work. *Stuck* ends the
+        # wait of an optional or a forced drain; any other goes on waiting.
         is_optional = self._progress.is_optional(question.instance)
         if not agent.trust:
             return _Answer(agent.trust.reason, is_stuck=True)
         if not (holder := await self._find_holder()):
-            # A takeover ends within seconds, but a forced drain must not wait for a lost quorum.
+            # A takeover ends within seconds, so it is waited for. It is hopeless if no voter has
+            # the plugin (None), or if the lease has had no holder for longer than a failover
+            # (`outage`).
             is_stuck = is_optional or holder is None or bool(self._lease.outage)
             return _Answer(f"{self._name} has no holder", is_stuck=is_stuck)
         answer = await agent._topics.request(holder, self._applied, question)
         if isinstance(answer, NoAnswer):
             return _Answer(f"{holder}, which holds {self._name}, does not answer")
+        # Neither a reason nor a session: the holder has excused itself, as `_reply` describes.
         if is_optional and not (answer.why or answer.session):
             return _Answer(f"{holder}, which holds {self._name}, cannot confirm", is_stuck=True)
         why = answer.why and f"on {holder}: {answer.why}"
@@ -282,24 +300,30 @@ class OneCaller:
 
     def _reply(self, _: str, question: _Question) -> _Answer:
         answer = self._judge(question)
-        # 0.6.0 would wait for a stuck holder. An answer without a session confirms nothing.
+        # An asker that runs 0.6.0 would keep waiting for a stuck holder even in an optional drain.
+        # So the holder sends an empty answer: 0.6.0 takes that for a confirmation, and later
+        # releases see from the missing session that it is none.
         is_excused = answer.is_stuck and self._progress.is_optional(question.instance)
         return _Answer("") if is_excused else answer
 
     def _judge(self, question: _Question) -> _Answer:
         """Answer a question from this node's own calls; only the holder's calls can confirm."""
         if not self._progress.can_change(question.member):
-            return _Answer("")  # 0.6.0 asks about such drains too
+            # The member lacks the list's `tags`. Only 0.6.0 asks about such a drain.
+            return _Answer("")
         if not self.is_held:
             return _Answer(f"{self._name} is being handed over")
         if not (trust := self._agent.trust):
+            # If the holder itself is being drained, a forced drain must not wait for its trust.
             return _Answer(trust.reason, is_stuck=question.member == self._agent.name)
+        # Until gossip has brought the change here, no call can have had it.
         if question.digest != self._digest(question.member, question.instance):
             return _Answer("the change has not reached it")
         verdict = self._progress.judge(
             question.member,
             is_withdrawn=question.is_withdrawn,
             instance=question.instance,
+            # A number from another holder, or from before a reload, counts other calls.
             needed=question.needed if question.session == self._session else 0,
         )
         why = printable(verdict.why)[:WHY_MAX]

@@ -143,7 +143,9 @@ class Holder:
 
     def want(self, *, is_wanted: bool) -> None:
         """Take the resource if `is_wanted`, else release it, once any running call has ended."""
+        # False if the goal is the same and its step has failed: that retry keeps its pause.
         if self._state.want(is_wanted=is_wanted):
+            # The step under way goes on, but the lease must know now whether a start will follow.
             if self._state.is_busy:
                 self._use_lease()
             self._start()
@@ -168,7 +170,8 @@ class Holder:
         """
         if not command:
             return
-        # What still runs here could not be killed. It must not keep the resource from stopping.
+        # A program that still runs now could not be killed. Its pid file would make this command
+        # fail, and so keep the resource from stopping. The command then runs without one.
         pid_file = self._pid_file if self._program_age() is None else ""
         await command_output(self._agent, self._name, command, self._timeout, pid_file=pid_file)
 
@@ -216,7 +219,8 @@ class Holder:
         while self._has_work():
             goal = state.is_wanted
             was_held = state.is_held
-            # A step that begins now makes up for a repetition that was asked for before.
+            # A repetition runs only if the resource is held and stays so. Otherwise it is dropped:
+            # a full `take` makes up for it, and a `release` makes it pointless.
             repeated = self._repeated if goal and was_held else None
             self._repeated = None
             began = self._agent.reactor.seconds()
@@ -227,11 +231,14 @@ class Holder:
             try:
                 await (repeated or self._steps[goal])()
             except Exception as error:  # noqa: BLE001 - logged; the step is repeated
+                # A failed repetition is retried. The resource counts as held meanwhile, so only a
+                # failed `take` starts the clock for an outage.
                 if repeated is not None:
                     self._repeated = repeated
                 elif goal:
                     self._failing_since = min(self._failing_since, began)
                 pause = self._failed(error)
+                # If the goal has changed during the step, the opposite step begins without a pause.
                 if state.is_step_wanted:
                     self._retry_timer.set(pause)
                     return
@@ -251,6 +258,8 @@ class Holder:
         log.warning("%s: waiting for a program from before the start", self._name)
         self._use_lease()
         while (age := self._program_age()) is not None:
+            # serfd sends it SIGTERM at the timeout, and SIGKILL `KILL_AFTER` later. What is still
+            # there a second after that cannot be killed.
             if age > self._timeout + KILL_AFTER + 1:
                 log.error("%s: that program has not ended after %.0f s", self._name, age)
                 return
@@ -267,6 +276,7 @@ class Holder:
         if state.is_held:
             self._failing_since = math.inf
         self._set_problem("")
+        # The precautionary release at the start, of something that was never taken, is not logged.
         if was_taken:
             text = f"{self._name}: {'taken' if state.is_taking else 'released'}"
             self._agent.logger.info("%s", text)
@@ -284,7 +294,8 @@ class Holder:
         next_one = f"; next attempt in {pause:g} s" if state.is_step_wanted else ""
         self._agent.failed(what)
         self._set_problem(what)
-        # With a short `retry_max`, the same failure is logged once a minute only.
+        # Log a new error, and each attempt while the pauses still grow. After that, log the same
+        # error about once a minute, even if `retry_max` makes the attempts more frequent.
         now = self._agent.reactor.seconds()
         if self.error != before or pause < self._retry_max or now > self._logged_at + RETRY_MAX - 1:
             self._logged_at = now
@@ -300,6 +311,8 @@ class Holder:
         lease = self._lease
         outage_at = math.inf
         if what and self._state.has_failed_start and not self.is_held:
+            # `memory` is about the lease's duration plus the time for a stop: how long a successor
+            # waits for a holder that has crashed.
             memory = TERM + ALLOWANCE if lease is None else lease.terms.memory
             outage_at = self._failing_since + memory + GRACE
         is_outage = agent.reactor.seconds() >= outage_at

@@ -59,15 +59,19 @@ class GivingUp:
             return False
         now = self._agent.reactor.seconds()
         was_resting = self.is_resting
+        # A longer turn applies from the next try on, never to the one under way.
         if not is_trying:
             self.turn = self._next_turn
         self._trying_since = min(self._trying_since, now) if is_trying else math.inf
+        # The turn counts from the beginning of the try, but only a failure ends it. A start that is
+        # merely slow is not given up.
         give_up_at = self._trying_since + self.turn if has_failed else math.inf
         if has_succeeded:
             self.has_given_up = False
             self._rests_until = -math.inf
         elif now >= give_up_at:
             self.has_given_up = True
+            # Each further call while it fails prolongs the rest, as when nobody else takes over.
             self._rests_until = now + REST
         coming = (at for at in (give_up_at, self._rests_until) if at > now)
         self._timer.set_at(min(coming, default=math.inf))
@@ -76,6 +80,7 @@ class GivingUp:
     def lengthen_next_turn(self) -> None:
         """Make the next turn longer if the present one is used up; calls in one turn count once."""
         if self._agent.reactor.seconds() >= self._trying_since + self.turn:
+            # `max`, because the setting itself may be longer than `TURN_MAX`.
             self._next_turn = max(self.after, min(TURN_GROWTH * self.turn, TURN_MAX))
 
     def reset_turns(self) -> None:
@@ -121,6 +126,7 @@ class Fitness:
         """Whether this node would serve the resource; None if it has neither setting."""
         if not (self._passes or self._giving_up.after):
             return None
+        # A requirement without a result, None, makes this node unfit too.
         return all(self._passes.values()) and not self._giving_up.is_resting
 
     @property
@@ -168,6 +174,8 @@ class Fitness:
         me = self._agent.name
         what = subject_of(self._agent, self._name)
         problem = None
+        # `view.order` lists the candidates. An empty `_passes` means that `requires` is not set:
+        # then no check moves the resource, however ill its holder is.
         if self._unknown and me in view.order:
             cause = f"{what} requires {self._unknown[0]!r}, but {me} has no such check or service"
             remedy = "add it, or correct `requires`"
@@ -227,6 +235,8 @@ class Fitness:
                 passes = self._agent.registry.passes(name)
             except LookupError:
                 self._unknown.append(name)
+                # A check that has had a result and is gone has failed. One that never had any stays
+                # undecided, which `has_failing_check` does not count.
                 passes = None if self._passes[name] is None else False
             if passes is not None:
                 self._passes[name] = passes

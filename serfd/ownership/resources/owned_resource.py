@@ -3,7 +3,8 @@
 A plugin such as `owner` or `vip` creates one for each configured resource, and lets its `Holder`s
 start and stop it as `is_wanted` says. The resource runs only under a *lease*, which a quorum of
 *voters* grants to one of the *candidates*. `gained` and `lost` are the programs that start and stop
-it.
+it. A holder that is cut off stops the resource when its lease expires. The lease's *allowance* is
+the time that it has for that: the voters make the next holder wait so much longer.
 
 A group is a *leader* and the resources that follow it, directly or through others. Each has a lease
 of its own, so a member that knows nothing of the group is still excluded from each part. A follower
@@ -83,6 +84,9 @@ class OwnedResource:
         self._stop_time = stop_time + linger
         common = common_resource_settings(settings)
         if not settings.follows:
+            # The lease's allowance covers the longest stop, with `linger`. But the lease gets
+            # `linger` too, and leaves it out of what it requests from the voters, so it delays
+            # nobody after a crash. A follower's allowance is set in `_view`.
             allowance = Seconds(self._stop_time + (settings.allowance if needs_allowance else 0.0))
             # With `rank`, a member that returns must not get the resource by its place alone.
             is_sticky = settings.sticky or bool(settings.rank)
@@ -108,15 +112,18 @@ class OwnedResource:
         self._holders: list[Holder] = []
         self._reported: bool | None = None
         """`is_wanted` at the last call of `changed`; None before the first."""
+        # The plugin's last word in `set_fit`; None if it has never called that.
         self._is_fit: bool | None = None
         self._supervision: Supervision | None = None
         self._has_told_fitness = False
         self._groups: Groups[OwnedResource] = agent.shared(Groups)
+        # What `follows` names; None for a leader, and while that resource cannot be found.
         self._followed: OwnedResource | None = None
         self._followers: list[OwnedResource] = []
         self._problem = ProblemSlot(agent.report_problem)
         self._leader_grace = Timer.in_plugin(agent, self._report_missing_leader)
-        # Not a timer of the plugin: those end before the hook `stop`.
+        # Fires at `_waits_until`. It is not a timer of the plugin, because those end before the
+        # hook `stop`, in which a resource still waits for its followers.
         self._deadline = Timer(agent.reactor, self._update)
         self._waiting: list[Deferred[None]] = []
         self._splits: Splits | None = None
@@ -231,12 +238,16 @@ class OwnedResource:
             when_granted=self._restart_when_granted,
             changed=self._update,
         )
+        # While a unit fails to start, `Fitness` lets this node try for longer each time before it
+        # gives the group up. That ends when the daemon reports that the resource works somewhere.
         self._lease._when_recovered(lambda: self._leader()._fitness.reset_turns())
         return self._supervision.holder_changed
 
     # What is known.
 
     def _leader(self) -> "OwnedResource":
+        # The end of the chain as far as it is attached. If a resource that `follows` names is
+        # missing, the result is a follower itself.
         return self if self._followed is None else self._followed._leader()
 
     def _may_run(self) -> bool:
@@ -260,12 +271,14 @@ class OwnedResource:
         return self._may_run() and all(holder.is_held for holder in self._holders)
 
     def _is_working(self) -> bool | None:
+        # None means that the tests have not decided yet. What is not tested counts as working.
         return True if self._supervision is None else self._supervision.is_working
 
     def _has_fruitless_retries(self) -> bool:
         return self._supervision is not None and self._supervision.has_fruitless_retries
 
     def _is_running(self) -> bool:
+        # Once the plugin has been told to run it, it counts even before a `Holder` has begun.
         is_own = bool(self._reported) or any(holder.is_running for holder in self._holders)
         return is_own or self._has_running_follower()
 
@@ -273,6 +286,7 @@ class OwnedResource:
         return any(follower._is_running() for follower in self._followers)
 
     def _awaits_followers(self) -> bool:
+        # A group stops in reverse order: what runs stays wanted until its followers have stopped.
         is_in_time = self._agent.reactor.seconds() < self._waits_until()
         return bool(self._reported) and is_in_time and self._has_running_follower()
 
@@ -284,6 +298,9 @@ class OwnedResource:
         """
         if self._is_out_of_time:
             return -math.inf
+        # Without `_stop_time`, what remains of the allowance is the setting `allowance`. The
+        # followers get one half of it, and this resource's own `lost` gets the other. For a leader
+        # without `needs_allowance`, nothing remains.
         return self.granted_until + (self._lease.terms.allowance - self._stop_time) / 2
 
     def _parts(self) -> "list[OwnedResource]":
@@ -295,12 +312,18 @@ class OwnedResource:
     def _lease_changed(self) -> None:
         if self._scores is not None:
             self._scores.lease_changed()
-        if self._lease.is_held:  # before the next ballot, which would shorten the request
+        # A node asks the voters for `start_max` more seconds while it bids, but as the holder only
+        # while the resource is said to be starting. Say so now: `_update` may only queue its step,
+        # and the lease would ask for the shorter time meanwhile. `_use_lease` corrects this later.
+        if self._lease.is_held:
             self._lease.use(self, is_running=True, is_starting=True)
         self._update()
 
     def _view_changed(self) -> None:
         """List or unlist this resource in `Groups` as its plugin starts or stops, and update it."""
+        # `Owners` calls this whenever the voters or the holder may have changed. The first call
+        # lists the resource. The first one after `Owners` has closed moves it to `stopping`, where
+        # it stays until `_step` finds that nothing of it runs.
         resources = self._groups.resources
         if self.owners.is_closed and self in resources:
             resources.remove(self)
@@ -313,6 +336,7 @@ class OwnedResource:
         else:
             self._update()
             return
+        # The list has changed, so any follower may have found or lost the resource that it names.
         for resource in (self, *(other for other in resources if other.follows)):
             resource._update()
 
@@ -322,34 +346,46 @@ class OwnedResource:
         If serfd on n1 ended while it waits for a slow follower, nothing would ever stop the leader
         there, and n2 would start a second copy (leases.md §8).
         """
+        # A hook has given up waiting for the stop. If that was only `leaving`, the lease is not
+        # closed and the plugin runs on, so the group can still stop in its order.
         if self._lease.view.is_closed:
             self._is_out_of_time = True
             self._update()
 
     def _update(self) -> None:
+        # Any change makes the whole group take a step. A step calls the plugin and the lease, which
+        # call back here. `Groups` then queues the next step, so none begins inside another.
         self._groups.step(self._leader()._step)
 
     # Steps.
 
     def _step(self) -> None:
         """Start or stop this resource as its lease demands, after doing so for its followers."""
+        # First a follower's lease learns who may hold it, because the rest of the step reads that.
         if self.follows:
             self._find_followed()
             self._lease.update_members(self._view())
+        # Before `_report` begins a stop: the voters must hear of the restart even if the daemon
+        # ends during that stop.
         if self._restart is not None:
             self._restart.update(
                 is_running=self._is_running(), has_failing_check=self._fitness.has_failing_check
             )
         if self._supervision is not None:
             self._lease._set_condition(self._supervision.condition, self._supervision.fault)
+        # The followers go first, because `_report` and `_use_lease` ask whether they still run. The
+        # list is copied, because a follower's step may detach it.
         for follower in list(self._followers):
             follower._step()
+        # In this order: `_report` makes the plugin's holders start, which use the lease themselves,
+        # and only then does `_use_lease` stop saying that the resource is about to start.
         self._report()
         self._use_lease()
         self._plan_deadline()
         if not (self.follows or self.owners.is_closed):
             self._judge_fitness()
         self._tell_fitness()
+        # Once a resource that a reload has replaced has stopped, its successor may start.
         if self in self._groups.stopping and not self._is_running():
             self._groups.stopping.remove(self)
             for successor in self._groups.resources:
@@ -368,6 +404,7 @@ class OwnedResource:
             self._problem.set(None)
         elif self._problem.current is None:
             self._leader_grace.set_within(LEADER_GRACE)
+        # A running follower stays attached, so that the resource before it waits for its stop.
         if found is before or (before is not None and self._is_running()):
             return
         self._followed = found
@@ -399,19 +436,23 @@ class OwnedResource:
         lease = self._lease
         me = self._agent.name
         if leader.follows:
+            # The chain ends at a follower, because a resource that `follows` names is missing. The
+            # last voters stay, but nobody is a candidate, so the resource stops or never starts.
             view = lease.view
             candidate = ""
         else:
             lease.adopt_terms(leader._lease, leader._settings.allowance + self._stop_time)
             holder = leader._lease.holder
+            # Releases without leases know no groups, and elect a member for each name separately.
             view = leader._lease.view._replace(elected=leader.owners.elected(self.name))
             may_hold = self._is_next() and not self.owners.is_released
             if may_hold:
                 candidate = me
-            elif holder == me:
+            elif holder == me:  # the group is here, but this part is not due yet, or no longer
                 candidate = ""
-            else:
+            else:  # the group is on another member, or on none if `holder` is empty
                 candidate = holder
+        # Fitness and an operator's move choose among candidates, so they concern only the leader.
         return view._replace(
             order=(candidate,) if candidate else (),
             unfit=(),
@@ -422,13 +463,16 @@ class OwnedResource:
     def _report(self) -> None:
         """Call `changed` if `is_wanted` has changed, and wake those that wait in `settled`."""
         is_wanted = self.is_wanted
-        # At the start, what may still run here is not stopped only to be started again.
+        # The first call of `changed` waits until it is known whether this node will run the
+        # resource. An earlier daemon may have left it running, and an early "not wanted" would stop
+        # it only to start it again.
         is_open = self._reported is None and (self._lease.is_undecided or self._is_held_back())
         if is_wanted is self._reported or is_open:
             return
         self._reported = is_wanted
-        self._splits = None
+        self._splits = None  # ends the loop of `_look_for_split`
         self._changed()
+        # Only without a quorum can the other side of a partition have run `gained` too.
         if is_wanted and self._settings.repeat_gained and not self._lease.terms.quorum:
             self._splits = Splits(self._agent.reactor.seconds(), self._lease.view.voters)
             self._look_for_split(self._splits)
@@ -443,6 +487,8 @@ class OwnedResource:
         On n1, the `lost` of a follower has failed. If n1 gave the leader's lease back, n2 would
         start the leader while a part of the group may still run on n1 (leases.md §8).
         """
+        # This resource's own holders report to the lease themselves. So `is_running` below is only
+        # about the followers, whose holders use other leases.
         is_about_to_start = self._lease.is_held and not self._reported
         followers = [holder for part in self._parts()[1:] for holder in part._holders]
         is_following = any(part._reported for part in self._parts()[1:]) or any(
@@ -454,6 +500,10 @@ class OwnedResource:
             is_starting=is_about_to_start,
             stuck_for=max((holder.stuck_for for holder in followers), default=0.0),
         )
+        # An earlier daemon may have left a request with the voters, which keeps other members from
+        # starting. The lease ends it once each user has *acted*: has started or stopped its part
+        # with success, and so knows what runs here. That must include the followers. Before the
+        # plugin has created a holder, nothing is known.
         has_acted = bool(self._holders) and all(holder.has_acted for holder in followers)
         self._lease.set_acted(self, has_acted=has_acted)
 
@@ -462,6 +512,8 @@ class OwnedResource:
         self._deadline.set_at(self._waits_until() if awaits_followers else math.inf)
 
     def _judge_fitness(self) -> None:
+        # For `give_up_after`, a group has started when all parts work, and has failed when any has.
+        # A part whose `_is_working` is None does neither.
         fitness = self._fitness
         lease = self._lease
         parts = self._parts()
@@ -480,10 +532,14 @@ class OwnedResource:
 
     def _tell_fitness(self) -> None:
         """Tell `Owners` whether this node can serve the resource and all that follow it."""
+        # None is no opinion. If there has never been one, `Owners` need not maintain the tag
+        # `unfit-NAME`. If the last one has gone with a follower, this node is fit again.
         verdicts = (self._fitness.is_fit, *(part._is_fit for part in self._parts()))
         known = [is_fit for is_fit in verdicts if is_fit is not None]
         if known or self._has_told_fitness:
             self._has_told_fitness = True
+            # A follower's `set_fit` counts among its leader's verdicts, and moves the whole group.
+            # Its own lease has no other candidate to give way to, so for that it is always fit.
             self.owners.set_fit(self.name, is_fit=bool(self.follows) or all(known))
 
     async def _restart_when_granted(self, take: Callable[[], Awaitable[object]]) -> None:
@@ -494,6 +550,8 @@ class OwnedResource:
         """
         since = self._agent.reactor.seconds()
         while self.is_wanted:
+            # The `Holder` has told the lease that it is starting, so any grant after `since` is for
+            # the longer request. `is_confirmed` also makes the lease ask the voters.
             if not self._lease.terms.quorum or self._lease.is_confirmed(since):
                 await take()
                 return
@@ -512,6 +570,7 @@ class OwnedResource:
             agent.logger.info("%s: another member may have had it; repeating gained", self.name)
             holder = self._holders[-1]
             holder.repeat(partial(holder.run, settings.gained))
+        # `term` is the lease's duration, so this looks several times between two renewals.
         agent.later(term / STEPS, self._look_for_split, splits)
 
 

@@ -51,6 +51,8 @@ class OwnedThings(dict[str, T], Generic[S, T]):
     async def reload(self, settings: Mapping[str, S]) -> None:
         """Release the resources whose settings have changed, and take them with the new ones."""
         old = {name: thing for name, thing in self.items() if settings.get(name) != thing.settings}
+        # `old` has the changed and the removed resources. A changed one is reserved: its lease is
+        # not given back during the stop, so no other member takes it before its successor here can.
         reserved = {name: thing.owners.reserve() for name, thing in old.items() if name in settings}
         try:
             await _release(list(old.values()))
@@ -65,6 +67,7 @@ class OwnedThings(dict[str, T], Generic[S, T]):
 
 
 async def _release(things: Sequence[OwnedThing]) -> None:
+    # Begin all stops before waiting for any: a resource waits for its followers to stop.
     for thing in things:
         await thing.owners.release()
     try:

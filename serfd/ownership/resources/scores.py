@@ -140,6 +140,9 @@ class Scores:
         now = self._agent.reactor.seconds()
         if comparison is None:
             return
+        # `better` is the phase. None: scores are being collected. Not empty: its first member has
+        # the offer, and has not taken it if `until` is reached, since losing the lease would have
+        # ended the comparison. Empty: nobody better is left, and this node starts.
         if comparison.better is None and (now >= comparison.until or self._has_all(comparison)):
             comparison.better = self._better(comparison)
             comparison.until = now + OFFER
@@ -147,6 +150,7 @@ class Scores:
             late = comparison.better.pop(0)
             comparison.until = now + OFFER
             self._agent.logger.warning("%s: %s has not taken over", self._name, late)
+        # `is_chosen`: an operator has moved the resource here meanwhile, whatever the scores say.
         if comparison.better == [] or self._lease.is_chosen:
             self._end_comparison()
             self._decided()
@@ -169,6 +173,8 @@ class Scores:
         view = self._lease.view
         heard = self._lease.heard
         fit = [name for name in view.order if name not in view.unfit]
+        # A member votes with the role `VOTER` if it will not take the resource, as when it is
+        # drained. One that is not in `heard`, such as this node, counts as willing.
         is_any_willing = any(
             name not in heard or heard[name].vote.role is not Role.VOTER for name in fit
         )
@@ -178,7 +184,8 @@ class Scores:
         return [name for name in self._candidates() if name not in comparison.scores]
 
     def _has_all(self, comparison: _Comparison) -> bool:
-        # n1 has died, and its lease expires before membership knows. It is not waited for.
+        # n1 has died, and its lease expires before membership knows, so it is still a candidate.
+        # Its score is not waited for unless it still votes; `uptimes` has the voters that answer.
         lease = self._lease
         gone = "" if lease.last_holder in lease.uptimes else lease.last_holder
         return all(name == gone for name in self._unanswered(comparison))
@@ -193,6 +200,7 @@ class Scores:
         self._agent.logger.info("%s", text)
         self._agent.record("owner", text)
         scores = {name: score for name, score in found.items() if score is not None}
+        # If this node has no score, any score is better. With equal scores it keeps the resource.
         own = scores.get(self._agent.name, Decimal("-Infinity"))
         better = [name for name, score in scores.items() if score > own]
         return sorted(better, key=scores.__getitem__, reverse=True)
@@ -201,6 +209,7 @@ class Scores:
         return self._agent.ask(member, self._topic, ask, timeout=timeout, interval=ASK_INTERVAL)
 
     def _ask_for_score(self, comparison: _Comparison, member: str) -> None:
+        # This `allowance` is the extra time for a slow link, not the lease's setting.
         timeout = ANSWER_TIME + self._agent._agent.allowance((member,))
         asked = self._ask(member, _Ask(comparison.number), timeout=timeout)
         comparison.questions[member] = asked
@@ -209,6 +218,8 @@ class Scores:
     def _answered(self, comparison: _Comparison, member: str, answer: bytes | NoAnswer) -> None:
         """Record a candidate's score. It has none with an older release, or no program."""
         del comparison.questions[member]
+        # `SILENT`: the program still runs, or a packet was lost. `ABSENT`: the member has no score,
+        # which is final unless its plugin has yet to start. Without an entry, `_go_on` asks again.
         if answer is NoAnswer.SILENT or (
             answer is NoAnswer.ABSENT and self._is_starting_up(member)
         ):
@@ -223,6 +234,7 @@ class Scores:
     def _is_starting_up(self, member: str) -> bool:
         """Whether a candidate's daemon votes already, but its plugin has yet to start."""
         heard = self._lease.heard.get(member)
+        # `STRANGER` is the role of a voter on which no plugin has the resource, or not yet.
         is_other = member not in (self._agent.name, self._lease.last_holder)
         return is_other and (heard is None or heard.vote.role is Role.STRANGER)
 
@@ -234,20 +246,25 @@ class Scores:
         run = self._runs.get(winner)
         if self._agent.name not in view.order or winner not in view.voters:
             return NoAnswer.ABSENT
-        # n1 and n2 have given up, and it is n3's turn. A higher score would bring n1 back.
+        # This node, n1, has given up starting the resource, and n2 has given up after it. Now n3
+        # has won the lease. If n1 answered with a higher score, it would get the resource back, and
+        # n3 would never have its turn.
         if self._lease.is_passed_on and winner != self._agent.name:
             return NoAnswer.ABSENT
         if run is None or run.comparison != ask.comparison:
-            if ask.offered_for:
+            if ask.offered_for:  # an offer counts only in a comparison that this node has run for
                 return NoAnswer.SILENT
+            # Keep one run for each voter: end the winner's last run, and those of former voters.
             for member in list(self._runs):
                 if member == winner or member not in view.voters:
                     self._forget(member)
             run = self._runs[winner] = _Run(ask.comparison)
             run.task = self._agent.as_task(self._run(run))
         elif ask.offered_for and self._lease.holder == winner:
+            # Accept the offer, by asking the winner for the lease as the target of a move does.
             self._lease.choose(ask.offered_for)
             return NoAnswer.SILENT
+        # If the program takes longer, the answer is `SILENT`, and the winner asks again.
         patience = min(ANSWER_TIME, self._agent.hook_timeout / 2)
         await self._ends_of_runs.until(lambda: run.answer is not NoAnswer.SILENT, patience)
         return run.answer

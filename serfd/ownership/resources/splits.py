@@ -44,13 +44,18 @@ class Splits:
         self._last = {name: contact for name, contact in self._last.items() if name in voters}
         has_rival = False
         for name, (vote, asked_at) in heard.items():
+            # A vote from before this holding, or from a voter that is silent now, says nothing.
             if asked_at < max(self._since, now - SILENCE * term):
                 continue
+            # `rivals` are other members that request the lease; `holder` is another that holds it.
             has_rival |= bool(vote.rivals or vote.holder)
             last = self._last.get(name)
             contact = _Contact(asked_at, vote.uptime or 0.0)
+            # The voter is new, is back after a silence, or has restarted. It may have held unseen.
             if last is None or asked_at > last.at + SILENCE * term or contact.uptime < last.uptime:
                 self._is_in_doubt = True
             self._last[name] = contact
+        # While a rival is named, the doubt stays and nothing is reported: `gained` must be repeated
+        # after the rival has let go, so that the outside hears this node last.
         was_in_doubt, self._is_in_doubt = self._is_in_doubt, has_rival
         return was_in_doubt and not has_rival

@@ -182,11 +182,16 @@ class Supervision:
             self._testing = None
         self._failures = self._failures + 1 if error else 0
         self._judge(error)
+        # Fewer failures than `FAILURES` decide nothing: the last verdict stands.
         if not error or self._failures >= FAILURES:
             self._passes = not error
+        # Only during this call can `is_working` say that a unit cannot start.
         self._is_test_fresh = True
         self._changed()
         self._is_test_fresh = False
+        # A `check` that keeps failing restarts the whole resource. With a `check`, the unit's state
+        # restarts nothing. Without one, a unit whose start has failed is left to systemd's retries,
+        # until `look` returns `start_unit` because systemd has given up.
         pause = INTERVAL
         if self._failures >= FAILURES:
             pause = min(pause, await self._restart_if_due(self._take))
@@ -200,6 +205,8 @@ class Supervision:
     async def _restart_if_due(self, start: Step) -> float:
         """Have the holder call `start`, unless a pause lasts; return the pause's seconds left."""
         now = self._agent.reactor.seconds
+        # The first restart is at once, and later ones wait for the growing pause. `_round` tests
+        # again when that ends, so that a resource which has recovered is not restarted.
         if not self._restarts or now() >= self._pause_ends_at:
             if not self._holder.error:  # else the holder is repeating a start that has failed
                 self._holder.repeat(partial(self._when_granted, start))
@@ -223,6 +230,8 @@ class Supervision:
         before, self.fault = self.fault, self._fault(error)
         if self.fault is not None and self.fault != before:
             self._agent.logger.warning("%s", self.fault.cause)
+        # Between a fault and success, as after one failed `check`, the condition is `UNTESTED`.
+        # That raises no warning, but does not end an earlier one either, as `WORKS` would.
         works = not error if self._check else self._unit.state is UnitState.UP
         if self.fault is not None:
             self.condition = FAILS
