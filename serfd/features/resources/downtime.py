@@ -63,14 +63,18 @@ class Facts(NamedTuple):
 def next_down(down: Down | None, facts: Facts, now: float) -> Down | None:
     """Return what is known of a resource after a look at it; None if it is not down."""
     report = facts.report
-    if report is None:
+    if report is None:  # the lease is gone: a reload if it is back within `RELOAD`, else a removal
         return down if down is not None and now < down.seen_at + RELOAD else None
+    # It runs here, or all candidates are in maintenance, so that it need not run.
     if report.state == HELD or report.is_taken_out:
         return None
+    # It is an outage already. Remember that, for the time when the lease stops reporting it.
     if facts.reported and facts.is_keeper:
         return _still_down(down, now, now, is_doubtful=facts.reported == "quorum")
+    # This node holds it, and its start has failed.
     if report.outage_at is not None:
         return _still_down(down, report.outage_at, now)
+    # No sign either way. A new holder alone ends nothing: `_ask` must hear that it has started.
     return None if down is None else down._replace(seen_at=now)
 
 
@@ -108,6 +112,7 @@ class Downtime:
         if _subject(report) in self._down or report.outage_at is not None:
             self._plan(0.0)
         elif report.problem:
+            # The problem may turn into an outage without a new report, so keep looking.
             self._plan(INTERVAL)
 
     def told(self, report: Report, outage_in: float) -> None:
@@ -131,11 +136,14 @@ class Downtime:
 
     def _look(self) -> None:
         """Update which resources are down, ask other members about them, and list the outages."""
-        # While a reload replaces a lease, there are two reports, or none for a moment.
+        # While a reload replaces a lease, there are two reports, or none for a moment. The one that
+        # runs the resource is sorted last, and so wins in `own`.
         reports = sorted(self._reports(), key=lambda lease: lease.state != RELEASED)
         own = {_subject(report): report for report in reports if report.voters}
         now = self._agent.reactor.seconds()
         listed = self._problems.current
+        # The outages that others on this node list. Those of this class are left out, or it would
+        # take them for the lease's, and withdraw them.
         reported = {
             problem.subject: problem.kind
             for problem in self._agent.problems()
@@ -198,6 +206,8 @@ class Downtime:
             self._down.pop(subject, None)
             self._problems.set(subject, None)
         elif states and subject in self._down and self._down[subject].is_doubtful:
+            # The holder answers, and has not started the resource, so the doubt is over. `inf`
+            # leaves `outage_at` as it is, because the earlier time counts.
             self._note(subject, inf)
             self._plan(0.0)
 

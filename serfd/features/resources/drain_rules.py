@@ -41,8 +41,12 @@ def obstacles(me: str, reports: Reports, answering: Collection[str]) -> list[Obs
     """
     own = reports[me]
     others = {name: report for name, report in reports.items() if name != me}
+    # Another member that is not being drained can run it, so nobody depends on this node. If that
+    # member is drained later, its own drain sees this one.
     if any(_may_run(report) and not report.drain for report in others.values()):
         return []
+    # This node cannot take it over, and so is no successor. `is_last_resort` is the exception: an
+    # unfit candidate still takes a resource that nobody holds.
     if not _may_run(own):
         if not own.is_last_resort:
             return []
@@ -57,8 +61,11 @@ def obstacles(me: str, reports: Reports, answering: Collection[str]) -> list[Obs
     if deciding:  # of two drains at the same moment, the first by name goes first
         why = f"it is being drained too, and is a candidate for {what}"
         return [Obstacle(name, why, keeps_claim=me < name) for name in deciding]
+    # This node has taken over already, or cannot for lack of a quorum: waiting would not help.
     if own.state in (HELD, TAKING) or len(set(own.voters).intersection(answering)) < own.quorum:
         return []
+    # A member that is stopping the resource counts on a successor even without a drain. One whose
+    # stop fails (`problem`) is not waited for.
     return [
         Obstacle(name, f"it is handing {what} over to {me}", keeps_claim=False)
         for name, report in others.items()
@@ -79,6 +86,7 @@ def needed_vote(
     drained.update(name for name in in_maintenance if name not in reports)
     others = [name for name in own.voters if name != me and name in answering]
     staying = [name for name in others if name not in drained]
+    # A follower has its leader's voters, so the leader's warning covers it.
     if own.leader or own.quorum < 2 or me not in own.voters or len(staying) >= own.quorum:
         return ""
     also = "".join(f" and {name}" for name in others if name in drained)

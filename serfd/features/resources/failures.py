@@ -47,7 +47,10 @@ class _Failure:
 
     def show(self) -> None:
         """List the warning, in the holder's words for as long as those are true."""
+        # Without `may_pass`, the alert is due at once: a failover has been tried, and has not
+        # helped.
         problem = replace(self.fault, may_pass=not self.is_widespread)
+        # This node has let go, or has started the resource again and does not know yet if it works.
         if self.report.fault is None:
             cause = (
                 f"{problem.subject} failed here, and has worked on no member since. "
@@ -89,6 +92,7 @@ class Failures:
             failure = self._open[key] = _Failure(
                 self._agent, report, report.fault, lambda: Deferred.fromCoroutine(self._ask(key))
             )
+        # It works here again, or all candidates are in maintenance, so that it need not run.
         if report.fault is None and (report.is_working or report.is_taken_out):
             self.end(*key)
             return
@@ -120,7 +124,7 @@ class Failures:
         own = failure.report
         others = sorted({own.holder, *own.voters[:KEEPERS_MAX]} - {self._agent.name})
         found = await self._survey(others, Ask(*key))
-        if self._open.get(key) is not failure:
+        if self._open.get(key) is not failure:  # the warning has ended during the question
             return
         reports = [
             report
@@ -136,5 +140,6 @@ class Failures:
             return
         failure.is_widespread |= any(report.condition == FAILS for report in reports)
         failure.show()
+        # Ask often only while a failover may be about to end the warning.
         is_decided = is_failing_here or failure.is_widespread
         self._plan(failure, INTERVAL if is_decided else FAILOVER_INTERVAL)

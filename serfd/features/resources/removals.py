@@ -51,6 +51,7 @@ class Removals:
         """Clean up after each ended lease without a successor, once its plugin runs or is gone."""
         agent = self._agent
         present = {(report.plugin, report.name) for report in self._reports()}
+        # A plugin that is listed but does not run may yet come back with the same resource.
         awaited = {status.name for status in agent.plugins() if status.state != "running"}
         missing = self._missing - present
         self._missing = {(plugin, name) for plugin, name in missing if plugin in awaited}
@@ -58,6 +59,8 @@ class Removals:
         in_use = {name for _, name in present | self._missing}
         for plugin, name in sorted(missing - self._missing):
             self._removed(plugin, name)
+            # Only these two values are serfd's own: "1" for an unfit node, `DRAINED` for a drained
+            # one.
             if name not in in_use and agent.tags.get(UNFIT + name) in ("1", DRAINED):
                 deleted = agent.update_tags({}, delete=[UNFIT + name], store_first=False)
                 _ = deleted.addErrback(lambda failure: failure.trap(CommandError))

@@ -136,6 +136,9 @@ def by_resource(reports: Mapping[str, Iterable[Report]]) -> list[Reports]:
         # While a reload replaces a lease there are two; the one that runs the resource counts.
         for report in sorted(own, key=lambda lease: lease.state != RELEASED):
             groups = found.setdefault((report.plugin, report.name, report.key), [])
+            # A witness may vote on both resources, so it links nothing. Reports without voters
+            # share the name "", and so count as one resource. A report merges all groups that it
+            # overlaps.
             voters = set(report.voters).difference(report.witnesses) or {""}
             same = {member: report}
             for group in [earlier for earlier in groups if earlier[0] & voters]:
@@ -153,6 +156,8 @@ def conclude(reports: Reports, date: float) -> Resource:
     hearsay = [
         report for report in reports.values() if report.holder and report.holder not in reports
     ]
+    # A member's word about itself counts most, unless it is only stopping while a voter names
+    # another holder. Otherwise the report of the member that hears the most voters counts.
     if running and not (hearsay and reports[running[0]].state == RELEASING):
         holder = running.pop(0)
         best = reports[holder]
