@@ -113,6 +113,7 @@ class FileMembers:
             self._kept.close()
             members = selected.members
         if members is not None:
+            # A list from an incomplete view is not worth restoring later.
             self._kept.members = members if selected.is_complete else None
         return members
 
@@ -185,6 +186,7 @@ class FileMembers:
         Returns None if the file is to stay as it is.
         """
         is_about_the_living = "alive" in self._settings().statuses
+        # If this node distrusts its view, members that seem dead may merely be out of its reach.
         if trust and is_about_the_living and not self._runs.is_stopping:
             return self._kept.replacement()
         self._kept.close()

@@ -148,6 +148,8 @@ class FileOnDisk:
         outcome = None
         try:
             can_replace = False
+            # Even with `in_place`, `check` needs a file to look at, and a missing file is created
+            # by a rename.
             if settings.check or old is None or not settings.in_place:
                 mode = int(settings.mode, 8)
                 can_replace = await self._in_thread(

@@ -71,6 +71,7 @@ class FilePrograms:
         self._reloads = agent.shared(SharedReloads)
         self._sharer = Sharer(
             lambda: argv_of(settings().reload),
+            # The run under way or the planned one, whichever should have written it later.
             lambda: max(self._written_by, runs.begins_by + settings().check_timeout),
             runs.hurry,
         )
@@ -127,7 +128,7 @@ class FilePrograms:
             return None
         self._verifier.pause()
         before = await self._disk.content_hash(settings.target)
-        self._written_by = -inf
+        self._written_by = -inf  # the file is written, so no other file's reload need wait for it
         run = partial(self._run, "reload", settings.reload)
         try:
             await self._reloads.reload(self._sharer, agent.reactor, run, settings.reload_timeout)

@@ -119,6 +119,7 @@ class FileSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
 
     def __post_init__(self) -> None:
         """Check the values that types cannot describe."""
+        # A subclass may give one of these names its own meaning, so check only the shared ones.
         if type(self) is not FileSettings:
             _common(self).__post_init__()
             return
@@ -256,6 +257,8 @@ class GeneratedFile:
     async def _verify(self, _: object = None) -> None:
         """Rewrite the generated file if another program has deleted or changed it."""
         self._runs.follow()
+        # Before the first rendering there is nothing to compare with. A run that is planned or
+        # under way compares the file itself.
         if self._disk.was_rendered and self._runs.is_idle:
             with suppress(OSError):  # the disk hangs, which is a problem already
                 if await self._disk.is_damaged_unless_hanging() and self._runs.is_following:
@@ -278,6 +281,7 @@ class GeneratedFile:
         if not self._has_failed:
             self._problem.set(None)
         retry = min((delay for delay in retries if delay is not None), default=None)
+        # Only a run that leaves nothing to repeat has applied the members for a drain.
         if retry is None:
             self._progress.run_succeeded(*self._listed.old_list())
         return retry
@@ -286,13 +290,14 @@ class GeneratedFile:
         """Render and write the file if it differs; return the seconds until a retry, or None."""
         settings = self._settings
         agent = self._agent
+        # No `await` may come between these two: `begin` records which members this run has read.
         selected = self._listed.selected()
         self._runs.begin()
         path, has_content = await self._disk.find()
         members = await self._listed.to_write(
             selected, has_content=has_content, template=self._template()
         )
-        if members is None:
+        if members is None:  # the file keeps its old list; a change of the members brings a new run
             return None
         marker = self._disk.marker_of(path) if settings.reload else ""
         old, new = await self._rendered(path, marker, members)

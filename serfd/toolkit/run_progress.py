@@ -59,6 +59,7 @@ class RunProgress:
         self._failure = ""
         self._hold = ""
         """Why no change counts as applied for now; empty if changes do. See `hold`."""
+        # What the last call of `run_succeeded` has said about an old list that stays in place.
         self._refusal = ""
         self._kept: Collection[str] | None = None
         self.changes = Wakeup(agent.reactor)
@@ -82,9 +83,11 @@ class RunProgress:
         If the runs may take place on another member, `wait` does the waiting instead.
         """
         self._phrases = phrases
+        # A drain changes these two tags itself, so they must not decide whether it matters.
         self._tags = {
             tag: value for tag, value in tags.items() if tag not in (HEALTH_TAG, SERVICES_TAG)
         }
+        # Keep the readers of services that stay, and end only the others.
         before, self._readers = self._readers, {}
         for name in service_names(service) or ("",):
             kept = before.pop(name, None)
@@ -131,6 +134,8 @@ class RunProgress:
 
     def is_optional(self, instance: str) -> bool:
         """Whether a drain of the instance with this id waits only for runs that work."""
+        # `instance` is empty if a whole member is drained. Runs that follow the list of members may
+        # route to its instances or be a mere inventory, so their failure must not block this drain.
         return bool(instance) and MEMBER_LIST in self._readers
 
     def judge(
@@ -143,10 +148,14 @@ class RunProgress:
         """
         if is_withdrawn and self.is_unlisted(member):
             return ChangeVerdict(needed)
+        # 0 means a first verdict. The next run is sure to read the change. The latest run will do
+        # instead if it has read the members as they are now.
         needed = needed or self._begun + 1
         if self._is_current():
             needed = min(needed, self._begun)
         has_run = self._succeeded >= needed
+        # A run that has kept its old list counts too, unless this is the withdrawal of a member
+        # that may be in that list. But while there is a `hold`, no run confirms the change.
         may_be_listed = self._kept is None or member in self._kept
         if has_run and not (is_withdrawn and self._refusal and may_be_listed):
             return ChangeVerdict(needed, self._hold)

@@ -70,6 +70,7 @@ class Runs:
         self._timer = Timer.in_plugin(agent, self._start_work)
         self._is_repeating = False
         """Whether the timer is set for a repetition, and not for a change."""
+        # The end of the pause that `hold_off` has asked for.
         self._not_before = -inf
         self._changed_since: float | None = None
         """The time of the first change that no run has read yet."""
@@ -119,6 +120,7 @@ class Runs:
     def follow(self, _: object = None) -> None:
         """Plan a run if the inputs differ from those of the latest one; a listener for watches."""
         self.progress.changes.wake()
+        # None: no run has read the members since `start`, and the first one will see this change.
         if self._used not in (None, self._inputs()):
             self.changed()
 
@@ -127,11 +129,13 @@ class Runs:
         now = self._agent.reactor.seconds()
         if self._changed_since is None:
             self._changed_since = now
+        # Each change restarts the `wait`, but not beyond `wait_max` after the first one.
         self._schedule(max(0.0, min(self.wait, self._changed_since + self.wait_max - now)))
 
     def hurry(self) -> None:
         """Begin the run that `begins_by` announces now, or right after the one under way."""
         now = self._agent.reactor.seconds()
+        # A run under way must end first, so the next one gets up to `WAIT_MAX` to begin.
         latest = now + WAIT_MAX if self.is_running else now
         if self.begins_by > latest:
             # As if `wait_max` ended then, so that further changes do not postpone the run again.
@@ -190,6 +194,7 @@ class Runs:
     def _start_work(self) -> None:
         match self._work:
             case _Work.NONE if self._agent.reactor.seconds() < self._not_before:
+                # Put off until the end of `hold_off`. That is a retry, which `_unfinished` ignores.
                 self._is_repeating = True
                 self._timer.set_at(self._not_before)
             case _Work.NONE:

@@ -73,6 +73,8 @@ class SharedReloads:
         command = tuple(file.command())
         batch = self._batches.get(command)
         if batch is not None:
+            # Another file is waiting to run this command. Join it: `needs_none` tells it that this
+            # file has had its turn.
             batch.timeout = max(batch.timeout, timeout)
             outcome = Deferred[None]()
             batch.followers.append(outcome)
@@ -84,9 +86,12 @@ class SharedReloads:
                 while (left := self._hurry_others(command, batch, reactor.seconds())) > 0:
                     await batch.changes.wait(left)
             finally:
+                # A file that is written from now on may be too late for this reload, and so begins
+                # a new batch.
                 del self._batches[command]
             await run(batch.timeout)
         except Exception as error:
+            # Only this file's run was cancelled. The others get an OSError, and so retry.
             is_cancelled = isinstance(error, CancelledError)
             for follower in batch.followers:
                 if not follower.called:
@@ -100,6 +105,7 @@ class SharedReloads:
 
     def _hurry_others(self, command: tuple[str, ...], batch: _Batch, now: float) -> float:
         """Have the files that are due written; return the seconds that the batch may still wait."""
+        # A file of this batch was removed because it is stopping, so its reload must not wait.
         if not batch.done <= self._files.keys():
             return 0.0
         others = [

@@ -118,6 +118,7 @@ class Verifier:
             self.pause()
             self._question = question
             self._repeats = 0
+            # Drains wait for the new version, unless the program has stopped answering anyway.
             if not self._is_silent:
                 self._hold(f"{question.target} is not yet in use")
         if self._asking is None:
@@ -155,6 +156,8 @@ class Verifier:
                 continue
             misses += 1
             pause = ASK_AGAIN.pause(misses)
+            # Only another digest proves that the reload had no effect; silence repeats none. The
+            # first such answer sets `reload_at`, and `min` keeps later ones from postponing it.
             if shown:
                 self._behind(question)
                 if now() >= reload_at:
@@ -167,12 +170,15 @@ class Verifier:
 
     async def _shown(self, question: VersionQuestion) -> list[str]:
         """Return the digests that the program shows; none if it does not answer."""
+        # The time limit spans all questions without an answer. After a reload it goes on with what
+        # was left, so that repeated reloads cannot keep drains waiting for ever.
         if not self._is_silent:
             self._silence.set_within(min(self._silence_left, question.timeout))
         try:
             shown = await self._ask(question)
         except _NoAnswerError as error:
-            # A new duration or time in the program's output is no news for the other members.
+            # Keep the old wording if only numbers in the output differ, such as a time. Each new
+            # wording would be a changed problem, and so news for the other members.
             why = str(error)
             if _gist(why) != _gist(self._why_silent):
                 self._why_silent = why
@@ -207,6 +213,7 @@ class Verifier:
             "file", cause, remedy, subject=question.target, is_outage=lasted >= OUTAGE_AFTER
         )
         self._hold(cause)
+        # A program needs a moment to load the file, so a short delay is no problem.
         self._list(problem if lasted >= min(question.timeout, OUTAGE_AFTER) else None)
 
     def _give_up(self) -> None:
