@@ -67,9 +67,13 @@ class Handled:
         digests = self._digests
         digests[digest] = at
         self.unsaved += 1
+        # Besides the limit, a digest goes when it is over `RING_SIZE` behind the new one: the
+        # ring of recent messages refuses a message of that age anyway.
         while len(digests) > DIGESTS_MAX or _time(next(iter(digests))) < _time(digest) - RING_SIZE:
             oldest, delivered_at = digests.popitem(last=False)
             self._complete_from = max(self._complete_from, _time(oldest) + 1)
+            # That ring has the messages delivered here, but not the adopted ones. Only a higher
+            # floor keeps such a message from being delivered again.
             if delivered_at is None:
                 self._add_all_before(_time(oldest) + 1)
 
@@ -79,6 +83,7 @@ class Handled:
             self._add_all_before(min(_time(encoded), clock))
             for digest in _digests(encoded):
                 self.add(digest, at=None)
+        # A clock starts at 1, so a snapshot with that time has seen no message.
         self._is_restored = clock > 1
         self.unsaved = 0
 
@@ -89,6 +94,8 @@ class Handled:
         """
         if not is_encoding(encoded):
             encoded = guess.to_bytes(_TIME_SIZE)
+        # Messages from before the member's list is complete count as handled, unless a snapshot has
+        # told which ones this node really handled.
         if not self._is_restored:
             self._add_all_before(min(_time(encoded), clock))
         for digest in _digests(encoded):
@@ -107,6 +114,7 @@ class Handled:
         return self._complete_from.to_bytes(_TIME_SIZE) + b"".join(reversed(newest))
 
     def _add_all_before(self, ltime: int) -> None:
+        # No message is before the Lamport time 1, so that floor would be a change for nothing.
         if ltime > max(self._floor, 1):
             self._floor = ltime
             self._complete_from = max(self._complete_from, ltime)

@@ -197,6 +197,7 @@ class Members:
                 peer, self._date() if is_news else None
             )
             self._names_size += _cost(peer.name)
+            # Intents and rumours travel separately, so an intent may have come first.
             intent = self.early_intents.get(peer.name)
             if intent is not None:
                 record.status_ltime = intent.ltime
@@ -250,12 +251,15 @@ class Members:
         if ltime <= record.status_ltime:
             return _OLD
         if name == self._own_name and record.status is Status.ALIVE and not own_leave:
+            # Somebody forces this node to leave, or the intent is from its earlier life.
             return IntentDecision(spread=False, refute=True)
         record.status_ltime = ltime
         if record.status is Status.ALIVE:
+            # It has left only when gossip reports it as gone; until then it may refute.
             self._enter(record, Status.LEAVING)
             self._leaving[name] = now
         elif record.status is Status.FAILED:
+            # A `force-leave`, or the member's own intent, which the death notice has overtaken.
             self._enter(record, Status.LEFT)
             return IntentDecision(spread=True, event=MemberEventKind.LEAVE)
         return IntentDecision(spread=True)
@@ -268,6 +272,7 @@ class Members:
         if ltime <= record.status_ltime:
             return _OLD
         record.status_ltime = ltime
+        # This is how a member refutes a leave. Only gossip revives one that has failed or left.
         if record.status is Status.LEAVING:
             self._enter(record, Status.ALIVE)
         return IntentDecision(spread=True)
@@ -305,6 +310,7 @@ class Members:
         is_count_fine = len(self._records) <= self._members_max
         if is_count_fine and self._names_size <= self._names_size_max:
             return None
+        # Both dictionaries are in the order in which their members got that status.
         oldest = [next(iter(gone.values())) for gone in (self.failed, self.left) if gone]
         return min(oldest, key=lambda record: record.left_at, default=None)
 
@@ -325,6 +331,7 @@ class Members:
         held = self.early_intents.get(name)
         if held is not None and intent.ltime <= held.ltime:
             return _OLD
+        # An intent that is not remembered must not be passed on: each copy would look new.
         if held is None and self.early_intents.is_full:
             return _OLD
         self.early_intents[name] = intent
