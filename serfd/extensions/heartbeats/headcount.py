@@ -39,6 +39,7 @@ class Headcount:
 
     def is_enough(self, *, since: float) -> bool:
         """Whether a headcount has begun since then, and enough members have answered it."""
+        # This node counts on both sides, as a member that was asked and has answered.
         return self._began_at >= since and len(self.answered) + 1 > SHARE * (self._asked + 1)
 
     def take(self, *, since: float, again_after: float) -> None:

@@ -50,11 +50,13 @@ class Losses:
         failures = self._failures.get(name, [])
         if len(failures) < FLAPS:
             return 0.0
+        # Only the last `FLAPS` failures are kept. It flaps until the first of them is too old.
         return max(0.0, failures[0] + FLAP_TIME - self._context.time.now)
 
     def lost(self, peer: Peer) -> bool:
         """A member is suspected or has failed. Return whether that is news, and part of a wave."""
         lost_at = self._lost_at
+        # `changed_at` is when the member got its present state, so this loss was counted already.
         if lost_at.get(peer.name) == peer.changed_at:
             return False
         lost_at.renew(peer.name, peer.changed_at)

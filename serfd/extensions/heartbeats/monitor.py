@@ -99,6 +99,8 @@ class Evidence:
         self.respondents[respondent] = None
         self._answered.add(seq)
         since = now - silence.silent_ms / 1000
+        # A node that has heard the member lately reports a short silence. That is an objection: it
+        # moves the start of the common silence forward, for all later answers too.
         if not silence.abstains:
             self._others_since = max(self._others_since, since)
         return now - max(since, self._others_since) if len(self._answered) >= ANSWERS_MIN else 0.0
@@ -132,6 +134,7 @@ class Monitor:
     def is_repeated(self, peer: Peer, beat: Heartbeat) -> bool:
         """Whether a heartbeat equals the member's last one and came in time, as nearly all do."""
         is_same = beat == self.beat and peer is self.peer
+        # With `seq`, pings have begun, so the heartbeat is late and must end them.
         return is_same and self.seq is None and peer.state is State.ALIVE
 
     def current_evidence(self, now: float) -> Evidence | None:
@@ -147,6 +150,8 @@ class Monitor:
         """Return the answer to an inquiry: how long the member has ignored this node's pings."""
         evidence = self.current_evidence(now)
         silent = 0.0 if evidence is None else now - evidence.since
+        # A reserve or deputy that has not heard the member lately may only just have begun to ping.
+        # Its short silence is no sign of life, so it abstains, as does a node that stalled.
         is_new = self.role is not MonitorRole.WATCHER and now - self.heard_at > self.fail_after
         return Silence(self.peer.name, int(1000 * silent), is_new or self._has_stalled(now))
 

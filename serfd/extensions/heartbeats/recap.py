@@ -77,6 +77,7 @@ class Recap:
         others = (peer for peer in self._table if peer.state is State.ALIVE and peer.name != own)
         size = max(map(len, verdicts)) + PART_OVERHEAD
         in_packet = max(1, min(PARTS_MAX, self._outbox.round_budget // size))
+        # The names after this node's own come first, and then the order wraps around.
         for peer in nsmallest(NEIGHBOURS, others, key=lambda peer: (peer.name < own, peer.name)):
             rest = iter(verdicts)
             while parts := tuple(islice(rest, in_packet)):
