@@ -92,6 +92,8 @@ class Dispatcher:
             run.answer(**outcome)
             if not slot.is_overdue:  # otherwise the others give up too, without a report
                 self.report_end(run, ok=outcome.get("exit") == 0)
+            # Renew the timeout, and keep the run open until the others have finished. A second run
+            # would otherwise begin here while they are at the first, and exceed `at_once`.
             slot.advanced()
             await slot.over
         finally:

@@ -69,6 +69,8 @@ class Outcomes:
                 self._old_trouble.add(name)
                 self._list_problem(name)
             elif earlier := stored.get(name):
+                # The job has no schedule or `drain` (any more), and so no problem. Only the note
+                # that its program is running is kept.
                 self._outcomes[name] = JobOutcome(
                     running=earlier.running, running_at=earlier.running_at
                 )
@@ -95,6 +97,7 @@ class Outcomes:
     def missed(self, name: str, at: float, why: str, *, is_sure: bool = True) -> None:
         """Note that the occurrence with the date `at` has not run, or may not have."""
         cause = f"job {name!r} {'has' if is_sure else 'may have'} missed a run: {why}"
+        # The problem keeps the cause of the first miss; later ones only move `troubled_at`.
         if not self[name].miss:
             self._agent.record("job", cause)
             self._update(name, miss=cause)
@@ -115,6 +118,8 @@ class Outcomes:
         for name, outcome in list(self._outcomes.items()):
             if outcome.troubled_at > now:
                 self._update(name, troubled_at=now)
+            # A success is forgotten instead. Dated now, it could end the problem of a later failure
+            # on another member, which compares the two dates.
             if outcome.succeeded_at > now:
                 self._update(name, succeeded_at=0.0)
 

@@ -143,6 +143,8 @@ class Requests:
             start, job, is_signed = self._checked(payload, excepted)
             identity = _identity(payload, start, occasion, is_signed=is_signed)
             if self._deploys and job.drain:
+                # This comes before the checks that may still refuse the request, so the roster is
+                # announced even if the first member refuses.
                 self._view_wait.call(partial(self._deploys.announce, identity, job, excepted))
             argv = job.argv(start.args)
             stored = self._gate.admit(start) if is_signed else succeed("")
@@ -184,6 +186,7 @@ class Requests:
         elif run.request.excepted:
             self._view_wait.call(partial(self._check_exceptions, run, deadline))
         elif run.job.drain or run.job.at_once:
+            # Members take turns by their lists of members, so this one's must be complete first.
             self._view_wait.call(partial(self._begin_if_here, run, deadline))
         else:
             self._begin_if_here(run, deadline)
@@ -213,6 +216,7 @@ class Requests:
         once = self._once.get(run.name)
         run.handover = None
         if self._deploys and run.job.drain:
+            # A member that skips the deploy keeps its record too.
             self._deploys.open(run)
         owner = once.owners.owner(name) if once else None
         if agent.name in run.request.excepted:
@@ -221,11 +225,14 @@ class Requests:
             if once is None:
                 self._outcomes.resolve(name, "is no longer for this node")
             self._skip(run, "this member's tags do not match")
+        # If the job is running here, the dispatcher answers that it is, whoever is to own it.
         elif once is None or name in self._runs.begun or once.owners.mine(name):
             self._dispatcher.begin(run)
         elif owner is not None and owner.name != agent.name:
             self._skip(run, f"{owner.name} runs it")
         elif owner is not None and agent.reactor.seconds() < deadline and not self._handover(name):
+            # This member is named as the owner, but does not hold the lease yet. One request for
+            # each job may wait for it; `_owner_changed` makes the timer fire early.
             run.handover = Timer.in_plugin(agent, partial(self._begin_if_here, run, deadline))
             run.handover.set_at(deadline)
         else:
@@ -258,6 +265,8 @@ def _identity(payload: bytes, start: Start, occasion: str, *, is_signed: bool) -
     """Return the id of a request's run; unsigned, a hash, so no sender can pick another run's."""
     if is_signed and start.id:
         return start.id
+    # A request with an id of its own is unique already. Without one, the same bytes may be sent
+    # again, and only `occasion` tells the two runs apart.
     return sha256(payload + (b"" if start.id else occasion.encode())).hexdigest()[:16]
 
 

@@ -94,9 +94,9 @@ class CatchUp:
         self._members: Watch | None = None
         """Reports each change of a member while this member waits to catch up; otherwise None."""
         self._failed_in_round = -1
-        """The value of `RecordExchange.rounds` when an attempt last failed before it had run the
-        job. The next attempt waits for a later round, so the service is not drained without a
-        pause."""
+        """The value of `RecordExchange.rounds` when an attempt last left the installed deploy as it
+        was; -1 if none has. The next attempt waits for a later round, so the service is not drained
+        without a pause."""
         self._obstacle = ""
         """Why the last attempt to catch up has ended before the job could run."""
         self._is_attempting = False
@@ -118,6 +118,9 @@ class CatchUp:
     def position(self, deploy: str) -> RepairPosition:
         """Return this member's answer to one that wants the deploy with this id."""
         standing = self.standing(deploy)
+        # To claim is to tell the others "I am about to begin" while asking them. A member that
+        # serves shows its claim as the standing CLAIMING, and any other as `is_repairing`. A
+        # `ticket` is a rank in the queue for repairs.
         is_claiming = bool(self._peers and self._peers.is_claiming) and not self._serves()
         return RepairPosition(
             standing=standing,
@@ -131,12 +134,18 @@ class CatchUp:
         installed = self._store.installed(self._service)
         if self._peers and self._peers.is_claiming and self._standing is DeployStanding.WAITING:
             return DeployStanding.CLAIMING
+        # WAITING also holds between two attempts, so that this member keeps its place in line.
         if self._is_attempting or self._standing is DeployStanding.WAITING:
             return self._standing
         if installed.id != deploy:
+            # With nothing installed (an empty id), only the last review knows whether this member
+            # needs the deploy at all.
             return DeployStanding.DIFFERS if installed.id else self._standing
         if installed.is_complete:
             return DeployStanding.CURRENT
+        # The job has begun here, and has not succeeded. FAILED is a brake on the others, so it is
+        # only for a catch-up: not for a part in the deploy itself, nor for a catch-up that has
+        # given way to a deploy.
         return DeployStanding.FAILED if installed.is_catch_up else DeployStanding.DIFFERS
 
     @property
@@ -172,6 +181,7 @@ class CatchUp:
         }
         for name, job in self._jobs.items():
             has_service = store.installed(service).id or self._deployer.is_target(job)
+            # Each member of a deploy waits for both of these times, so no deploy is shorter.
             may_have_missed = store.seconds_stopped >= job.drain_delay + job.healthy_for
             is_concerned = job.converge and has_service and Selection(tags=job.tags)(agent.me)
             if is_concerned and may_have_missed and members != {agent.name}:
@@ -180,14 +190,18 @@ class CatchUp:
     def _awaits_repair(self, deploy: str, standing: DeployStanding) -> bool:
         """Whether this member serves nothing, and will run the job as soon as it may.
 
-        That holds before it hears that the failed deploy has ended, which the asker may know first.
+        It says so even while it still thinks that the failed deploy is under way. The asker may
+        hear of the end first, and would otherwise stop serving ahead of this repair.
         """
         facts = self._facts_then
         peers = self._peers
         if not (facts and facts.can_converge and facts.is_target) or self._serves():
             return False
         if standing is DeployStanding.FAILED:
+            # It repeats its attempt, but must not hold up the others during the pause before that.
             return self._course.is_pending and not self._patience.pause_left
+        # Members that serve wait for every ticket. So none is shown while a brake holds, after an
+        # attempt that did not get as far as the job, or for another deploy than the wanted one.
         is_stuck = self._course is Course.STOP or self._failed_in_round >= 0
         differs = standing in (DeployStanding.DIFFERS, DeployStanding.REPAIRING)
         return differs and not is_stuck and peers is not None and peers.deploy == deploy
@@ -200,10 +214,12 @@ class CatchUp:
         adopt_older_parts(store, service, agent.name)
         target = self._target()
         facts = self._facts(target)
+        # The hold is settled before the course, which depends on whether this member serves.
         if self._withdrawals.is_held(service) and not keeps_hold(facts):
             self._withdrawals.end_hold(service)
             facts = self._facts(target)  # its instances may serve now
         if facts.is_informed and self._needs_no_job(target):
+            # Only `converge_retry` lets serfd end a failed run's maintenance without a new run.
             retrying = [name for name, job in self._jobs.items() if job.converge_retry]
             self._withdrawals.end_failed(service, retrying)
         self._facts_then = facts
@@ -216,6 +232,8 @@ class CatchUp:
         self._problem.set(self._problem_of(target, decided) if facts.is_target else None)
         is_held = self._withdrawals.is_held(service)
         self._watch_members(is_waiting=decided.is_pending or decided is Course.STOP or is_held)
+        # No event marks the end of the hold's time, of the pause after a failure, or of a critical
+        # member's time to recover. So each of them needs the timer.
         if is_held and not facts.has_waited and not self._timer.is_set:
             self._timer.set_at(self._patient_until)
         if decided.is_pending:
@@ -244,10 +262,14 @@ class CatchUp:
         self._standing = (
             DeployStanding.CURRENT if decided is Course.NOTHING else DeployStanding.DIFFERS
         )
+        # Without `argv` only an operator can act; until it is informed, a newer deploy may exist.
         if not (target.record and target.job and target.argv and facts.is_informed):
             return
         if decided is Course.BEGIN:
             self._is_attempting = True
+            # A member that repeats a failed attempt stays FAILED, and so a brake, until it
+            # succeeds. `_has_turn` and `_run` tell the three kinds of attempt apart by this
+            # standing.
             repair = DeployStanding.FAILED if facts.has_tried else DeployStanding.REPAIRING
             self._standing = DeployStanding.WAITING if self._serves() else repair
             _ = self._agent.as_task(self._attempt(target.record, target.job, target.argv))
@@ -262,6 +284,7 @@ class CatchUp:
         wanted = self._store.wanted(self._service)
         if wanted is None:
             return _Target()
+        # Standings and brakes are about one deploy, so a new wanted deploy begins without any.
         if self._peers is None or self._peers.deploy != wanted.id:
             self._peers = Peers(self._agent, self._store, self._exchange, wanted)
         job = self._jobs.get(wanted.job)
@@ -274,6 +297,8 @@ class CatchUp:
         job = target.job
         installed = self._store.installed(self._service)
         is_same = target.record is not None and target.record.id == installed.id
+        # `installed` is written before the job starts, and gets `is_complete` once the instances
+        # have passed their checks. So `has_failed` is also true while an attempt runs the job.
         has_tried = is_same and installed.is_catch_up
         has_failed = has_tried and not installed.is_complete
         self._patience.observe(is_critical=self._is_critical(), has_failed=has_failed)
@@ -304,6 +329,7 @@ class CatchUp:
             is_changed = store.installed(self._service).id not in ("", target.record.id)
             if is_changed and Selection(tags=job.tags)(self._agent.me):
                 return True
+        # `job` is None if no deploy has succeeded, or if this member's settings lack its job.
         return any(map(self._deployer.is_target, [job] if job else self._jobs.values()))
 
     def _problem_of(self, target: _Target, decided: Course) -> NodeProblem | None:
@@ -311,6 +337,7 @@ class CatchUp:
         if not target.difference:
             return None
         remedy = target.remedy
+        # `may_pass` says that the problem can end by itself, so that no person is alerted at once.
         may_pass = decided.is_pending
         if may_pass and target.record and self.standing(target.record.id) is DeployStanding.FAILED:
             remedy = "catching up has failed, and is repeated until it succeeds: correct the cause"
@@ -358,6 +385,8 @@ class CatchUp:
             if installed.is_complete:
                 return ""
             return f"{service} has not caught up with {wanted.title} (job {wanted.job})"
+        # This member has run a deploy that is newer than the last successful one. That is no
+        # difference while the newer one may still succeed, or if this member cannot roll back.
         own = store.get(installed.id)
         if not (converges and installed.id) or (own is not None and own.unfinished):
             return ""
@@ -368,6 +397,8 @@ class CatchUp:
         if job is None or not job.converge:
             return None, "repeat that deploy; with converge = true, a member does so by itself"
         try:
+            # The record comes from another member. So the arguments are taken only from the signed
+            # request in it, and only if that is the request of this very deploy.
             if not wanted.request:
                 raise Refused("the job had no converge then")
             start, is_signed = self._gate.open(wanted.request.encode(), Start)
@@ -395,6 +426,7 @@ class CatchUp:
             return not self._serves() and any(
                 instance.health == "critical" for instance in instances
             )
+        # It has no instance. One that it had and lost may come back, unless a deploy keeps it out.
         return bool(self._store.installed(service).id) and not self._withdrawals.of(service)
 
     def _do_others_serve(self, job: Job) -> bool:
@@ -419,6 +451,7 @@ class CatchUp:
         """Whether this member serves, or would if it did not hold back a newer version."""
         store = self._store
         service = self._service
+        # `is_newer`: it has completed the wanted deploy or a newer one, so its version should work.
         is_newer = store.installed(service).is_complete and not store.has_missed(wanted)
         return self._serves() or (is_newer and self._withdrawals.is_held(service))
 
@@ -432,6 +465,9 @@ class CatchUp:
         failed_on = peers.failed_on(wanted)
         if not failed_on:
             return []
+        # The job has failed on n1. If n2 serves, it keeps what it has. If n2 is critical, it first
+        # gets time to recover, unless the job has cured a member with the same version. If n2 is
+        # out of use anyway, it risks nothing, and no brake holds it.
         may_recover = self._recovery_left(job) and not peers.has_cured(self._installed_id)
         return failed_on if may_recover or self._has_something_to_lose(wanted) else []
 
@@ -470,10 +506,12 @@ class CatchUp:
         else:
             self._is_repairing = True
         if before.id != wanted.id:
+            # Not on a repeated attempt, when `before` is the wanted deploy already.
             self._replaced = before.id
         self._obstacle = await self._deployer.run_alone(wanted, argv)
         self._standing = DeployStanding.DIFFERS
         self._patience.attempt_ended()
+        # An unchanged entry means that the job did not start, or that a repeated attempt failed.
         if self._store.installed(self._service) == before:
             self._failed_in_round = self._exchange.rounds
 
@@ -483,13 +521,18 @@ class CatchUp:
         peers = self._peers
         members = partial(self._members_for, job)
         if self._standing is DeployStanding.WAITING:
+            # It serves, so it must be one of the `at_once` members that may stop serving.
             return await peers.has_place(members, job.at_once or 1)
+        # It serves nothing. A repeated attempt and a critical member queue up by their tickets. Any
+        # other member is out of use anyway, and takes no turn.
         is_repeat = self._standing is DeployStanding.FAILED
         if is_repeat or self._patience.is_critical:
             if not await peers.may_repair(members, self._patience.ticket, self._installed_id):
                 return False
         elif self._has_something_to_lose(wanted):
             await peers.ask(members())  # for `_brakes`
+        # While it asked, an operator may have returned the service, or an instance may have
+        # recovered. Then this is no repair any more, and the next review decides afresh.
         return self._withdrawals.is_kept_out(self._service) if is_repeat else not self._serves()
 
     async def _ask_again(self, members: Collection[str]) -> None:

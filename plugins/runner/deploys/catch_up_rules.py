@@ -74,6 +74,8 @@ def keeps_hold(facts: Facts) -> bool:
 
 def course(facts: Facts) -> Course:
     """Return what the member does next."""
+    # An attempt under way is not called off here. It makes `has_tried` true itself, which would
+    # otherwise read as a failure.
     if not facts.is_attempting:
         if not (facts.differs and facts.is_target):
             return Course.NOTHING

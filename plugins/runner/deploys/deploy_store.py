@@ -97,6 +97,7 @@ class DeployStore:
     def rollback_of(self, record: StoredDeploy) -> StoredDeploy | None:
         """Return the deploy to which members go back by themselves if this one fails, or None."""
         wanted = self.wanted(record.service)
+        # A record has a `request` only if its job had `converge`, and so can be run again.
         goes_back = wanted and wanted.request and wanted.order < record.order
         return wanted if goes_back and self.installs(record) else None
 
@@ -121,6 +122,7 @@ class DeployStore:
         """
         job = self._jobs.get(record.job)
         if job is None:
+            # This member lacks the job, so only the record shows whether it had either setting.
             return bool(record.version or record.request)
         jobs = [
             sibling for sibling in self._jobs.values() if sibling.drain.lower() == record.service
@@ -226,6 +228,7 @@ class DeployStore:
         """Delete a service's records beyond `LATEST_KEPT`, except those that are still needed."""
         records = self.of(service)
         if older := records[LATEST_KEPT:]:
+            # The records are walked from the oldest on, so each job ends up with its last success.
             successes = {
                 record.job: record.id for record in records[::-1] if record.result == "succeeded"
             }

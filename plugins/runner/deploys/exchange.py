@@ -135,6 +135,8 @@ class RecordExchange:
             _ = self._agent.as_task(self._round())
 
     async def _round(self) -> None:
+        # A routine round asks one member, or none. It still counts in `rounds`, by which `CatchUp`
+        # paces its attempts.
         routine = 1 if self._keeps_asking or self._stranger else 0
         sources = SOURCES if self._is_urgent else routine
         self._is_asking = True
@@ -146,6 +148,7 @@ class RecordExchange:
         finally:
             self._is_asking = False
             self.rounds += 1
+            # `hurry` may have been called during this round, when `_begin_round` does nothing.
             self._timer.set(0 if self._is_urgent else EXCHANGE_INTERVAL)
         self._round_ended()
 
@@ -156,6 +159,7 @@ class RecordExchange:
                 self._agent.as_task(self.fetch(member, service)) for member in members[:sources]
             ]
             members = members[sources:]
+            # `fetch` returns None for a success, so each failure is made up by a further member.
             sources -= [await answer for answer in asked].count(None)
 
     def _candidates(self, service: str, joined: Iterable[str]) -> list[str]:
@@ -165,11 +169,13 @@ class RecordExchange:
         others = [
             member for member in agent.members(status=Status.ALIVE) if member.name != agent.name
         ]
+        # The list begins after this member's own name, so that not all members ask the same one.
         names = [
             member.name
             for member in sorted(others, key=lambda member: (member.name < agent.name, member.name))
         ]
         if self._stranger not in names:
+            # The member whose records were refused is gone, which ends that problem.
             self._refuse("", None)
         # The members of recorded deploys count too, since their instances may not be known yet.
         likely = {name for record in self._store.of(service) for name in record.parts}
@@ -180,6 +186,8 @@ class RecordExchange:
             [name for name in names if name in likely],
             [name for name in names if name not in likely],
         )
+        # Each group is rotated by the round's number. Those that have just joined, and one whose
+        # records were refused, are then moved to the front.
         in_turn = [
             group[(at + number) % len(group)] for group in groups for at in range(len(group))
         ]

@@ -129,11 +129,14 @@ class HostRollout:
             await self._unless_aborted(self._wait_and_drain(is_blocked))
             self._enter(Step.RUNNING)
             self._take_over()
+            # This is noted before the job starts, since a job that fails may change the member too.
             self._reporter.install(is_complete=False)
             self._say("running the job")
             if self._job.converge:  # after a crash, the member must know that the job has run
                 await self._unless_aborted(self._reporter.stored())
             self._result = await programs.carry_out(self.run)
+            # `abort` may have ended the rollout while the program ran. Then `_end` does nothing,
+            # and the service is not returned.
             if self._result.get("exit") != 0:
                 self._end(Step.FAILED)
             elif self._is_giving_way:
@@ -169,6 +172,8 @@ class HostRollout:
 
         It counts as done if this member only waits out `stable_for`, and was drained for the stop.
         """
+        # `_has_returned` is true only while this member waits out `stable_for`. After the end as
+        # DONE, `abort` merely cancels that wait.
         is_well = self._has_returned and not (self._objection or self._stability.faults())
         if is_well and self._stability.is_drained(self._agent.name):
             self._end(Step.DONE)
@@ -203,6 +208,8 @@ class HostRollout:
         self._notice.cancel()
         self._set_deadline()
         if step is Step.RETURNING:
+            # The instances have passed their checks, so the version counts as installed here even
+            # if the deploy fails from now on.
             self._reporter.install(is_complete=True)
         if not step.is_final:  # `_end` writes the last entry, with its reason
             self._reporter.write(step)
@@ -237,6 +244,8 @@ class HostRollout:
         self._say(f"draining {self._what()}")
         patient_until = agent.reactor.seconds() + RETURN_TIME
         while not await self._drain():
+            # Too few healthy instances would be left. Another member at work will return its own,
+            # so wait for that, and `RETURN_TIME` longer for the news to arrive; then give up.
             if await slot.is_another_working():
                 patient_until = agent.reactor.seconds() + RETURN_TIME
             slot.check()
@@ -245,6 +254,7 @@ class HostRollout:
                 raise CommandError(f"not run: {job.drain} would have {fewer}")
             await agent.sleep(ASK_INTERVAL)
         slot.check()
+        # A later deploy may have succeeded during the waits. This job would replace its version.
         newer = self._reporter.newer if job.converge else None
         if newer:
             raise Stopped(f"{newer.title} is newer")
@@ -255,6 +265,8 @@ class HostRollout:
         self._withdrawal = self._withdrawals.new(self.run.id, self.run.name)
         self._left_before = self._withdrawals.of(self._service)
         own = self._agent.catalog.instances([self._agent.me], self._service)
+        # `keep` is the number of healthy instances that must stay elsewhere. A catch-up of a member
+        # without a working instance takes nothing away, so it need not wait for any.
         keep = 0 if self.is_catch_up and not any_works(own) else job.healthy_min
         self._enter(Step.DRAINING)
         try:
@@ -270,6 +282,7 @@ class HostRollout:
             self._enter(Step.WAITING)
             return False
         if state.unconfirmed:
+            # These members may be readers, but cannot confirm. They are named, and not waited for.
             self._say(f"drained, {state.text}")
         return True
 
@@ -277,6 +290,8 @@ class HostRollout:
         """Replace the maintenance that earlier deploys left on the service with this deploy's."""
         self._withdrawals.put(at_step(self._withdrawal, Step.RUNNING))
         for earlier in self._left_before:
+            # `put` has replaced the one with the same scope (the same service, instance or member).
+            # The others end only now, so that the service is not in use in between.
             if earlier.scope != self._withdrawal.scope:
                 self._withdrawals.release(earlier)
 
@@ -296,8 +311,11 @@ class HostRollout:
             progress=self._show,
             timeout=2 * DRAIN_TIME_MAX,  # the deadlines of the two steps end it
         )
+        # The service is back in use. `_show` enters RETURNING only if `undrain` has reported a wait
+        # for the readers, so the step may still be CHECKING.
         if self._step is Step.CHECKING and (self._objection or self._is_watching):
             self._enter(Step.RETURNING)  # so that a failure leaves its instances in service
+        # The next member watches an earlier one's instances. The last have no successor to do so.
         if self._is_watching and self._slot.is_among_the_last and not self._objection:
             await self._see_that_all_stay_healthy()
 
@@ -312,6 +330,7 @@ class HostRollout:
         )
         until = agent.reactor.seconds() + job.stable_for
         while not (self._objection or self._slot.has_failed):
+            # A fault keeps the loop going: it either passes, or `Stability` calls `stop`.
             if agent.reactor.seconds() >= until and not self._stability.faults():
                 return
             await agent.sleep(ASK_INTERVAL)
@@ -340,6 +359,7 @@ class HostRollout:
         if not stopper:
             return str(error)
         failed = (name for name in self._slot.roster if self._reporter.step_of(name) is Step.FAILED)
+        # n1 fails, so n2 skips its part. If n2's report reaches n3 first, n3 should still name n1.
         if self._reporter.step_of(stopper) is Step.SKIPPED:
             stopper = next(failed, stopper)
         fault = self._stability.first_fault() if self._is_watching else ""
@@ -354,12 +374,15 @@ class HostRollout:
         before it runs here, this member catches up again.
         """
         why = "a deploy goes first"
+        # Before the job, this attempt has not changed what is installed: nothing to undo.
         if self._step not in (Step.RUNNING, Step.CHECKING):
             self.abort(why)
             return
         if self._current() is not None:
             self._withdrawals.put(at_step(self._withdrawal, Step.RUNNING))
         self._reporter.forget_attempt()
+        # The machine has no way from these steps to SKIPPED. The record says SKIPPED all the same,
+        # because other members may take a FAILED catch-up as a reason not to try theirs.
         self._enter(Step.FAILED)
         self._reporter.write(Step.SKIPPED, why)
         if self._work is not None:
@@ -413,6 +436,7 @@ class HostRollout:
         consequence = consequence_of(failure)
         if consequence is Consequence.NONE:
             return {}
+        # A rollback is mentioned only if the job has run somewhere: here, or on a finished member.
         has_changed = last not in BEFORE_THE_JOB or self._finished()
         rollback = self._reporter.rollback if has_changed else None
         cause = failure_text(
@@ -447,6 +471,9 @@ class HostRollout:
         elif self._has_returned and self._reporter.rollback:
             pass  # if it is critical, it may recover like the members before it
         elif last is Step.RUNNING or current is not None or not self._passes_checks():
+            # The service stays out, or goes out again: the job itself has failed (even if an
+            # operator has ended the maintenance meanwhile), or the service has not returned yet, or
+            # it has returned and fails its checks.
             withdrawals.put(at_step(self._withdrawal, Step.FAILED, is_catch_up=self.is_catch_up))
 
     def _current(self) -> Withdrawal | None:
@@ -475,6 +502,7 @@ class HostRollout:
         """Note the progress of draining or restoring the service, and announce any wait."""
         if self._step.is_final:
             return
+        # `undrain` gets to these stages when the checks have passed and the withdrawal has ended.
         if self._step is Step.CHECKING and state.stage in ("readers", "delay"):
             self._enter(Step.RETURNING)
         self._notice.cancel()

@@ -60,6 +60,8 @@ class LooseEnds:
 
     def _inquire(self) -> None:
         self.plan()
+        # Judge others only with a usable view, and after fetching their records, in which the
+        # entries may have ended long ago.
         if may_act.may_take_turns(situation_of(self._agent)) and self._exchange.is_settled:
             for record in self._unfinished():
                 _ = self._agent.as_task(self._settle(record))
@@ -70,6 +72,8 @@ class LooseEnds:
         run = record.id
         alive = {peer.name for peer in agent.members(status=Status.ALIVE)}
         begun = [name for name in record.unfinished if record.parts[name].is_under_way]
+        # While some members are at work, only those are judged. One that still waits for its turn
+        # is judged when none is.
         gone = [name for name in begun or record.unfinished if name not in alive]
         self._end(run, gone, Step.FAILED, "it has failed or left")
         member = next((name for name in (*begun, *record.unfinished) if name in alive), None)
@@ -86,6 +90,7 @@ class LooseEnds:
         match verdict:
             case PollVerdict.DONE | PollVerdict.FAILED:
                 self._doubted_since.pop(run, None)
+                # Its own entry has the details, and outranks the one that is noted for it here.
                 await self._exchange.fetch(member, record.service)
                 self._end(
                     run, [member], Step.DONE if verdict is PollVerdict.DONE else Step.FAILED, ""
@@ -99,4 +104,6 @@ class LooseEnds:
 
     def _end(self, run: str, members: Iterable[str], step: Step, text: str) -> None:
         for member in members:
+            # The entry has no `count`, so it never replaces a member's own final one. If a DONE
+            # from here prevails, the member is taken to run a release without records: `is_older`.
             self._store.note(run, member, Entry(step=step, text=text, is_older=step is Step.DONE))

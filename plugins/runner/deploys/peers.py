@@ -89,6 +89,8 @@ Positions = Mapping[str, RepairPosition | None]
 
 def in_the_way(me: str, standings: Mapping[str, DeployStanding | None]) -> list[str]:
     """Return the members that have a place or go before `me`; the nearest before it first."""
+    # A silent member (None) may have stopped serving, so it counts as having a place. Of those that
+    # merely wait, only earlier names count, so that no two wait for each other.
     placed = [
         name
         for name, standing in standings.items()
@@ -99,16 +101,19 @@ def in_the_way(me: str, standings: Mapping[str, DeployStanding | None]) -> list[
         for name, standing in standings.items()
         if standing is DeployStanding.WAITING and name < me
     ]
+    # For n3, this gives n2, n1, and then n5, n4.
     return sorted(sorted(placed + waiting, reverse=True), key=lambda name: name > me)
 
 
 def awaited_to_stop_serving(me: str, positions: Positions, places: int) -> list[str]:
     """Return the members for which `me` must wait before it stops serving; empty if it may."""
+    # Repairs go first, however many places are free.
     if first := [name for name, position in positions.items() if position and position.goes_first]:
         return first[:1]
     found = in_the_way(
         me, {name: position.standing if position else None for name, position in positions.items()}
     )
+    # As long as these stay in the way no place is free, so only they need be asked again.
     return found[:places] if len(found) >= places else []
 
 
@@ -177,6 +182,7 @@ class Peers:
                 names.add(name)
         names -= self._ignored()
         now = self._agent.reactor.seconds()
+        # Each failure keeps the time at which it was first seen; those that are over are dropped.
         self._failures = {name: self._failures.get(name, now) for name in names}
         return sorted(names)
 
@@ -196,6 +202,7 @@ class Peers:
     async def has_place(self, members: Callable[[], Collection[str]], places: int) -> bool:
         """Whether this member may stop serving, as one of at most `places` of the `members`."""
         me = self._agent.name
+        # Ask only those that were in the way. When they no longer are, claim and ask all.
         self.awaited = awaited_to_stop_serving(me, await self.ask(self.awaited), places)
         if not self.awaited:
             self.awaited = awaited_to_stop_serving(me, await self._claim(members()), places)
@@ -209,6 +216,7 @@ class Peers:
         `installed` is the id of the deploy that this member has.
         """
         awaited = partial(awaited_to_repair, self._agent.name, ticket)
+        # While the member ahead answers as before, nobody else need be asked.
         is_unchanged = await self.ask(self._ahead) == self._ahead
         if is_unchanged and awaited(self._ahead) and not self.has_cured(installed):
             return False
@@ -283,6 +291,8 @@ class Peers:
             return None
         if isinstance(answer, NoAnswer):  # it runs 0.6.0, or lacks the job, or is starting
             is_pending = await request(agent, member, PENDING, self._service) is True
+            # Such a member has no standing, and cannot say whether it is at work. WAITING makes the
+            # members with later names wait for it.
             return RepairPosition(
                 standing=DeployStanding.WAITING if is_pending else DeployStanding.CURRENT
             )

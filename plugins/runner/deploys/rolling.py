@@ -101,6 +101,7 @@ class Deploys:
             withdrawals=self._withdrawals,
         )
         self._catch_ups = {service: catch_up(service) for service in store.services}
+        # `stop` hands a value over, which only a reload passes on to the next plugin.
         if not agent.take_over():  # or this is a reload, and the member was never away
             for service_catch_up in self._catch_ups.values():
                 service_catch_up.hold_back()
@@ -128,6 +129,7 @@ class Deploys:
         store = self._store
         if store.get(run.id) is not None:
             return
+        # A deploy without members gets no record, since no member could ever end it.
         if roster := self.roster(job, excepted=request.excepted):
             service = job.drain.lower()
             excepted = {*self.roster(job)} - {*roster}
@@ -142,6 +144,7 @@ class Deploys:
                 left_out=tuple(sorted({*self.roster(job, Status.FAILED), *excepted})),
                 excepted=tuple(sorted(set(request.excepted))),
             )
+            # The request and an event may both name the author; the record keeps the longer name.
             named_author = self._authors.get(run.id, "")
             store.put(record.with_author(request.author).with_author(named_author))
 
@@ -153,6 +156,9 @@ class Deploys:
             if record is not None:
                 self._store.put(record.with_author(report.author))
         elif self._agent.member(report.node) and (report.step or report.state == "failed"):
+            # `report.step` numbers a member's own entries, and is 0 if another member speaks for
+            # it. Of those reports, "failed" ends its part, whereas "skipped" is about a member that
+            # was left out (see `announce`), and must not fail the deploy.
             self._store.note(report.id, report.node, entry_of(report))  # not if it is left out
         if report.state == "working":
             self._slots.began(report.id, report.node)
@@ -177,6 +183,7 @@ class Deploys:
         """If this member goes first in a deploy, tell `serfctl run` whose results to wait for."""
         me = self._agent.me
         roster = self.roster(job, excepted=excepted)
+        # An empty roster has no first member, so each member announces it.
         if not roster or roster[0] == me.name:
             self._announcer.roster(run, job.drain, roster)
             for name in self.roster(job, Status.FAILED):
@@ -196,6 +203,7 @@ class Deploys:
         if not older:
             return ""
         if roster[0] in older and agent.name == min({*roster} - {*older}, default=agent.name):
+            # The first member is too old to read the request, so the first of the others announces.
             self._announcer.roster(run.id, run.job.drain, roster)  # in place of the first member
         return f"{older[0]} would take part, and its serfd is too old for -except: upgrade it"
 
@@ -207,6 +215,7 @@ class Deploys:
         `running` is the id of a run of the same job that has not ended.
         """
         rivals = self._rivals(run.job.drain.lower())
+        # A catch-up is no reason to refuse: `take_part` makes it give way.
         rival = next((rollout for rollout in rivals if not rollout.is_catch_up), None)
         other = running or (rival.run.id if rival else "")
         if not other:
@@ -234,6 +243,7 @@ class Deploys:
         rollouts = (candidate for candidate in self._rollouts if candidate.run.id == request.stop)
         rollout = next((candidate for candidate in rollouts if not candidate.is_catch_up), None)
         if rollout is None:
+            # A member that does not know the deploy gives no answer.
             return {"state": "ended"} if self._store.get(request.stop) else None
         if not (is_signed or rollout.run.job.unsigned):
             raise Refused("it is not signed")
@@ -262,10 +272,14 @@ class Deploys:
             self._outcomes.resolve(run.name, "is no longer for this node")
             run.answer(skipped=f"it has no instance of {job.drain}")
         elif job.converge and record is not None and self._is_over_for_me(record):
+            # With `converge`, `CatchUp` decides what a member installs after a deploy's end.
             run.answer(skipped="the request has come after the end of its deploy")
         elif not self.refuse_if_busy(run):
+            # A `count` above 0 means that this member has had a part under this id before, as when
+            # a clock that was set back repeats the id of a scheduled run.
             if record is not None and record.parts.get(self._agent.name, EXPECTED).count:
                 self._slots.drop_reports(run.id)  # they are about an earlier run with this id
+            # Any other rival would have caused a refusal, so only catch-ups are left.
             for catch_up in self._rivals(job.drain.lower()):
                 catch_up.give_way()
             try:
@@ -354,6 +368,7 @@ class Deploys:
 
     def _reporter(self, run: Run) -> Reporter:
         self.open(run)  # for a timer; a request has its record already
+        # `open` makes no record if the roster is empty, or if the store is closed.
         empty = StoredDeploy(id=run.id, job=run.name, service=run.job.drain.lower(), time=0)
         record = self._store.get(run.id) or empty
         return Reporter(self._agent, self._store, record, self._announcer)
@@ -368,6 +383,7 @@ class Deploys:
         if member.name != self._agent.name:
             return is_left_without_instance(member, job.drain)
         service = job.drain.lower()  # this member needs no tag, for which there may be no room
+        # A HELD withdrawal is only a precaution at the start, and not the work of a deploy.
         is_withdrawn = any(withdrawal.step != HELD for withdrawal in self._withdrawals.of(service))
         return is_withdrawn and not self._withdrawals.instances(service)
 
@@ -375,6 +391,8 @@ class Deploys:
         agent = self._agent
         job = run.job
         roster = self.roster(job, excepted=run.request.excepted)
+        # For a plain job, an `at_once` of 0 sets no limit. A deploy always takes turns, and always
+        # stops at the first failure.
         in_turn = replace(job, at_once=job.at_once or 1, stop_on_failure=True)
         slot = RolloutSlot(
             agent,
@@ -415,14 +433,19 @@ class Deploys:
         record = self._store.get(run)
         own = EXPECTED if record is None else record.parts.get(self._agent.name, EXPECTED)
         if own.count:
+            # This member has begun its part, and has no rollout now. So nothing will finish a part
+            # that is unfinished.
             return polled_state(own.step if own.step.is_final else Step.FAILED)
         if run in self._interrupted:
             return DeployState.FAILED
         job = self._jobs.get(name)
+        # The asker waits a while for an UNAWARE member, whose request may be late, and goes on
+        # without an ABSENT one.
         has_part = job is not None and job.drain and self._agent.name in self.roster(job)
         return DeployState.UNAWARE if has_part else DeployState.ABSENT
 
     def _position(self, service: str, deploy: str) -> RepairPosition:
+        # A member without a job for the service needs no deploy of it, which counts as CURRENT.
         catch_up = self._catch_ups.get(service)
         return (
             catch_up.position(deploy)
@@ -434,6 +457,9 @@ class Deploys:
         """At the plugin's start, mark as failed the deploys that a crash has interrupted here."""
         agent = self._agent
         store = self._store
+        # A crash leaves two traces, and either may be missing: a withdrawal that is still under
+        # way, and this member's unfinished entry in a record. The entry, if any, decides what is
+        # announced. A catch-up is not announced at all, because nobody waits for it.
         texts = {
             run: f"serfd has restarted; {named(instances)} stays in maintenance"
             for run, instances in self._withdrawals.mark_interrupted().items()
@@ -457,6 +483,7 @@ class Deploys:
                 if record.job in self._jobs:
                     is_withdrawn = bool(self._withdrawals.of(record.service))
                     cause = failure_text(record, why, rollback=store.rollback_of(record))
+                    # A withdrawal that stays is listed as a problem already.
                     self._outcomes.deploy_failed(record.job, cause, is_problem=not is_withdrawn)
 
     def _report_interrupted(self, trust: Trust) -> None:

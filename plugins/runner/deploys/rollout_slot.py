@@ -108,6 +108,8 @@ class RolloutSlot:
         """
         slot = self._slot
         me = self._agent.name
+        # First wait for the turn by name. `verdict` fires when fewer than `at_once` members before
+        # this one are unfinished, or when the deploy has failed. A repair skips this line-up.
         while not (is_repair or slot.verdict.called):
             # Each member watches only the one before it, so a large cluster is not flooded.
             before = [name for name in slot.unfinished if name < me]
@@ -118,6 +120,8 @@ class RolloutSlot:
         # Then wait until all know of the deploy, and for the repairs that go first.
         unready = set(slot.unfinished)
         repairing: set[str] = set()
+        # This member goes on when fewer than `places` repairs are ahead of it: repairs run
+        # `at_once` at a time, and a member that serves waits for all of them.
         places = slot.at_once if is_repair else 1
 
         def has_come() -> bool:
@@ -129,6 +133,8 @@ class RolloutSlot:
             for name, state in (await self._ask({*unready & slot.unfinished, *nearest})).items():
                 if state is not DeployState.UNAWARE:
                     unready.discard(name)
+                # Only later names are collected. Repairs go in reverse order, and a member that
+                # serves has counted the earlier names in the first loop.
                 if state is DeployState.REPAIRING and name > me:
                     repairing.add(name)
             await slot.changes.until(has_come, ASK_INTERVAL)
@@ -180,6 +186,8 @@ class RolloutSlot:
     def _conclude(self, member: str, state: DeployState | None) -> None:
         """Update the slot from a member's answer to the poll; `state` is None if it was silent."""
         if state is DeployState.ABSENT:
+            # It was in the roster by its instance or tags, but lacks the job. It is reported as
+            # failed, so that the operator hears of it, and yet the deploy goes on.
             why = f"{self._why_chosen(member)}, but not this job with `drain`"
             self._end_for(member, why, ok=True)
             return
@@ -189,6 +197,8 @@ class RolloutSlot:
         match verdict:
             case PollVerdict.AT_WORK:
                 del self._doubted_since[member]
+                # OLD only says that the member cannot be polled. That is no sign of life from its
+                # job, so it does not renew the slot's timeout, as `advanced` does.
                 if state is not DeployState.OLD:
                     self._slot.taking_part.add(member)
                     self._slot.advanced()
@@ -210,6 +220,7 @@ class RolloutSlot:
 
         With `ok` the deploy goes on without that member; otherwise it stops.
         """
+        # The first member announces the roster for `serfctl run`, and this one may never have.
         if member == self.roster[0]:
             self._announcer.roster(self._run.id, self._run.job.drain, self.roster)
         report = Progress(id=self._run.id, node=member, state="failed", text=why)

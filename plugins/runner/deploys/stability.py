@@ -106,6 +106,7 @@ class Stability:
             ]
         if any(instance.health == "critical" for instance in instances):
             return "critical"
+        # A member that has not been seen to serve yet must have at least one instance.
         if len(instances) < self._served.get(name, 1) and name not in self._drained:
             return "gone"
         if healthy:

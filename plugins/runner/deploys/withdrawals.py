@@ -100,6 +100,7 @@ class Withdrawals:
     def new(self, run: str, job: str) -> Withdrawal:
         """Build, but do not apply, the withdrawal that takes a job's service out of use."""
         service = self._services[job]
+        # A service that only tags imply cannot be withdrawn alone; "" drains the whole member.
         scope = "" if NODE in self.instances(service) else service
         return at_step(Withdrawal(author="deploy", service=scope, run=run, job=job), Step.DRAINING)
 
@@ -109,6 +110,8 @@ class Withdrawals:
         return [
             withdrawal
             for withdrawal in self._all()
+            # A withdrawal without a `service` is for one instance or for the whole member. It
+            # belongs to this service by its job, or by that instance.
             if service in (withdrawal.service, self._services.get(withdrawal.job))
             or (not withdrawal.service and withdrawal.instance in instances)
         ]
@@ -150,6 +153,8 @@ class Withdrawals:
     def is_kept_out(self, service: str) -> bool:
         """Whether a deploy has withdrawn a service, and no operator has returned any of it."""
         return any(
+            # It is not `is_lasting` once its end has been ordered; `returned` has the instances
+            # that an operator has put back one by one.
             withdrawal.step != HELD and withdrawal.is_lasting and not withdrawal.returned
             for withdrawal in self.of(service)
         )
@@ -175,6 +180,7 @@ class Withdrawals:
         for withdrawal in self._all():
             if withdrawal.step == HELD:
                 if withdrawal.job not in self._services:
+                    # The job has left the settings, so there may be no `CatchUp` to end this hold.
                     self.release(withdrawal)
             elif withdrawal.step not in ENDINGS:
                 found.setdefault(withdrawal.run, []).append(withdrawal.scope.name)
@@ -191,6 +197,8 @@ class Withdrawals:
             for withdrawal in withdrawals
             if withdrawal.step not in ENDINGS
         }
+        # A later deploy replaces a failed one's withdrawal with its own. The old problem is kept
+        # while that deploy is in progress, since the service is not repaired yet.
         self._left = {
             key: left
             for key, left in self._left.items()
@@ -202,8 +210,12 @@ class Withdrawals:
             if withdrawal.step in ENDINGS
         }
         self._list_problems(self._left.values(), missing)
+        # Maintenance hides an instance's health. So `_broken` is measured only for services that
+        # are not withdrawn, and for the others it keeps what it said before the withdrawal.
         others = set(self._services.values()) - services
         self._broken = (self._broken & services) | set(filter(self._is_broken, others))
+        # Maintenance normally excuses an outage. It must not if the service was broken here before
+        # and is served nowhere, or if a failed deploy has left it; unless an operator wants it out.
         down = {service for service in self._broken & services if not self._is_served(service)}
         down |= {self._service_of(withdrawal) for withdrawal, _ in self._left.values()} - {""}
         self._set_tags(
@@ -217,6 +229,7 @@ class Withdrawals:
 
     def _is_broken(self, service: str) -> bool:
         own = self._agent.catalog.instances([self._agent.me], service)
+        # This is also true without any instance.
         return all(instance.health == "critical" for instance in own)
 
     def _is_served(self, service: str) -> bool:
@@ -230,6 +243,7 @@ class Withdrawals:
             if withdrawal.service
             else withdrawal.instance in instances
             for withdrawal in self._agent.registry.withdrawals()
+            # That leaves an operator's withdrawals whose end has not been ordered.
             if not withdrawal.is_unattended
         )
 

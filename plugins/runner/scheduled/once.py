@@ -192,6 +192,8 @@ class OnceJob:
         """
         job = self._job
         lease = self._lease
+        # `due` is the first occurrence that is not dealt with. A result of 1.0 below means "wait,
+        # and look again"; 0.0 means that a step was taken, and the next may follow at once.
         due = job.next_time(lease.mark or now)
         if due > now:
             self._raise_mark(now)
@@ -214,12 +216,15 @@ class OnceJob:
             # replaces n1's. n3 was cut off at 3:00, takes over, and discards that watermark.
             self._skip(due, taken, "a wrong clock has erased whether another member has run it")
         elif lease.is_announced_by_another(int(due)):
+            # An earlier holder has announced it, and its watermark has not followed.
             self._skip(due, due, "another holder was about to run it, and may have")
         elif lease.announced != int(due):
             # n1 gets its votes, is cut off, and begins. Its watermark never reaches n2.
             self._times.asked_at = self._agent.reactor.seconds()
             lease.announce(int(due))
         else:
+            # The voters have confirmed the announcement. The watermark is raised before the program
+            # starts, so that a fault in between costs the occurrence, and never repeats it.
             self._times.asked_at = None
             self._raise_mark(due, int(due))
             self._begin(due)
@@ -240,8 +245,11 @@ class OnceJob:
         """Report as missed the scheduled runs that expire while no member can run them."""
         lease = self._lease
         dates = self._dates
+        # `voting_since` is infinite on a member that is no voter. Only voters know `lease.holder`;
+        # the others ask `owners` who probably holds it.
         is_voter = lease.voting_since < math.inf
         has_owner = lease.holder if is_voter else self.owners.owner(self._name) is not None
+        # A holder that gets no votes starts no run, so it does not count as serving the job.
         is_unheard = lease.is_held and self._is_unfit
         if self._is_unfit:
             why = "no other member answers over UDP, though one may have run it"
@@ -249,6 +257,8 @@ class OnceJob:
             why = "no member holds its lease"
         is_served = has_owner and self._may_act() and not is_unheard
         is_clock_set_back = now < dates.last_served
+        # After the clock was set back, `last_served` lies in the future, and would hide the
+        # occurrences that are missed until then.
         if is_served or is_clock_set_back:
             dates.last_served = now
             return
@@ -263,6 +273,8 @@ class OnceJob:
         """Whether another member may be running the job, being alive but not answering."""
         lease = self._lease
         view = self._lease.view
+        # Another member can hold the lease only if a quorum of voters lives. `view.order` has the
+        # candidates for holding it, and `uptimes` the voters that answer this member.
         living = [name for name in view.voters if name not in view.failed]
         silent = set(view.order) - {self._agent.name, *lease.uptimes}
         return len(living) >= lease.terms.quorum and any(name not in view.unfit for name in silent)
@@ -276,6 +288,8 @@ class OnceJob:
         agent = self._agent
         lease = self._lease
         hears_another = bool(lease.uptimes.keys() - {agent.name})
+        # Only a holder waits for votes, so losing the lease ends the wait. But a member that has
+        # stepped aside stays unfit until another answers it, or it would get the lease back.
         if not lease.is_held and (not self._is_unfit or hears_another):
             self._times.unheard_since = None
         since = self._times.unheard_since
@@ -293,6 +307,8 @@ class OnceJob:
         agent = self._agent
         if agent.trust and agent.uptime > UNSEEN_TIME:
             self._unseen.clear()
+        # A member from the job's file that this one has not met since its start may be running the
+        # job. Until they meet, this member does not act as the survivor of a pair.
         self._unseen = {name for name in self._unseen if agent.member(name) is None}
         return may_act.may_run_once(
             situation_of(agent), has_unseen=bool(self._unseen), acts_alone=self.owners.acts_alone
@@ -305,6 +321,8 @@ class OnceJob:
         """
         times = self._times
         reactor_time = self._agent.reactor.seconds()
+        # Only votes since `asked_at` count. When that is too long ago, begin again, so that a run
+        # never starts on the strength of old votes.
         if times.asked_at is None or reactor_time > times.asked_at + self._wait(PUNCTUAL):
             times.asked_at = reactor_time
             self._lease.withdraw_announcement()  # the voters may hear a holder that hears nothing
@@ -329,6 +347,8 @@ class OnceJob:
         old = self._saved_members
         if old is not None and old.union(self._members.by_name) <= uptimes.keys():
             return None
+        # An uptime says for how long a voter has been recording the watermark, so the longest one
+        # covers all runs since. None is from a release without leases, which records nothing.
         return now - max(uptime or 0.0 for uptime in uptimes.values())
 
     def _taken_at(self, now: float) -> float:
@@ -420,6 +440,8 @@ class OnceJob:
         """Return the content of the job's file."""
         members = self._members.by_name
         lease = self._lease
+        # Unseen members stay in the file, so that a second restart still knows of them. With too
+        # many members the list is empty, and `_known_since` then goes by the uptimes alone.
         names = sorted({*members, *self._unseen}) if len(members) <= SAVED_MEMBERS_MAX else []
         return _Saved(1, self._schedule, lease.mark, names, lease.mark_since)
 

@@ -69,6 +69,8 @@ class Successes:
         ]
         for name, member, answer in asked:
             at = await answer
+            # Only a success since the trouble counts. `troubled_at` is 0 if the problem has ended
+            # while the answer was awaited.
             if not isinstance(at, NoAnswer) and at >= self._outcomes[name].troubled_at > 0:
                 self._outcomes.resolve(name, f"has succeeded on {member}")
 
