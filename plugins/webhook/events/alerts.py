@@ -180,6 +180,9 @@ class FailureAlerts(Alerts):
         finished = {}
         for name, alert in list(self._raised.items()):
             member = self._agent.member(name) or missing.get(name)
+            # The cases: the member is still failed; the alert has expired by itself; the member is
+            # back, has left or is gone for good. In any other case this node has not heard of the
+            # member since its restart, so it neither repeats the alert nor resolves it.
             if member is not None and member.status is Status.FAILED and self._is_watched(member):
                 alerts.append(self.firing(member, member.since or now, now + self._timeout))
                 self._raised[name].is_listed = True

@@ -128,6 +128,7 @@ class AlertRules:
         for member in filter(is_withdrawn, missing):
             listed = self._agent.member(member.name)
             if listed is None or listed.status is Status.FAILED:
+                # `listed` is None if this node knows the member only from before its own restart.
                 is_sure = listed is not None or not member.unattended
                 found.append(self._of_member(member)._replace(is_due=is_sure))
         return found
@@ -160,6 +161,8 @@ class AlertRules:
                 listed.problem.may_pass for listed in members.values()
             )
             first = _first_warning(subject, told) if has_spread and not is_outage else None
+            # The cases: a resource's warning that has spread, a problem of single members, and an
+            # expectation of services that is not met (`UNMET`), as an outage or as a warning.
             if first:
                 # A resource moves, so its warning keeps its labels whichever member lists it.
                 labels = {key: value for key, value in first.labels.items() if key == "member"}
@@ -203,11 +206,17 @@ class AlertRules:
             [outage.member] if outage.member else [],
             {label: value for label, value in labels.items() if value},
         )
+        # `missing` is the outage's member if that is down. `due_to` names the problem from which
+        # this one follows.
         if outage.kind == "instance" and missing is not None:
             notice.due_to = due_to_any([readable(missing.name)])
         if self._as_alerts:
             notice.details = _annotations(outage, missing)
+            # `is_pending`: it is too early to alert, as for a new instance that has yet to pass its
+            # checks. An alert that is open already goes on.
             return PendingAlert(notice, not outage.is_pending)
+        # No event tells of a member that is overdue from a reboot or a deploy, nor of an outage
+        # from before this node's start. So those notices must be posted in full.
         if not outage.is_overdue and outage.key not in (self._at_start or ()):
             self._note_event(notice)
         # The message about a missing member stands for its instances too.
@@ -262,10 +271,14 @@ class AlertRules:
         singles = {
             name: self._of_problem([listed], member=name) for name, listed in members.items()
         }
+        # `alone` are the members whose own notice is open. `group` is the open shared notice, if
+        # any: it has no label `member`, so its key is the same whichever members it lists.
         alone = [name for name, single in singles.items() if single.notice.key in told]
         group = told.get(self._of_problem(list(members.values())).notice.key)
         known = {*alone, *(group.members if group else ())}
         new = [name for name in members if readable(name) not in known and name not in known]
+        # New members are a crowd, and so share the notice, if several come at once, or if the
+        # shared notice began less than `PASSING_TIME` ago.
         if group is None:
             is_crowd = len(new) > 1
         else:
@@ -278,6 +291,8 @@ class AlertRules:
 
     def _of_problem(self, found: Sequence[MemberProblem], **labels: str) -> PendingAlert:
         """Return one finding for a problem that these members share, with further `labels`."""
+        # Prefer a report without `due_to`, so that the notice counts as a mere consequence only if
+        # it is one on every member. It is due as soon as it is due on one (`due_in` is 0).
         problem = min((listed.problem for listed in found), key=lambda listed: bool(listed.due_to))
         labels |= {"kind": problem.kind, "subject": problem.subject}
         notice = self._notice(PROBLEM, problem, [listed.member for listed in found], labels)
@@ -305,6 +320,8 @@ class AlertRules:
         """Build the alert with this name for a problem, adding the configured labels to these."""
         is_direct = self._subscriptions[name].is_direct
         own = {"alertname": name, **{label: readable(value) for label, value in labels.items()}}
+        # A direct alert keeps the labels that it has without `problems`, so none is added. A
+        # configured `severity` replaces only that of outages; a warning stays a warning.
         if not is_direct and not (problem.is_outage and "severity" in self._labels):
             own["severity"] = severity_of(is_outage=problem.is_outage)
         problem = replace(problem, subject=readable(problem.subject), cause=readable(problem.cause))

@@ -44,6 +44,7 @@ class Backlog:
         least_refused = [notice for notice in news if self.refusals(notice).number == fewest]
         if self._format.is_per_problem:
             return least_refused[:1]
+        # Only messages for people are split. A program gets all the news in each post.
         if not self._format.is_for_people:
             return sorted(news, key=lambda notice: notice.rank)
         least_refused.sort(key=lambda notice: notice.rank)
@@ -75,6 +76,7 @@ class Backlog:
     def accepted(self, notices: Sequence[Alert]) -> None:
         """Note an accepted post. The receiver may have been down, so the rest is tried together."""
         self._attempted.pop(_state(notices[0]), None)
+        # Equal counts put the rest into one post, and one more refusal splits it again.
         rest = self._refusals.keys() - set(map(_state, notices))
         self._refusals = {
             state: self._refusals[state]._replace(number=SPLIT_AFTER - 1) for state in rest

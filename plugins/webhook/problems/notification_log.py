@@ -129,6 +129,8 @@ class NotificationLog:
         for notice in notices:
             key = notice.key
             before = self._entries.get(key)
+            # The millisecond makes the new version win over the old one, but not over a later post
+            # by another member. Only a post or an end moves the entry up to the present.
             changed = now if before is None else before.changed + 0.001
             if posted is not None or notice.ended is not None:  # an end is kept from now on
                 changed = max(changed, posted or now)  # the last reporter's clock may be ahead

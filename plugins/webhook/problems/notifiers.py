@@ -60,6 +60,8 @@ class MessageNotifier:
 
     async def tell(self, news: list[Alert], look: ProblemSnapshot) -> bool:
         """Post the news, or as much of it as the backlog allows in one post."""
+        # A warning that turns critical gets a new key. A receiver that tracks keys needs the end of
+        # the old one; a person would read that as the end of the problem.
         replaced = [] if self._poster.format.has_keys else _replaced(news, self._told.open)
         if replaced:
             self._told.amend(replaced)
@@ -103,6 +105,7 @@ class MessageNotifier:
         report = backlog.as_first_attempted(report)
         reply = await self._poster.post_once(report, backlog.refusals(news[0]))
         if reply is None or reply.status == 0:
+            # Nothing was sent (None), or nothing came back (0). Neither is a refusal of this text.
             return False
         if reply.is_accepted:
             backlog.accepted(news)

@@ -127,8 +127,11 @@ class Rounds:
         agent = self._agent
         duty = self._duty
         now = self._agent.reactor.seconds()
+        # Any early return leaves this node a BYSTANDER. If it reports again later, it is then a
+        # SUCCESSOR, which first fetches what others have posted meanwhile.
         before, self._role = self._role, ReporterRole.BYSTANDER
         if self._findings.wants_problems and situation_of(agent).is_catching_up:
+            # This process was suspended, which may have given it problems that are about to end.
             self._settled_at = now + RETURN_TIME
         if now < self._settled_at or not self._may_look():
             return RETRY_INTERVAL
@@ -136,6 +139,7 @@ class Rounds:
         is_survey_due = now >= self._survey_at
         if is_survey_due:
             self._survey_at = now + ROUND_INTERVAL + duty.spacing
+        # This is infinite without surveys, so that only `changed` brings the next idle round.
         until_survey: float = self._survey_at - now
         if not (is_troubled or is_survey_due):
             self._gathered = {}
@@ -156,6 +160,7 @@ class Rounds:
         elif role is ReporterRole.SUCCESSOR:
             await self.told.exchange(duty.standbys())
         if not role.reports:
+            # What this node has surveyed and gathered would be outdated when it next reports.
             self._unheld = None
             self._gathered = {}
             return min(until_survey, ROUND_INTERVAL + duty.spacing)
@@ -172,6 +177,8 @@ class Rounds:
             self._findings.note(outages)
         if outages or self.told.open or self._unheld or self._findings.of_drained_members():
             return True
+        # `outages` is None while this node cannot tell what is down, as when it is isolated. It may
+        # then still have to post which members it misses.
         return self._findings.wants_problems and (outages is None or agent.has_member_problems())
 
     def _may_look(self) -> bool:
@@ -195,7 +202,10 @@ class Rounds:
             if wait:
                 return wait
         if not has_changes:
+            # At most a repetition is due. That needs no claim, since it tells nothing new.
             return await self._plan_next(look, changes, is_accepted=await self._tell(look, changes))
+        # The claim keeps other members from posting. One may have posted just before it, so fetch
+        # the log and compare again. Afterwards share the log, in case this node fails.
         async with self._duty.claim() as is_claimed:
             if not is_claimed:
                 self._role = ReporterRole.BYSTANDER
@@ -223,6 +233,9 @@ class Rounds:
         await self._poster.review_problem(is_standing_by=False)  # it is no news any more
         await agent.sleep(min(RETURN_TIME, agent.hook_timeout / 4))
         self._may_be_cut_off = False
+        # The changes were found before the wait, so begin a new round if this node trusts its view
+        # now, or may not judge at all. Otherwise it is still alone although its network works, and
+        # posts what it has found.
         if agent.trust or not self._may_look():
             self._role = ReporterRole.BYSTANDER
             return REACTION_TIME
@@ -252,6 +265,8 @@ class Rounds:
         outages = agent.outages()
         told = self.told.open
         if outages is None:
+            # This node cannot tell what is down in the cluster. It speaks only of the members that
+            # it misses, and of its own problems.
             listed = findings.of_missing_members() if self._may_look() else []
             problems = [reported for reported in problems if reported.member == agent.name]
         else:
@@ -259,6 +274,8 @@ class Rounds:
         found: dict[str, PendingAlert] = {}
         for pending in (*listed, *findings.of_problems(problems, told)):
             key = pending.notice.key
+            # Two sources may yield one notice, such as a survey and a member's report of an unheld
+            # resource. The first finding that is due counts.
             if key not in found or not found[key].is_due:
                 found[key] = pending
         findings.mute_flapping(found, told)
@@ -266,6 +283,10 @@ class Rounds:
             found = without_consequences(found, told)
 
         def is_unknown(notice: Alert) -> bool:
+            # A notice that is not found ends, unless this returns True. The cases, in order:
+            # - an unheld resource: unknown until this reporter's first survey, if it makes surveys;
+            # - this node's own problem (only members' problems have a label `kind`): always known;
+            # - all else: unknown without a view, or while a member that has the problem is silent.
             if notice.is_direct and "resource" in notice.labels and self._unheld is None:
                 return self._resources is not None
             if "kind" in notice.labels and notice.members == [agent.name]:
@@ -285,6 +306,7 @@ class Rounds:
             return 0.0
         times = self._gathered.values()
         pause = ROUND_INTERVAL if self._awaits_instances(changes) else GATHER_TIME
+        # Wait for `pause` after the newest problem, but at most `ROUND_INTERVAL` after the oldest.
         wait = min(max(times) + pause, min(times) + ROUND_INTERVAL) - now
         return wait if wait > REACTION_TIME else 0.0
 
@@ -305,12 +327,16 @@ class Rounds:
             self.told.amend(changes.quiet)
         news = self._without_own_failure(changes.news)
         await self._findings.explain([notice for notice in news if notice.ended is None])
+        # The process may have been suspended during the waits, and the news be outdated. Posting
+        # nothing is no failure of the receiver, and a later round looks again.
         if may_act.is_stale(situation_of(self._agent)):
             return True
         return await self._notifier.tell(news, look)
 
     def _without_own_failure(self, news: list[Alert]) -> list[Alert]:
         """Leave out that the receiver accepts no posts, if other news would refute that."""
+        # This is the problem that `Poster` reports; `ended` is None for its beginning. If it is the
+        # only news, it is posted all the same.
         own = "webhook", self._agent.plugin, [self._agent.name], None
         others = [
             notice

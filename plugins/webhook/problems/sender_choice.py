@@ -91,6 +91,7 @@ class SharedSenderChoice(SenderChoice):
     @property
     def spacing(self) -> float:
         """Seconds to add to the interval of rounds: a tenth for each member before this one."""
+        # `delay * QUESTIONS_RATE` is this node's place in the order: see `reporter`.
         return self.delay * QUESTIONS_RATE / 10
 
     def on_offer(self, function: Callable[[], object]) -> None:
@@ -111,6 +112,7 @@ class SharedSenderChoice(SenderChoice):
         if me not in self._order:
             return ""
         if self._has_yielded:
+            # This tests the connection again, and may take the duty back.
             await self.yield_if_cut_off()
         if self._has_yielded:
             return ""
@@ -134,9 +136,11 @@ class SharedSenderChoice(SenderChoice):
         search = _Search(self._agent, self._peers)
         order = self._ranked(set(self._order))
         place = order.index(me) if me in order else len(order)
+        # A member before this one may have become able to report since the round began.
         if await search.first_able(order[:place]):
             yield False
             return
+        # This is set before asking, so that a member that asks meanwhile hears of the claim.
         self._is_posting = True
         try:
             rivals = self._peers.rivals(order[place + 1 :][:NEXT_MAX])
@@ -159,6 +163,8 @@ class SharedSenderChoice(SenderChoice):
         """Return what this node tells a member that searches for the reporter."""
         if self._is_posting:
             return PostState.POSTING
+        # For the duty, WAITING means "able to report", and UNKNOWN "pass me over". `outages()` is
+        # None while this node cannot tell what is down.
         is_able = not self._has_yielded and self._agent.outages() is not None
         return (
             PostState.WAITING if is_able and self._peers.ranking.includes_me else PostState.UNKNOWN
@@ -189,6 +195,8 @@ class _Search:
             silences += 1
             # While the first member is silent, one of the next may have taken its place.
             self._ask(waiting[: min(silences, NEXT_MAX)], timeout=ANSWER_TIME, times=1)
+            # The first member gets `CLAIM_QUESTIONS` questions within `patience`, and is then
+            # passed over.
             patience = answer_time(self._agent, [first], CLAIM_QUESTIONS * LAN_ANSWER_TIME)
             is_answered = await self._answers.until(
                 partial(self._is_settled, first), patience / CLAIM_QUESTIONS
@@ -227,6 +235,8 @@ class _Search:
             self._peers.questions.ask(name, [_DIGEST], self._answered, timeout=timeout, times=times)
 
     def _answered(self, member: str, _: bytes, answer: PostAnswer | None) -> None:
+        # A member that was passed over stays so for this search. An answer of None means that its
+        # release is too old for the question.
         if member not in self.silent:
             self._states.setdefault(member, PostState.UNKNOWN if answer is None else answer.state)
             self._answers.wake()

@@ -53,6 +53,8 @@ class UnheldResources:
             # `problem` is empty for as long as a failover may take.
             if resource.state == "unheld" and resource.problem:
                 causes[key] = resource.problem
+        # No answer names these resources any more. One is down if a candidate has failed, and is
+        # remembered while a candidate is silent. Otherwise it counts as removed, and is forgotten.
         for key in before.keys() - self._candidates.keys():
             if any(member.status is Status.FAILED for member in self._members(before[key])):
                 causes[key] = "its candidates have failed"
@@ -62,6 +64,7 @@ class UnheldResources:
         for (plugin, name), why in causes.items():
             names = self._candidates[plugin, name]
             members = self._members(names)
+            # There is no alert if all its candidates are in maintenance.
             if not (members and all(map(is_withdrawn, members))):
                 cause = f"{plain(plugin)} {plain(name)} has no holder: {plain(why)}"
                 subject = resource_subject(plugin, name)
