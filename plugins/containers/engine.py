@@ -52,6 +52,7 @@ class EngineError(Exception):
 
     def __init__(self, why: str, status: int = 0) -> None:
         super().__init__(why)
+        # The HTTP status with which the engine refused the request; 0 for any other failure.
         self.status = status
 
 
@@ -290,7 +291,9 @@ class Engine:
         path = f"/v4.0.0/libpod/containers/{quote(container.id, safe='')}/json"  # needs a version
         details = await self._optional(path, responses.PodmanDetails) or responses.PodmanDetails()
         is_marked = details.state.stopped_by_user
-        if container.is_running:  # so Docker's API calls one that is `stopping` too
+        if container.is_running:
+            # Docker's API also reports a container as running while Podman's says `stopping`. The
+            # mark of such a one comes from the stop, so it must not count as an earlier mark.
             is_marked &= details.state.status == "running"
             self._first_marks.renew(container.id, (container.run.began_at, is_marked))
         return is_marked and not container.is_running

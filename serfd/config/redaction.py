@@ -1,10 +1,12 @@
 """`redacted`: the text of an exception without secrets, fit for the log, RPC and alerts.
 
 Libraries quote URLs, headers and commands in their exceptions. So whoever turns an exception of a
-plugin into text passes that text through `redacted`, before anything shortens it.
+plugin into text passes that text through `redacted`, before anything shortens it. Likewise,
+`public_command` returns what may be shown of a configured command line.
 
 The known secrets are global to the process, because the log has no reference to a daemon. An
 `OutsideText` is a value that came from a variable or a file, through [from_env] or [from_file].
+`outside_secrets` gets a copy of those values, and hides them in other texts than exceptions too.
 """
 
 import re
@@ -76,6 +78,7 @@ def public_command(command: str) -> str:
     # In `sh /opt/rotate-keys.sh`, no value follows the word that suggests a secret.
     without_last_path = re.sub(r"\s\.?/[\w./-]+$", "", command)
     has_login = _LOGIN_OPTION.search(_HARMLESS_OPTION.sub(" ", command))
+    # Whether the command contains a secret from [from_env] or [from_file].
     is_outside = without_outside_secrets(command) != command
     if "://" in command or SECRET_NAME.search(without_last_path) or has_login or is_outside:
         return URL.sub(_host_in_sentence, program_of(command))

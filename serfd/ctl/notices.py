@@ -134,6 +134,7 @@ def other_maintenance(client: Connection, node: str, service: str) -> str:
     node = node or _own_name(client)
     if _members(client)[node]["Tags"].get("health") == "maint":
         return f"all of {node} is still in maintenance: repeat without -service" if service else ""
+    # With `stale`, the agent answers even if it distrusts its list of members.
     instances = [instance for instance in client.services(stale=True) if instance["Node"] == node]
     withdrawn = [instance["ID"] for instance in instances if instance["Health"] == "maint"]
     named = {
@@ -154,6 +155,7 @@ def unloaded_plugins(client: Connection, running: Iterable[Mapping[str, Any]]) -
     The list of `running` plugins does not show that: it lacks them, or has their earlier version.
     """
     problems = client.call("problems")["Problems"]
+    # A problem's `subject` is the plugin's name, and `is_outage` says that something does not run.
     faulty = {
         problem["subject"]
         for problem in problems

@@ -118,6 +118,8 @@ class HttpServer(Factory):
         self.connections: dict[HttpConnection, None] = {}
         """The open connections; the one that has been silent longest comes first."""
         self._logged_at = -LOG_INTERVAL
+        # The long bodies that wait for slow clients. Equal ones are kept once, and `share` divides
+        # the size of each among its clients.
         self.bodies = SharedBodies()
 
     def buildProtocol(self, addr: IAddress | None) -> "HttpConnection | None":
@@ -146,6 +148,7 @@ class HttpServer(Factory):
         while True:
             written = sum(connection.unsent for connection in self.connections)
             held = self.bodies.size
+            # A single body above the limit is not counted, or it could never be sent.
             if len(self.bodies) == 1 and held > UNSENT_IN_ALL_MAX:
                 held = 0
             if written + held <= UNSENT_IN_ALL_MAX:
@@ -244,7 +247,7 @@ class HttpConnection(Protocol):
 
     @property
     def is_silent(self) -> bool:
-        """Whether no request is being answered, so that the client should send one."""
+        """Whether no handler or stream is at work, so that the client should send or read."""
         return self._phase is not Phase.ANSWERING
 
     def abort(self) -> None:
@@ -438,6 +441,7 @@ class HttpConnection(Protocol):
         self._written = 0
         self._set_alarm(IDLE_TIME_MAX if self._is_persistent else CLOSE_TIME_MAX)
         self._write_pieces()
+        # The client is slow, so the rest must wait. Swap the body for the copy that clients share.
         if self._body:
             self._body = self._server.bodies.hold(self, body)
             self._server.limit_unsent()

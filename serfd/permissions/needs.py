@@ -84,4 +84,5 @@ class Needs:
 
 
 def _absolute(path: str) -> str:
+    # `join` leaves an absolute path as it is, and puts a relative one below `STATE_DIR`.
     return os.path.join(STATE_DIR, path)

@@ -124,6 +124,8 @@ class Interpreter:
                 self._do(process, effect)
             if not process.is_running:
                 return
+        # `machine` is the node's gossip layer, and `awareness.score` its Lifeguard health score.
+        # The process keeps what was last seen of it, so that only changes are recorded.
         machine = process.machine
         if machine.suspects or process.suspects:
             self._compare_suspects(process)
@@ -265,6 +267,7 @@ class Interpreter:
             self.cpu.charge()
         if self.packets > self._packets_max:
             raise self._record.failure(f"a flood of {self.packets} packets")
+        # `sealed` is the part that must be encrypted, if any. The run fails if it is readable.
         sealed = process.sealed_part(data)
         if sealed is not None:
             self._record.fail_on(checks.packet_secrecy(sealed, self.processes))
@@ -273,6 +276,8 @@ class Interpreter:
         if target is None or network.loses() or not network.passes(process.key, target.key):
             return
         due = self._agenda.now + network.delay(process.key, target.key, self._agenda.now)
+        # One copy arrives for each detour, which is an extra delay in seconds. Unless a fault
+        # duplicates and reorders packets, there is a single detour of 0.
         for detour in network.detours():
             self._agenda.push(due + detour, self.packet_arrives, to, data, process.address)
 

@@ -1,4 +1,9 @@
-"""`LongTopic` for plugins: questions whose answers may be longer than a packet."""
+"""`LongTopic` for plugins: questions whose answers may be longer than a packet.
+
+A *topic* is a named kind of question that members ask each other. The base class splits an answer
+into parts, which the asker fetches. This subclass only sends those messages through the plugin's
+agent, so that the answering ends when the plugin stops.
+"""
 
 from collections.abc import Callable
 from typing import Any
@@ -25,16 +30,19 @@ class LongTopic(surveys.LongTopic[Q, A]):
 
         `question` is a `Struct` with integer fields `serial` and `offset`, which `ask` fills in.
         """
+        # This comes first, because the base class's constructor calls `_listen`.
         self._plugin = agent
         asker: Any = agent  # the base class needs only what every agent has
         super().__init__(asker, name, question, answer, reply)
 
     def _listen(self) -> None:
+        # `_part_for` returns the part of this node's answer that begins at the question's `offset`.
         self._plugin.answer(self._topic, self._part_for)
 
     def _ask_part(
         self, member: str, question: Q, timeout: float, interval: float
     ) -> "Deferred[Any]":
+        # Ask for one part, and repeat the question every `interval` seconds until `timeout`.
         return self._plugin._topics.request(
             member, self._topic, question, timeout=timeout, interval=interval
         )

@@ -55,7 +55,7 @@ class OwnDefinitions:
     def changed_to(
         self, services: Sequence[Service], checked: "OwnDefinitions | None" = None
     ) -> "OwnDefinitions":
-        """Return those of `services`, encoding only what differs. Raises CommandError.
+        """Return the definitions of `services`, encoding only what differs. Raises CommandError.
 
         `checked` is an earlier result, which is returned again if it has these services.
         """
@@ -84,6 +84,9 @@ class OwnDefinitions:
             [(twice, _)] = Counter(service.id for service in self.services).most_common(1)
             raise CommandError(f"two instances have the same id, {twice[:40]!r}")
         size = len(self.encoded)
+        # Every release reads up to `DEFINITIONS_MAX` bytes. Of longer definitions, releases before
+        # 0.5.0 get an excerpt with the first rows, so each row must fit into one. `WHOLE_MAX` is
+        # the limit for all rows together.
         if size <= DEFINITIONS_MAX:
             return
         largest = max(len(row.encoded) for row in self._rows.values())

@@ -54,6 +54,7 @@ def instance(member: Member, service: Service) -> Json:
         "ID": service.id,
         "Service": service.name,
         "Tags": tuple(service.tags),
+        # A service that is not in `member.services` is implied by tags, and has no own address.
         "Address": service.address if service in member.services else member.ip,
         "Port": service.port,
         "Meta": dict(service.meta),
@@ -75,6 +76,7 @@ def node_checks(member: Member) -> list[Json]:
     """Return whether gossip reaches a member, and the result of its own checks."""
     reached = "passing" if member.status is Status.ALIVE else "critical"
     found = [_check(member, "serfHealth", "Serf Health Status", reached)]
+    # The tag `health` has the result of the member's own checks, or `maint` during maintenance.
     health = member.tags.get("health")
     if health is not None:
         check = "_node_maintenance" if health == "maint" else "health"

@@ -3,6 +3,9 @@
 The *roster* has the sorted names of the deploy's members. A member *reports* the end of its part in
 a user event; the *status poll* asks it directly.
 
+A job's setting `drain` names a service. For its part, a member *withdraws* its instances of that
+service, by putting them into maintenance, and runs the job.
+
 No member coordinates a deploy. `Slots` orders the members by their reports, as for any job with
 `at_once`, and a `StatusPoll` makes up for the reports that will never come.
 
@@ -73,11 +76,13 @@ class RolloutSlot:
         self._run = run
         self.roster = roster
         self._is_large = is_large(roster)
+        # The slot tracks the others' reports. `at_once` is how many members may work at a time.
         self._slot = slot
         self._status_poll = status_poll
         self._announcer = announcer
         self._doubted_since: dict[str, float] = {}
         """Since when each member has been silent or unaware of the run, on the reactor's clock."""
+        # Finds out which members lack the job, among those whose release is too old to be polled.
         self._old = OldMembers(agent, gate, run.name)
 
     @property
@@ -116,6 +121,7 @@ class RolloutSlot:
             await self._ask([max(before)])
             is_far_off = self._is_large and len(before) > slot.at_once
             pause = WATCH_INTERVAL if is_far_off else ASK_INTERVAL
+            # Wait until the condition holds, but for at most `pause` seconds.
             await slot.changes.until(lambda: slot.verdict.called, pause)
         # Then wait until all know of the deploy, and for the repairs that go first.
         unready = set(slot.unfinished)
@@ -138,15 +144,18 @@ class RolloutSlot:
                 if state is DeployState.REPAIRING and name > me:
                     repairing.add(name)
             await slot.changes.until(has_come, ASK_INTERVAL)
+        # The others now wait for this member, so their silence must no longer count as a failure.
         slot.drop_deadline()
         self.check()
 
     def close(self) -> None:
         """Stop waiting for the other members, because this member's part has ended."""
-        self._slot.stop("")
+        self._slot.stop("")  # the empty reason means that nothing has failed
 
     def check(self) -> None:
         """Raise Stopped if the deploy must not go on."""
+        # `why_no_turns` gives a reason if this member's view of the cluster is unfit for a deploy,
+        # as when it has restarted and met nobody yet.
         if why := self._slot.failure or may_act.why_no_turns(situation_of(self._agent)):
             raise Stopped(why)
 
@@ -181,6 +190,7 @@ class RolloutSlot:
         if member is None or not self._is_large:
             return False
         healths = {instance.health for instance in self._agent.catalog.instances([member], service)}
+        # The second test finds the tag that stands for the withdrawal of a member with no instance.
         return healths == {"maint"} or is_left_without_instance(member, service)
 
     def _conclude(self, member: str, state: DeployState | None) -> None:

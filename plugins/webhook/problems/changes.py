@@ -2,8 +2,8 @@
 
 A *notice* describes one problem. `told` has the notices that have begun and not ended, and `found`
 those whose problems exist now; both by key. An end waits for `END_DELAY`, in case the problem
-returns, unless the notice `is_direct`. A *muted* notice is never posted, and of an *announced* one
-only the end is, because other posts cover the rest.
+returns, unless the notice is *direct*, which means that it is told without delay. A *muted* notice
+is never posted, and of an *announced* one only the end is, because other posts cover the rest.
 """
 
 from collections.abc import Callable, Mapping
@@ -37,11 +37,13 @@ def changes_of(
 
     `is_unknown` picks the notices that must not end, although they were not found.
     """
+    # A problem that is found but not `is_due` is not told yet, though it keeps a told notice open.
     begun = [
         replace(pending.notice, began=now)
         for key, pending in found.items()
         if pending.is_due and key not in told
     ]
+    # At most `ALERTS_MAX` notices are open. `rank` puts outages before lesser problems.
     begun = sorted(begun, key=lambda notice: notice.rank)[: max(0, ALERTS_MAX - len(told))]
     quiet = []
     gone = []
@@ -52,12 +54,13 @@ def changes_of(
                 quiet.append(updated)
         elif not is_unknown(notice):
             gone.append(notice)
+    # `gone_since` is when a problem was first found to be gone; None if that is only now.
     waits = [
         now - notice.gone_since
         for notice in gone
         if notice.gone_since is not None and not notice.is_direct
     ]
-    # Problems that have gone at about the same time end in one message.
+    # Once one end is due, those that have waited half as long go with it, in one message.
     end_delay = END_DELAY / 2 if max(waits, default=0.0) >= END_DELAY else END_DELAY
     ended = []
     next_end = float("inf")

@@ -49,7 +49,9 @@ class FailingServices:
         return sorted({name for service in services for name in self._members.get(service, ())})
 
     def _index(self, member: Member, *, is_present: bool) -> None:
-        # Of several rules with one name, each plugin prefers its own.
+        """Add a member to `_members`, or remove it, under each service that it may belong to."""
+        # A catalog uses only the first rule for a name, and each plugin puts its own rules first.
+        # So `self._catalog` may miss a member that a plugin lists, and all rules are tried here.
         by_rule = {name for name, wanted in self._tables if wanted.has_tags(member.tags)}
         for service in self._catalog.names_of(member) | by_rule:
             names = self._members.setdefault(service, set())

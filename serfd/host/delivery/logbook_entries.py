@@ -45,7 +45,8 @@ class Failure(msgspec.Struct):
     outdated: str = ""
     """Why a retry could undo something newer; empty if nothing says so."""
     is_guarded: bool = False
-    """Whether the event waits for a retry that was asked for without `-force`."""
+    """Whether the event waits for a retry that was asked for without `-force`. With `once`, such a
+    retry is called off if a newer event outdates it meanwhile."""
 
 
 class FailedCalls(NamedTuple):
@@ -75,7 +76,7 @@ class EndedEvent(NamedTuple):
 
 
 class SilentExit(NamedTuple):
-    """A run of a script that has failed without error output."""
+    """A run of a script that has failed without error output: the script may only be a filter."""
 
     event: Logged
     time: float
@@ -91,6 +92,7 @@ class MailboxArrival(NamedTuple):
 
 def arrival_time(arrivals: Sequence[tuple[int, float]], key: int) -> float | None:
     """Return when the event with this key arrived; None if that was before a restart."""
+    # `arrivals` has `MailboxArrival`s in order. The last one up to this key gives the second.
     place = bisect_right(arrivals, (key, inf))
     if place == 0:
         return None

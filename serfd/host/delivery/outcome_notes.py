@@ -52,8 +52,8 @@ class OutcomeNotes:
     def note(self, event: object, state: OutcomeState, detail: str = "") -> None:
         """Note the state of an event, if it is a user event.
 
-        A success stays, and `NONE` replaces nothing. Other members may read `detail`, so it must
-        not have a script's output.
+        A note of `HANDLED` is never replaced, and `NONE` (no handler) is noted only if there is no
+        note yet. Other members may read `detail`, so it must not have a script's output.
         """
         if type(event) is not UserEvent:
             return

@@ -7,6 +7,9 @@ Say n1 holds a job, and runs the occurrence of 12:00. It raises the watermark to
 ballots tell the voters. n1 fails. n2 takes over, reads the watermark in the votes, and goes on with
 the next occurrence. Without it, n2 could not tell whether the one of 12:00 has run.
 
+The holder *announces* an occurrence to the voters before it raises the watermark and runs it. A
+later holder that finds the announcement does not run that occurrence.
+
 A mistake here loses or repeats an occurrence.
 """
 
@@ -24,7 +27,7 @@ class Watermark:
         self.since = 0
         """Where a holder that knew no watermark began; `mark` says nothing about earlier work."""
         self.limit = 0
-        """A higher watermark comes from a wrong clock."""
+        """The highest watermark that can be right now; a higher one comes from a wrong clock."""
         self.announced = 0
         """The watermark of work that this member is about to begin, or has begun."""
         self._rejected: tuple[int, int] | None = None
@@ -49,10 +52,12 @@ class Watermark:
         self.limit = limit
 
     def for_own_voter(self, ballot: Ballot) -> Ballot:
-        """Return the ballot for this node's voter; once, it has a watermark that was too high.
+        """Return the ballot for this node's voter, adding a watermark that `raise_to` has rejected.
 
-        n1 stores a watermark while its clock is ahead, and restarts with the right time. Unless its
-        voter discards that watermark, the next holder is not told that n1 has lost the right one.
+        Say n1 saves a watermark while its clock is ahead, and restarts with the right time. That
+        watermark is too high, and has overwritten the right one. It is sent to n1's voter once,
+        which discards it and then says in its votes that it has lost the watermark. So the next
+        holder knows that it cannot tell which earlier occurrences have run.
         """
         rejected, self._rejected = self._rejected, None
         return replace(ballot, mark=rejected[0], mark_since=rejected[1]) if rejected else ballot
@@ -62,7 +67,7 @@ class Watermark:
         self.announced = mark
 
     def withdraw_announcement(self) -> None:
-        """Let the next ballot say so if the announced work has not begun."""
+        """Take the announcement out of the next ballots, unless the announced work has begun."""
         # The watermark is raised just before the work begins, so a higher announcement has not.
         if self.announced > self.mark:
             self.announced = 0
