@@ -275,7 +275,10 @@ class Plugin(FilePlugin):
         super().__init__(agent, settings)
         self._problems = ProblemSet(agent.report_problem)
         self._disk = DiskDeadline(agent.reactor, self._report_hanging)
+        # After each rendering, warn of *unnamed* services: those that the template uses, but that
+        # the setting `service` does not list.
         self.file.on_rendered = self._report_unnamed
+        # With the template, the file can recognize a placeholder that has only its fixed lines.
         note_template(self.file, lambda: self._path)
         # For `serfd --check`, which renders nothing. No error: the file may be installed later.
         if fault := self._template.fault():
@@ -289,6 +292,7 @@ class Plugin(FilePlugin):
         return Backends()
 
     def renderer(self, settings: Settings) -> Callable[..., bytes]:
+        # `FilePlugin` calls this in its constructor and at each reload of the settings.
         self._path = settings.template
         self._seen = version(settings.template)
         self._template = Template(
@@ -311,6 +315,7 @@ class Plugin(FilePlugin):
         before = self._seen
         with suppress(TimeoutError):  # `_report_hanging` has been called
             self._seen = await self._disk.run(self.agent.in_thread, version, self._path)
+        # `refresh` is true if a backend's host name now resolves to another address.
         if self._backends.refresh() or self._seen != before:
             self.file.changed()
         problem = None
@@ -452,6 +457,7 @@ class Sandbox(TimedSandbox):
     def _entry(self, mapping: Labels | Services, name: str) -> Any:
         """Return `mapping[name]`; if a method has that name too, a value that can be called."""
         value = mapping.get(name)
+        # Usually no method has the name, so the entry is returned as it is.
         if name.startswith("_") or not hasattr(mapping, name):
             return self.undefined(obj=mapping, name=name) if value is None else value
         entry: _Namesake
@@ -596,7 +602,7 @@ class Template:
         return self._words.word(str(value))
 
     def _as_backends(self, given: Iterable[object], default_port: int = 0) -> list[ShownInstance]:
-        """The filter `backends`."""
+        """The filter `backends`: the usable instances, each with an IP address and a `label`."""
         instances = []
         shown_as = {}
         for item in given:

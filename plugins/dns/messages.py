@@ -167,6 +167,7 @@ def _read_edns(data: bytes, at: int, records: int) -> Edns | None:
         if name or at > len(data) or (kind == Kind.OPT and found is not None):
             raise ValueError("a record has a name, is incomplete, or is a second OPT record")
         if kind == Kind.OPT:
+            # OPT reuses the fields: its class is the size, and its TTL has the version and flags.
             found = Edns(size, ttl >> 16 & 0xFF, ttl & 0xFFFF)
     return found
 
@@ -203,6 +204,7 @@ def txt(text: bytes) -> bytes:
 
 def soa(server: bytes, mailbox: bytes, *, serial: int) -> bytes:
     """Encode the content of an SOA record. Its minimum TTL is 0: no caching of negative answers."""
+    # The times are refresh, retry, expire and minimum TTL, in seconds.
     return server + mailbox + _TIMES.pack(serial & 0xFFFFFFFF, 3600, 600, 86400, 0)
 
 
@@ -288,6 +290,7 @@ class Answer:
             # The client asks again over TCP, whose answers are never truncated.
             flags |= Flag.TRUNCATED
         counts = (1, len(aliases) + count, bool(authority), more + bool(edns))
+        # The first two bytes are the ID, which `encode` adds.
         self._head = HEADER.pack(0, flags, *counts)[2:] + request.question + chain
         self._tail = authority + edns
         self._count = count

@@ -41,7 +41,7 @@ def member_json(member: Member) -> MemberJson:
         member.address,
         dict(member.tags),
         member.status.text,
-        member.versions[5],
+        member.versions[5],  # the version of the Serf protocol that it speaks
         UNSET if member.since is None else time_json(member.since),
     )
 

@@ -72,6 +72,7 @@ class Maintenance:
         return routes
 
     async def _maintain(self, call: Call) -> HttpAnswer:
+        # The path without `{id}` has no `values`; an empty id stands for the whole node.
         instance = id_of(call) if call.values else ""
         enable = call.request.method == "PUT"
         reason = call.body(MaintenanceBody).reason

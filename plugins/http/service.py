@@ -67,6 +67,7 @@ class HttpService:
         route = _route(request, found)
         if route is not None and "token" in route.options and "token=" in request.query:
             request = _with_token(request)
+        # A user's plugin NAME may answer a path under `/v1/NAME` although serfd has a route for it.
         if plugin_comes_first(self._agent, request, found.path):
             return self._by_plugin_or_route(request, found)
         return self._by_route(request, found)
@@ -122,9 +123,11 @@ class HttpService:
             raise Refused(401, why, headers=_ASK_TOKEN)
         headers = request.headers
         media = headers.get("content-type", "").partition(";")[0].strip().lower()
-        # A browser lets foreign pages send this type only after a preflight request, as any PUT,
-        # for which Consul's clients name no type. A bare POST needs no preflight, and Origin
-        # alone does not tell a proxy of this server from another port of its host.
+        # This guards against requests from foreign web pages. A browser sends a JSON type, or any
+        # PUT, only after a preflight request that this server can refuse. So a PUT needs no type,
+        # and Consul's clients name none. A POST without type and body needs no preflight. It is
+        # refused if it comes from a browser that does not say from which site (`Sec-Fetch-Site`),
+        # since `Origin` alone does not tell a proxy of this server from another port of its host.
         may_be_foreign = "origin" in headers and "sec-fetch-site" not in headers
         if (
             request.method not in (*READING, "PUT")

@@ -14,6 +14,8 @@ HIDDEN = "<hidden>"
 LENGTH_MIN = 8
 """Characters of the shortest value that is hidden. Shorter ones occur in texts by chance."""
 
+# A word that may be a piece of a secret. It ends at a space, a quote or an ellipsis, and does not
+# include final dots or colons, which may mark a cut or belong to the sentence.
 _WORD = r"""[^\s'"…]*[^\s'"….:]"""
 
 _longest_first: list[str] = []

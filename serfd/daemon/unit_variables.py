@@ -40,9 +40,11 @@ def variables_for(files: Sequence[str]) -> Callable[[str], str | None]:
     of_unit = cache(_variables_of_unit)
 
     def variable(name: str) -> str | None:
+        # There is a pid only in the check of `systemctl reload`: that of the running daemon.
         pid = daemon_pid()
         if pid is not None:
             return _variables_of_process(pid).get(name)
+        # A command in a shell that reads the unit's configuration falls back on its variables.
         if name not in os.environ and stands_in_for_unit(files):
             return of_unit().get(name)
         return os.environ.get(name)

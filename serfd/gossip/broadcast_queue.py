@@ -195,6 +195,7 @@ class BroadcastQueue:
         taken: list[_Place] = []
         for bucket in filter(None, self._buckets):
             end = len(bucket)
+            # `bucket[start:end]` becomes the newest of the longest messages that still fit.
             while len(taken) < count and (end := _fitting(bucket, limit - overhead, end)):
                 length = bucket[end - 1] >> _NUMBER_BITS
                 room = min(count - len(taken), limit // (overhead + length))

@@ -8,6 +8,10 @@ n1 holds and is drained. If n2 confirmed the drain because it does not hold, and
 no longer, the drain would end before n2, the new holder, has removed n1's instance. So each member
 confirms only when the holder, whichever that is by then, has succeeded with the change.
 docs/spec/draining.md describes the messages.
+
+With `give_up_after`, a holder whose calls keep failing *gives up*: it leaves the lease to another
+member, and asks the new holder until a call there has succeeded. A *run* is one turn to call the
+function; `RunProgress` numbers the runs, and judges whether one has applied a change.
 """
 
 import logging
@@ -91,6 +95,7 @@ class OneCaller:
         self._timeout = timeout
         self._owners = Owners(agent, tags=tags, quorum=quorum)
         self._lease = self._owners.lease(name, self._lease_changed)
+        # The lease's problems then name the plugin, since no table of settings describes it.
         self._lease.set_tableless()
         self._was_held = False
         self._giving_up = GivingUp(agent, give_up_after, self._judge_fitness)
@@ -103,8 +108,10 @@ class OneCaller:
         self._session = agent.random.getrandbits(48)
         self._unheld_since = inf
         self._unserved = ProblemSlot(agent.report_problem)
+        """The problem that none of the voters runs the plugin."""
         self._applied = Topic(f"in-step {name}", _Question, _Answer)
         self._who_holds = Topic(f"holder {name}", bool, str)
+        # Each entry is a function that undoes its registration, for `close`.
         self._ends = [
             agent.answer(self._applied, self._reply),
             agent.answer(self._who_holds, lambda *_: self.holder),
@@ -127,7 +134,7 @@ class OneCaller:
         return self._lease.holder
 
     def note_run(self, *, has_succeeded: bool = False, has_failed: bool = False) -> None:
-        """Record how a run has ended; with neither flag, it has not tried the outside."""
+        """Record how a run has ended; neither flag is set without a call, or for `RetryLater`."""
         self._is_failing = has_failed
         self.awaits_recovery &= not has_succeeded
         self._judge_fitness(has_succeeded=has_succeeded)
@@ -141,6 +148,7 @@ class OneCaller:
 
     async def wait_for_holder(self, change: MaintenanceChange) -> None:
         """Return when a call of the holder has succeeded with the change of a drain."""
+        # The drain does not matter if the member lacks the `tags` that select the function's list.
         if not self._progress.can_change(change.member):
             return
         # All members wait for the same calls. So if this one fails, another's confirmation will do.
@@ -171,7 +179,7 @@ class OneCaller:
         self._was_held = self.is_held
         # A failure belongs to one holding, so `give_up_after` counts anew in the next.
         self.note_run()
-        # While the outside is down for all, the members take turns, and that is no news.
+        # While the outside system is down, the members give up in turn. That needs no INFO lines.
         level = logging.DEBUG if self.awaits_recovery else logging.INFO
         if self._was_held:
             self._agent.logger.log(level, "%s: this node keeps it in step now", self._name)
@@ -186,6 +194,7 @@ class OneCaller:
             _ = idle.addBoth(self._report_use)
 
     def _report_use(self, _: object = None) -> None:
+        """Tell the lease whether a call may be running; it is not given back meanwhile."""
         self._lease.use(self, is_running=self._was_held)
 
     def _end_leftovers(self) -> None:
@@ -193,7 +202,7 @@ class OneCaller:
         _ = self._calls.idle().addCallback(lambda _: self._lease.set_acted(self, has_acted=True))
 
     def _unfinished(self) -> str:
-        """Make the testing kit wait for a holder, for as long as a takeover may take."""
+        """Return what the testing kit should wait for during a takeover; otherwise empty."""
         holder = self._agent.member(self.holder)
         now = self._agent.reactor.seconds()
         is_held = holder is not None and holder.status is Status.ALIVE
@@ -207,7 +216,7 @@ class OneCaller:
         return f"the lease of {self._name}" if is_due else ""
 
     async def _check_voters(self) -> None:
-        """Report it if none of the voters has the plugin, because then no lease reports it."""
+        """Report a problem if no voter has the plugin; otherwise a voter's lease would do that."""
         problem = None
         # Only with a trusted member list, and if there are candidates (`order`) at all.
         if self._agent.trust and self._lease.view.order and await self._find_holder() is None:
@@ -330,7 +339,7 @@ class OneCaller:
         return _Answer(why, verdict.is_stuck, self._session, verdict.needed)
 
     def _digest(self, name: str, instance: str) -> int:
-        """Return a hash of whether one instance of a member is healthy, or of all and its own."""
+        """Return a hash of an instance's health; with "", of the member and all its instances."""
         if (member := self._agent.member(name)) is None:
             return 0
         found = self._agent.catalog.instances([member])

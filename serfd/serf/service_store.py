@@ -57,7 +57,9 @@ class _Entry:
     def with_health(self, index: int, health: int) -> Service:
         if (index, health) not in self.unwell:
             service = self.services[index]
-            shown = "critical" if service.has_ended else HEALTHS[health]  # see `encode_tag`
+            # An instance whose program has ended is announced as "maint", because members before
+            # 0.6.0 would serve a critical one as a last resort. It is really critical.
+            shown = "critical" if service.has_ended else HEALTHS[health]
             self.unwell[index, health] = replace(service, health=shown)
         return self.unwell[index, health]
 
@@ -143,10 +145,11 @@ class ServiceStore:
 
         Definitions with faults give none, so that their rows are read and reported again.
         """
+        # When a member's definitions change, the rows that are the same need no decoding again.
         entry = self._entries[digest]
         if entry.faults:
             return {}
-        rows = pieces_of(entry.data)[1:]
+        rows = pieces_of(entry.data)[1:]  # the first piece is the array's header
         return {
             rows[at]: service for at, service in zip(entry.positions, entry.services, strict=True)
         }
@@ -158,6 +161,8 @@ class ServiceStore:
         if not healths:
             return entry.services
         services = list(entry.services)
+        # Each position has two bits, an index into `HEALTHS`; 0 is passing. Take the highest pair
+        # that is not 0, until none is left.
         while healths:
             position = (healths.bit_length() - 1) // 2
             health, healths = divmod(healths, 1 << 2 * position)

@@ -75,6 +75,8 @@ class FileOnDisk:
 
     def has_only_lines_of(self, template: str) -> Deferred[bool]:
         """Return whether each line of the file is also a line of the file `template`."""
+        # If so, the caller takes the file for a placeholder that was cut from the template, and
+        # that has no list of members which could be outdated.
         return self._in_thread(_has_only_lines_of, self._target(), template)
 
     # What should be there.
@@ -165,7 +167,8 @@ class FileOnDisk:
         finally:
             removed = succeed(None)
             if outcome != "renamed":
-                # Eagerly: after a cancellation, a successor may use the same name at once.
+                # `eagerly` blocks briefly for the removal. After a cancellation, the next `install`
+                # may write a file with the same name at once, which a late removal would delete.
                 removed = self._deadline.watch(eagerly(self._agent.in_thread)(_remove, beside))
         await removed
         if outcome == "refused":

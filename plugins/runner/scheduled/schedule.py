@@ -1,7 +1,8 @@
 """`Schedule`: makes a run of each occurrence of a job, and reports those that are missed.
 
 An *occurrence* is a time at which a job is due. A job with `once` runs only on the member that
-holds its lease, so its `OnceJob` has the timer and calls `begin`.
+holds its lease, so its `OnceJob` has the timer and calls `begin`. `Outcomes` stores each job's
+problem and its next occurrence on this member, by which a restart finds the missed ones.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -52,6 +53,7 @@ class Schedule:
         self._keep = keep
         self.once: dict[str, OnceJob] = {}
         """The jobs with `once`, by name."""
+        # The dispatcher calls this whenever a run begins or ends.
         dispatcher.job_changed = self._job_changed
         for name, job in jobs.items():
             if job.once:
@@ -67,6 +69,8 @@ class Schedule:
                 )
                 keep(self.once[name].file)
         if self.once:
+            # It ends a job's problem when another member has run the job with success. It registers
+            # its own callbacks, so no reference is kept.
             Successes(agent, jobs, self.once, outcomes, now)
 
     def start(self) -> None:
@@ -75,6 +79,7 @@ class Schedule:
             if job.runs_at_boot:
                 self._agent.later(0, self._run_after_boot, name)
             if job.once or job.runs_at_boot or not job.runs_by_itself:
+                # 0 means that this member has no timer of its own for the job.
                 self._outcomes.expect(name, 0.0)
             else:
                 self._report_missed_while_stopped(name, job)
@@ -87,18 +92,21 @@ class Schedule:
         def ended(outcome: Mapping[str, Any]) -> None:
             if "error" in outcome:
                 self._log_missed(name, [at], outcome["error"])
-            # `Deploys` has a problem of its own for a deploy that has not run.
+            # A job that names a service in `drain` is a deploy. If that has not run, `Deploys`
+            # reports the problem.
             why = outcome.get("error") or outcome.get("skipped")
             if why and not job.drain:
                 self._outcomes.missed(name, at, why)
 
-        # All members give the same id to the same occurrence, so `at_once` works for timers too.
+        # All members give the same id to the same occurrence. So `at_once`, the limit on how many
+        # members run a job at the same time, works for timers too.
         identity = sha256(f"{name} at {at:.0f}".encode()).hexdigest()[:16]
         if job.once or self._selects_me(job):
             run = Run(identity, name, job, job.argv({}), ended, date=at)
             self._runs.add(run)
             self._dispatcher.begin(run)
         else:
+            # The job's `tags` exclude this member, so a problem with an earlier run ends.
             self._outcomes.resolve(name, "is no longer for this node")
 
     def _plan(self, name: str, job: Job, at: float, last: float | None = None) -> None:
@@ -116,6 +124,7 @@ class Schedule:
         if at == last:
             at = job.next_time(at)
         self._outcomes.expect(name, at if self._selects_me(job) else 0.0)
+        # Timers do not follow the wall clock, so look at it at least every `CLOCK_CHECK` seconds.
         self._agent.later(min(at - now, CLOCK_CHECK), self._plan, name, job, at, last)
 
     async def _run_after_boot(self, name: str) -> None:
@@ -135,13 +144,16 @@ class Schedule:
 
     def _job_changed(self, name: str) -> None:
         if name in self.once:
+            # The lease must stay on this member while a run is under way.
             self.once[name].set_running(is_running=name in self._runs.begun)
 
     def _report_missed_while_stopped(self, name: str, job: Job) -> None:
         """Report the occurrences of a job without `once` that were due before this start."""
         due = self._outcomes[name].due
         now = self._now()
-        if 0 < due <= now and job.next_time(due - 1) == due:  # or the schedule has changed
+        # If `due` is no occurrence of the job any more, its schedule has changed: nothing is
+        # missed.
+        if 0 < due <= now and job.next_time(due - 1) == due:
             times = list(islice(job.occurrences(due, now), COUNTED_MAX))
             self._missed(name, times, "serfd or the plugin was not running")
 

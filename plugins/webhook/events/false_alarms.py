@@ -1,5 +1,8 @@
 """`FalseAlarms`: holds back the failures that a node has seen only because it was cut off.
 
+The *receiver* is the server to which the webhook posts. Each failure is an `Entry`, which has the
+member's name in `about`, and the time at which this node saw it fail in `arrived`.
+
 n5 loses its network, and sees n1 to n4 fail. It cannot tell that from their real end, so it tries
 to post the failures. Its network returns, and with it the receiver, a moment before n5 has met the
 others again. So once the receiver can be reached, n5 gives them that moment. A member that returns
@@ -41,8 +44,10 @@ class FalseAlarms:
         Call this when the receiver has just been reached, which shows that the network works.
         """
         agent = self._agent
+        # Its member list is not trusted yet, so this node may be about to meet the others again.
         if not agent.trust:
-            # If the receiver was reached at once, the network was not the cause.
+            # The wait is no longer than the post was delayed: if the receiver was reached at once,
+            # the network was not the cause.
             age = agent.reactor.seconds() - failures[0].arrived
             await agent.sleep(min(RETURN_TIME, age, agent.hook_timeout / 4))
         returned = [failure for failure in failures if self._is_alive(failure.about)]

@@ -3,7 +3,7 @@
 In each *round*, the *reporter* (the member that posts) compares the problems that exist now,
 `look`, with the log of what the receiver knows, `told`. A *notice* describes one problem; it *goes
 on* until that ends. The *news* are the notices that have begun or ended. Muted ones are never
-posted.
+posted. `look.found` has the problems that exist, and `told.open` the notices that go on, by key.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -64,7 +64,7 @@ class MessageNotifier:
         # the old one; a person would read that as the end of the problem.
         replaced = [] if self._poster.format.has_keys else _replaced(news, self._told.open)
         if replaced:
-            self._told.amend(replaced)
+            self._told.amend(replaced)  # records their ends without a post
             news = [notice for notice in news if notice not in replaced]
         if any(map(self._refutes_own_failure, news)):
             self._in_doubt = set(self._told.open)
@@ -74,6 +74,7 @@ class MessageNotifier:
         if batch and not await self._post(batch):
             return False
         if repeated := [notice for notice in batch if notice.key in self._in_doubt]:
+            # Record them as later than any end that the other side may have posted meanwhile.
             self._told.insist(repeated)
             self._in_doubt -= {notice.key for notice in repeated}
         if len(batch) < len(news):
@@ -102,6 +103,7 @@ class MessageNotifier:
         agent = self._agent
         backlog = self._backlog
         report = Report(new_id(agent), agent.wall_clock(), PROBLEMS, (), notices=news)
+        # A retry of the same notices keeps the id and the time of the first attempt.
         report = backlog.as_first_attempted(report)
         reply = await self._poster.post_once(report, backlog.refusals(news[0]))
         if reply is None or reply.status == 0:
@@ -150,12 +152,14 @@ class AlertmanagerNotifier:
             return False
         now = self._agent.reactor.seconds()
         self._repeat_at = {notice.key: now + _repeat_after(notice) for notice in notices}
-        # What an isolated node repeats may have ended, and must then be ended once more.
+        # If this node's member list is not trusted, it may be cut off, and the others may have
+        # ended what it has just repeated. So it records those too, and they are ended once more.
         if changed := (news if self._agent.trust else notices):
             self._told.record(changed)
         return True
 
     def _going_on(self, look: ProblemSnapshot) -> list[Alert]:
+        # A notice also goes on if this node cannot tell whether it has ended (`is_unknown`).
         return [
             notice
             for key, notice in self._told.open.items()
@@ -165,6 +169,7 @@ class AlertmanagerNotifier:
 
 def _repeat_after(notice: Alert) -> float:
     """Return the seconds after which a round repeats an alert, since the next might be too late."""
+    # A *direct* alert is one that is told without delay, as for `service-changed`.
     return (REPEAT_INTERVAL if notice.is_direct else PROBLEM_REPEAT_INTERVAL) - ROUND_INTERVAL
 
 

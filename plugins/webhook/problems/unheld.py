@@ -72,7 +72,10 @@ class UnheldResources:
                     "owner", cause, "see serfctl owner", subject=subject, is_outage=True
                 )
                 found.append(self._rules.of_resource(plugin, name, problem, names))
-        if survey.silent or self._agent.uptime < GRACE:  # only an answer ends an alert
+        # A resource may lack from the answers only because a member is silent, or because the
+        # others' plugins have not started yet. Its alert then stays open: `is_due=False` keeps a
+        # raised alert, and raises no new one.
+        if survey.silent or self._agent.uptime < GRACE:
             answered = {(resource.plugin, readable(resource.name)) for resource in survey.resources}
             found += [
                 PendingAlert(notice, is_due=False)

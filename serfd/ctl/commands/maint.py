@@ -42,6 +42,7 @@ def maint(given: Parsed) -> str:
     enable = given.flag("enable")
     node = given.text("node")
     _check(given)
+    # Before -disable, find out whether other maintenance will keep the instances withdrawn.
     notice = "" if enable else find_notice(given, "other_maintenance", node, instance)
     state: Mapping[str, Any] = {}
     error = ""
@@ -135,7 +136,7 @@ def _follow(given: Parsed) -> tuple[Mapping[str, Any], str]:
     """Show the progress of a command with records; return its last state and its error."""
     state: Mapping[str, Any] = {}
     error = "the agent has not finished the wait: see its log"
-    with connect(given, "") as client:
+    with connect(given, "") as client:  # "": print no "Waiting for ..."
         try:
             for record in client.until_done(_request(given)):
                 state = record.get("State") or state
@@ -162,6 +163,7 @@ def _after_interrupt(state: Mapping[str, Any], *, enable: bool) -> str:
     """Say what holds after Ctrl-C, as far as the last reported state tells."""
     if not enable:
         return "Maintenance ends when the checks pass."
+    # These stages follow the withdrawal: waiting for the readers, then for requests in flight.
     if state.get("stage") in ("readers", "delay"):
         return "Maintenance stays on; -disable ends it."
     return "Maintenance may have begun; -disable ends it."

@@ -31,6 +31,7 @@ class _Key(NamedTuple):
     session: int
     """The random number under which the key is reported to the daemon."""
     unfollow: Callable[[], None]
+    """Withdraws the report, and ends the daemon's calls of `_ordered` for this key."""
     owner: str
     since: float | None
     """When `owner` got the key, on the reactor's clock; None if this node did not see that."""
@@ -53,10 +54,13 @@ class ElectedKeys:
         self._agent = agent
         self._changed = changed
         self._has_newcomer = has_newcomer
+        # Reports carry this in place of a lease's key. It tells apart two resources with the same
+        # name whose `Owners` have different `tags` or `prefer`.
         self._scope = hash_of(rules.scope).to_bytes(8)
         self._keys: dict[str, _Key] = {}
         self._is_drained = False
         self._minds_maintenance = rules.minds_maintenance
+        """Whether the keys' `tags` exclude a member that is in maintenance."""
 
     def update(self, owners: Mapping[str, str] | None = None) -> None:
         """Report these keys with their owners, and withdraw others; None repeats the last ones."""
@@ -87,7 +91,7 @@ class ElectedKeys:
                 HELD if is_mine else RELEASED,
                 key.owner,
                 key.since,
-                hindrance=_NO_LEASE,
+                hindrance=_NO_LEASE,  # why `serfctl owner -move` cannot move it
                 minds_maintenance=self._minds_maintenance,
                 kept_because=self._why_kept(name, tags) if is_mine and self._is_drained else "",
             )
@@ -109,6 +113,7 @@ class ElectedKeys:
         return tags
 
     def _ordered(self, order: Order) -> None:
+        """Note what the operator wants. Only a drain matters, since a move needs a lease."""
         if order.is_drained is not self._is_drained:
             self._is_drained = order.is_drained
             self._changed()

@@ -2,7 +2,7 @@
 
 The lease is the right to run the resource. The member *requests* it with *ballots* to the *voters*,
 and a quorum's grant lasts for one *term*. *Users* are the objects that start and stop the resource.
-The *overrides* are an operator's moves and drains.
+The *overrides* are an operator's moves and drains. A move *chooses* a member, which goes first.
 
 A session turns what the lease's users, membership, the operator and the voters say into inputs of
 `LeaseState`, and decides when the users are told of a change. `LeaseDriver` runs it on an agent,
@@ -50,6 +50,7 @@ class Session:
         self.term = terms.term
         """The configured term in seconds; `fail_after` may shorten the one in effect."""
         self.witnesses = witnesses
+        """The members that vote, but never hold the resource."""
         self.members = View()
         """What membership says; the state gets it as the overrides have changed it."""
         self.is_urgent = False
@@ -86,6 +87,7 @@ class Session:
     def is_at_rest(self, now: float) -> bool:
         """Whether no user, move or drain is waiting for anything."""
         overrides = self.overrides
+        # `is_chosen`: a move has chosen this member. `chosen`: the name of any move's target.
         is_overridden = overrides.is_drained or overrides.is_chosen(now) or overrides.chosen(now)
         return not (self.is_undecided or self._doubted_at < math.inf or is_overridden)
 
@@ -94,7 +96,10 @@ class Session:
     def use(
         self, now: float, user: object, *, is_running: bool, is_starting: bool, stuck_for: float
     ) -> bool:
-        """Record what one user does with the resource; the request covers all users."""
+        """Record what one user does with the resource; the request covers all users.
+
+        `stuck_for` is the seconds for which a failed stop still counts as running; 0 if none does.
+        """
         state = self.state
         before = (self.state.work, self.state.stuck_until)
         # `Work(True)` is RUNNING. The values are ordered, so `max` finds the one that needs most.
@@ -106,13 +111,15 @@ class Session:
 
     def set_acted(self, user: object, *, has_acted: bool) -> bool:
         """Record whether a user has ever started or stopped the resource with success."""
+        # Once all users have, they know what runs here, so the lease may end the requests that an
+        # earlier run of the plugin has left with the voters.
         before = self.state.knows_resource
         self._has_acted[user] = has_acted
         self.state.knows_resource = all(self._has_acted.values())
         return self.state.knows_resource is not before
 
     def doubt(self, since: float) -> bool:
-        """Ask the voters at once, and report a change when `is_confirmed` holds for this time."""
+        """Ask the voters at once; tell the users when they grant a ballot sent after `since`."""
         if since == self._doubted_at:
             return False
         self._doubted_at = since
@@ -133,6 +140,9 @@ class Session:
 
     def adopt_terms(self, leader: "Session", allowance: float) -> None:
         """Copy the leader's quorum, term and witnesses, but allow `allowance` seconds to stop."""
+        # This resource follows the leader's, and runs on the same member. It keeps the terms that
+        # describe its own start and stop, and its own hash of the settings (`digest`). Its lease is
+        # not reserved during a restart. `memory` is how long a voter may keep its request.
         own = self.state.known.terms
         self.term = leader.term
         self.witnesses = leader.witnesses
@@ -166,8 +176,8 @@ class Session:
 
     def voted(self, now: float, vote: Vote) -> bool:
         """Take in a vote, or news from this node's own voter."""
-        # A witness must know leases: a plain ack would grant the requests of both n1 and n2
-        # (leases.md §5).
+        # A member of release 0.2.0 knows no leases, and merely acks each ballot. As a witness it
+        # would grant the requests of two rivals alike, so it is ignored (leases.md §5).
         if vote.voter in self.witnesses and vote.release is Release.V0_2:
             return False
         if vote.voter == self.state.known.name:
@@ -180,6 +190,7 @@ class Session:
 
     def _note_own_vote(self, now: float, vote: Vote) -> None:
         state = self.state
+        # `local` has what only this node's own voter reports; `chosen` is a move's target, or "".
         chosen = vote.local.chosen
         # A move has begun or ended, which changes the order, so the last votes may be outdated.
         self.is_urgent |= chosen != self.overrides.chosen(now)
@@ -206,6 +217,8 @@ class Session:
         known.view = self._view(now)
         state.advance(now)
         self.overrides.note_phase(now)
+        # A member of release 0.2.0 runs the resource without a lease. Remember which one probably
+        # does so now, and since when.
         state.older.note_unleased(state.unleased_holder)
 
     def take_change(self, now: float) -> Change | None:
@@ -254,6 +267,8 @@ class Session:
         state = self.state
         if state.phase is Phase.HOLDING or now >= self._decided_by or not state.is_wanted:
             return False
-        # Another member comes first, so this one will not win soon.
+        # This member will not win soon if the request of another came first (`rivals`), or if it is
+        # unfit and lets a fit candidate bid first.
         is_in_line = bool(state.rivals) or state.defers_to_fit_rival
+        # It must also be a voter whose plugin runs, and trust its list of members (`may_begin`).
         return state.is_involved() and state.known.view.may_begin and not is_in_line

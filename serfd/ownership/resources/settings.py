@@ -75,11 +75,12 @@ class OwnedSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
         common = _common(self)
         check_voters(self.quorum, common.witnesses, common.alone_after, self.prefer)
         check_lease(common.lease, common.allowance)
-        Selection(tags=self.tags)
+        Selection(tags=self.tags)  # built only to check the regular expressions
 
     def owners(self, agent: PluginAgent) -> Owners:
         """Return a new `Owners`, which elects the resource's owner by these settings."""
         common = _common(self)
+        # The registry of services must know that some checks may pass only on a resource's holder.
         agent.registry.note_resource()
         return Owners(
             agent,
@@ -97,6 +98,8 @@ class OwnedSettings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
 def _common(settings: OwnedSettings) -> OwnedSettings:
     """Return the settings, with the default for each field that a subclass has redefined."""
+    # A plugin's subclass may declare a field such as `lease` with a meaning of its own, which serfd
+    # must not read as its setting.
     if type(settings) is OwnedSettings:
         return settings
     return common_settings(settings, OwnedSettings(), shared=())
@@ -164,5 +167,6 @@ def common_resource_settings(settings: ResourceSettings) -> ResourceSettings:
     """Return the settings, with the default for each field that a subclass has redefined."""
     if type(settings) is ResourceSettings:
         return settings
+    # A subclass may redeclare these to change their defaults, and serfd still uses their values.
     shared = set(ResourceSettings.__struct_fields__).difference(_YIELDING_KEYS)
     return common_settings(settings, ResourceSettings(), shared)
