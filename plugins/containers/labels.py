@@ -75,6 +75,8 @@ def _instance(container: Container, port: str, values: Mapping[str, str], ports:
     if "service" not in values:
         raise LabelError(f"it has the label {prefix}{min(values)}, but no name in {prefix}service")
     address = values.get("address", "")
+    # The container's own port: from the label `port`, else the PORT in the labels' names, else
+    # Traefik's labels, else its only port. `NO_PORT` declares an instance that has none.
     inner = values.get("port") or port or default_port(container.labels, ports)
     inner = inner or ports.only(f"{prefix}port")
     if inner.lower() == NO_PORT:
@@ -119,6 +121,7 @@ def _check(prefix: str, values: Mapping[str, str], endpoint: Endpoint) -> dict[s
     """
     check: dict[str, Any] = {}
     for key, value in values.items():
+        # An empty label counts as absent. Only `grpc` and headers are looked at even then.
         if not value and key != "grpc" and not key.startswith("headers."):
             continue
         if key in ("http", "https"):
@@ -129,6 +132,7 @@ def _check(prefix: str, values: Mapping[str, str], endpoint: Endpoint) -> dict[s
             if boolean(prefix + key, value):
                 check["tcp"] = str(endpoint)
         elif key == "grpc":
+            # The value is either a word such as `true`, or the name of the gRPC service to check.
             if value.lower() not in TRUTH:
                 check["grpc"] = f"{endpoint}/{value}"
             elif boolean(prefix + key, value):
@@ -142,6 +146,8 @@ def _check(prefix: str, values: Mapping[str, str], endpoint: Endpoint) -> dict[s
                 f"the label {prefix + key[:80]!r} is not allowed, expected {prefix} and one of "
                 f"http, https, tcp, grpc, headers.NAME, {', '.join(_CHECK_KEYS)}"
             )
+    # If labels name a kind of check but all are empty or false, as in `check.tcp=false`, there is
+    # no check, and other labels such as `check.interval` are ignored.
     is_declined = values.keys() & _KINDS and not check.keys() & _KINDS
     return {} if is_declined else check
 
@@ -166,6 +172,7 @@ def _below(prefix: str, values: Mapping[str, str]) -> dict[str, str]:
     return {key[len(prefix) :]: values[key] for key in sorted(values) if key.startswith(prefix)}
 
 
+# The further labels `check.KEY`, each with a function that converts it, given its name and text.
 _CHECK_KEYS: Mapping[str, Callable[[str, str], object]] = {
     "ttl": _text,
     "grace": _text,

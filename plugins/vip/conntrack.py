@@ -1,7 +1,8 @@
 """The connections that this machine forwards from an address, as to a container's published port.
 
-They have no socket here, so only the kernel's connection tracking knows them. The numbers are those
-of linux/netfilter/nfnetlink_conntrack.h. A large table takes a while: call these in a thread.
+`Linger` waits for them to end before the address moves to another member. They have no socket here,
+so only the kernel's connection tracking knows them. The numbers are those of
+linux/netfilter/nfnetlink_conntrack.h. A large table takes a while: call these in a thread.
 """
 
 import errno
@@ -14,11 +15,13 @@ from ipaddress import IPv4Address, IPv6Address
 from serfd.hooks import netlink_request
 
 _NETLINK_NETFILTER = 12
+# Message types: the subsystem in the high byte, the operation in the low one.
 _GET = 0x101
 _DELETE = 0x102
+# An attribute begins with its size and its type. The types follow, mostly CTA_* in the header.
 _ATTRIBUTE = struct.Struct("=HH")
 _NESTED = 0x8000
-_TUPLE_ORIG = 1 | _NESTED
+_TUPLE_ORIG = 1 | _NESTED  # the addresses and ports as the client has sent them
 _STATUS = 3
 _PROTOINFO = 4 | _NESTED
 _STATUS_MASK = 26
@@ -27,14 +30,15 @@ _FILTER_ORIG_FLAGS = 1
 _BY_DESTINATION = 0x02
 _TUPLE_IP = _PROTOINFO_TCP = 1 | _NESTED
 _DESTINATION = {4: 2, 6: 4}
-"""By the version of IP."""
+"""The type of the attribute with the destination address, by the version of IP."""
 _TCP_STATE = 1
 _TCP_FLAGS_REPLY = 5
+# Values of `_TCP_STATE`. Between the first two lie ESTABLISHED and FIN_WAIT.
 _SYN_RECV = 2
 _CLOSE_WAIT = 5
 _LAST_ACK = 6
-_HAS_CLOSED_FIRST = 0x04
-_DST_NAT = 0x20
+_HAS_CLOSED_FIRST = 0x04  # a flag of one direction: IP_CT_TCP_FLAG_CLOSE_INIT
+_DST_NAT = 0x20  # a bit of `_STATUS`: the destination is rewritten
 
 
 def forwarded(ip: IPv4Address | IPv6Address) -> list[bytes]:
@@ -65,10 +69,13 @@ def forget(ip: IPv4Address | IPv6Address, keys: Iterable[bytes]) -> None:
 def _filter(ip: IPv4Address | IPv6Address) -> dict[int, bytes]:
     """Return the attributes that make the kernel leave out other connections, if it knows them.
 
-    A balancer beside a container has thousands of those, and reading them would use up `linger`.
+    A load balancer on the same machine has thousands of other connections. Reading them would use
+    up the time for which the address may wait before it moves (the setting `linger`).
     """
     wanted = dict.fromkeys((_STATUS, _STATUS_MASK), _DST_NAT.to_bytes(4))  # since Linux 5.15
-    if ip.version == 4:  # since Linux 5.8; with IPv6, it may return all but the wanted address
+    # The filter by address exists since Linux 5.8. With IPv6 it is not used, because the kernel may
+    # then return all connections except the wanted ones.
+    if ip.version == 4:
         wanted[_TUPLE_ORIG] = _attribute(_TUPLE_IP, _attribute(_DESTINATION[4], ip.packed))
         wanted[_FILTER] = _attribute(_FILTER_ORIG_FLAGS, struct.pack("=L", _BY_DESTINATION))
     return wanted
@@ -84,12 +91,14 @@ def _is_open(tcp: Mapping[int, bytes]) -> bool:
     if not tcp:
         return False
     state = tcp[_TCP_STATE][0]
+    # Here CLOSE_WAIT means that one side's FIN has been acked. The reply direction is the server's.
     if state == _CLOSE_WAIT:
         return not tcp[_TCP_FLAGS_REPLY][0] & _HAS_CLOSED_FIRST
     return _SYN_RECV <= state <= _LAST_ACK
 
 
 def _head(ip: IPv4Address | IPv6Address) -> bytes:
+    # The header of a netfilter message: the address family, a version and a resource id.
     return bytes([socket.AF_INET6 if ip.version == 6 else socket.AF_INET, 0, 0, 0])
 
 
@@ -101,6 +110,6 @@ def _inside(attributes: Mapping[int, bytes], *path: int) -> Mapping[int, bytes]:
         while rest:
             size, kind = _ATTRIBUTE.unpack_from(rest)
             found[kind] = rest[_ATTRIBUTE.size : size]
-            rest = rest[size + 3 & ~3 :]
+            rest = rest[size + 3 & ~3 :]  # attributes are padded to four bytes
         attributes = found
     return attributes

@@ -10,6 +10,7 @@ from msgspec import inspect
 from serfd.errors import ConfigError
 from serfd.text import cut
 
+# A *step* is one key or index of a path such as `.services[...].tags[1]`.
 _STEP = re.compile(r"\[[^]]+\]|[^.[]+")
 _EXPECTED = re.compile(r"Expected `([^`]*)`(.*?)(?:, got `?([^`]*)`?)?", re.DOTALL)
 """Matches the error for a wrong value; the groups are the types, a constraint and what came."""
@@ -80,6 +81,7 @@ def parse(
     """Split the error that `msgspec.convert` raised for these arguments into its parts."""
 
     def fails_alike(keys: Sequence[Any]) -> bool:
+        """Whether the same error comes if the table at `steps` has only these of its keys."""
         try:
             msgspec.convert(_shortened(table, steps, keys), kind, dec_hook=dec_hook)
         except (msgspec.ValidationError, ConfigError, LookupError) as other:
@@ -94,7 +96,8 @@ def parse(
     found: Any = table
     for step in _STEP.findall(path):
         if step == "[...]":
-            # msgspec omits a key that the user chose, but it stops at the first invalid entry.
+            # msgspec writes `[...]` in place of a key that the user chose. It stops at the first
+            # invalid entry, so bisection finds that key.
             keys = list(found)
             while half := len(keys) // 2:
                 keys = keys[:half] if fails_alike(keys[:half]) else keys[half:]
@@ -104,12 +107,15 @@ def parse(
         try:
             found = found[steps[-1]]
         except (LookupError, TypeError):
-            break  # a set, or the error is of a conversion that the settings made themselves
+            # The value is a set, which has no indexes; or the path is not one of `table`, because
+            # the error comes from a `convert` that the settings class has called itself.
+            break
     allowed = _allowed(kind, steps) if what.startswith("Invalid enum value") else ""
     if allowed:
         what = f"{what.removeprefix('Invalid enum value ')} is unknown, expected one of {allowed}"
     unknown = re.fullmatch(r"Object contains unknown field `(.*)`", what)
     missing = re.fullmatch(r"Object missing required field `(.*)`", what)
+    # If a list was expected, the further step 0 leads to the types of its items.
     items = _types_at(inspect.type_info(kind), [*steps, 0]) if "Expected `array" in what else []
     tables = _types_at(inspect.type_info(kind), steps) if unknown else []
     fields = (

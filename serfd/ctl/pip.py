@@ -38,6 +38,7 @@ class Pip:
 
         Raises CommandFailure if there is no pip.
         """
+        # The `sys.path` for pip: serfd's own, without the added packages.
         self._path = [
             folder
             for folder in sys.path
@@ -46,6 +47,7 @@ class Pip:
         found = [
             package for package in distributions(path=self._path) if "Name" in package.metadata
         ]
+        # In reverse, so that of two versions the one that comes first on the path wins.
         self.own = {normalized(package.name): package.version for package in reversed(found)}
         """The versions of the packages that are there without being added, by their names."""
         if "pip" not in self.own:

@@ -26,7 +26,8 @@ QUESTIONS_MAX = 4096
 """Answers that a node waits for; beyond that, it forgets the oldest question."""
 
 _VERSION = b"\xc1\x01"
-"""Begins questions and answers. The coordinate in an ordinary ack begins with 1."""
+"""Begins questions and answers. The first byte tells an answer from the network coordinate in an
+ordinary ack, which begins with 1; the second is the version."""
 
 
 class _Open(NamedTuple):
@@ -35,7 +36,7 @@ class _Open(NamedTuple):
     topic: bytes
     """Where the question goes on the other member: a plugin's name, perhaps with a suffix."""
     question: Question
-    answered: Answered | None
+    answered: Answered | None  # None: the answer goes to the topic's `Questioner`
 
 
 class Questions:
@@ -104,6 +105,7 @@ class Questions:
             self._pacing.sent(seq, peer)
         field = _VERSION + msgpack.encode((topic, question.payload))
         parts = [encode(self._prober.ping_message(seq, peer.name)._replace(question=field))]
+        # `with_alive` puts this node's `Alive` first, so that the member has its latest tags.
         if question.with_alive and not self._table.leaving:
             alive = Alive(me.incarnation, me.name, me.addr, me.port, me.meta, me.versions)
             parts.insert(0, encode(alive))
@@ -140,6 +142,7 @@ class Questions:
         """Pass on the answer in an ack. Raises WireError."""
         self._open.close(ack.seq)
         topic, question, answered = subject
+        # None stands for an ordinary ack, from a member that knows no questions.
         answer = _content(ack.payload) if ack.payload.startswith(_VERSION[:1]) else None
         if answered is None and topic in self._questioners:
             answered = self._questioners[topic].answered

@@ -27,8 +27,9 @@ class PushPull:
     def __init__(
         self, join: JoinRun | None, tried: tuple[bytes, ...] = (), *, member: str | None = None
     ) -> None:
-        """`tried`: the keys that this join has tried at this address, the current one last.
+        """`join`: the join that this exchange is part of; None for any other exchange.
 
+        `tried`: the encryption keys that the join has tried at this address, the current one last.
         `member`: the name of the member that is asked, if it is known.
         """
         self.join = join
@@ -102,5 +103,6 @@ class Exchange:
         """Bytes counted as held for this stream (`stream_limits.HeldBytes`)."""
         self.end: str | None = None
         """Why the stream has ended, while its buffered input is still being read."""
+        # The parts of the peer's push/pull that have been read so far.
         self.head: PushPullHead | None = None
         self.states: list[NodeState] = []

@@ -152,7 +152,8 @@ class ServiceListSettings(FileSettings, frozen=True, kw_only=True):
 
 def _common(settings: FileSettings) -> FileSettings:
     """Return only the settings that all file-writing plugins share, without a subclass's own."""
-    # The settings of 0.1.0. This list never grows.
+    # These names stay serfd's even if a plugin's subclass redeclares them. They are the settings of
+    # 0.1.0, and the list never grows, because a plugin may already use a later setting's name.
     shared = [
         "target", "tags", "statuses", "wait", "wait_max", "check", "check_timeout", "reload",
         "reload_timeout", "allow_empty", "mode",
@@ -182,6 +183,7 @@ class GeneratedFile:
         self._template: Callable[[], str] = lambda: ""
         """Returns the path of the file's template, if it has one."""
         self._runs = Runs(agent, self._bring_up_to_date, self._inputs)
+        # A drain takes instances out of service, and learns here when the file has followed that.
         self._progress = self._runs.progress
         self._is_rendering = False
         """Whether a thread is still rendering the file, even if that rendering has timed out."""
@@ -200,6 +202,7 @@ class GeneratedFile:
         self._me = agent.watch(
             lambda member: member.name == agent.name, self._runs.follow, trusted=False
         )
+        # Each of these ends a subscription or a timer; `stop` calls them.
         self._ends = [
             self._me.close,
             agent.on_trust_change(self._verify),  # which a reload of the daemon calls too
@@ -283,6 +286,8 @@ class GeneratedFile:
         retry = min((delay for delay in retries if delay is not None), default=None)
         # Only a run that leaves nothing to repeat has applied the members for a drain.
         if retry is None:
+            # `old_list` says why the file still has an old list of members, if it does, and whom
+            # that lists.
             self._progress.run_succeeded(*self._listed.old_list())
         return retry
 
@@ -299,8 +304,10 @@ class GeneratedFile:
         )
         if members is None:  # the file keeps its old list; a change of the members brings a new run
             return None
+        # The marker is a file beside the target that says that a reload is due.
         marker = self._disk.marker_of(path) if settings.reload else ""
         old, new = await self._rendered(path, marker, members)
+        # `expect` remembers the content, and says whether it differs from the rendering before.
         is_new = self._disk.expect(new)
         if self._disk.is_up_to_date(old=old, new=new):
             return None

@@ -1,12 +1,15 @@
 """`DeployStore`: the records of the last deploys, and which of them this member has installed.
 
-A *record* has an entry for each member's *part* in a deploy, and for each *catch-up*, in which a
-member with `converge` ran the job later by itself. A member is *excepted* if the request left it
-out (`serfctl run -except`). The store is kept in a file.
+A *deploy* is a run of a job whose setting `drain` names a service: each member in turn takes its
+instances of that service out, runs the job, and returns them. With the setting `converge`, a member
+that differs from the last successful deploy runs the job later by itself, which is a *catch-up*.
 
-Version 2 is deployed, the clocks are set back by an hour, and version 3 is deployed. Each member
-dates the new record after all that it knows of the service. If it went by the clock alone, version
-2 would still count as the one to have.
+A *record* has an entry for each member's *part* in a deploy, and for each catch-up. A member is
+*excepted* if the request left it out (`serfctl run -except`). The store is kept in a file.
+
+Records are compared by `order`, which is their time and then their id. A new record is dated after
+all known ones of its service (`next_time`). Otherwise, if the clocks were set back between the
+deploys of versions 2 and 3, version 2 would still count as the one to have.
 """
 
 from collections.abc import Callable, Mapping
@@ -74,6 +77,8 @@ class DeployStore:
         self._stored: _Stored = self.file.read(_Stored) or _Stored()
         self.seconds_stopped = abs(now() - self._stored.stopped_at)
         """For how long the plugin was stopped before this start; very long after a crash."""
+        # The file is outdated if a release before 0.6, which ignores it, has run since it was
+        # written.
         if is_outdated(path, first_release=(0, 6)):
             self._forget_all()
         if self._stored.stopped_at:
@@ -109,7 +114,10 @@ class DeployStore:
         return names
 
     def should_run(self, service: str) -> bool:
-        """Whether a job with `everywhere` and `converge` has installed the service."""
+        """Whether a job with `everywhere` and `converge` has installed the service.
+
+        `everywhere` makes the job run even on members that have no instance of the service yet.
+        """
         wanted = self.wanted(service)
         job = self._jobs.get(wanted.job) if wanted else None
         return job is not None and job.everywhere and job.converge
@@ -188,8 +196,10 @@ class DeployStore:
         if record == before or self._is_closed:
             return
         self._stored.records[record.id] = record
+        # In a deploy with many members, a change that concerns only the others' entries is saved
+        # later, together with the next ones. Those members keep their own entries, so a crash
+        # meanwhile loses nothing.
         if before and is_large(record.parts) and self._gist(record) == self._gist(before):
-            # The other members keep their own entries, so a crash meanwhile loses nothing.
             self._batch.set_within(BATCH_TIME)
         else:
             self._drop_old(record.service)
@@ -207,7 +217,7 @@ class DeployStore:
             self.file.save_soon()
 
     def _gist(self, record: StoredDeploy) -> object:
-        """Return a record's content without the other members' entries, but with their outcome."""
+        """Return a record without other members' entries, and whether any part is unfinished."""
         own = record.parts.get(self._me), record.catch_ups.get(self._me)
         return replace(record, parts={}, catch_ups={}), own, bool(record.unfinished)
 

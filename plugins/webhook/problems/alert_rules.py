@@ -6,6 +6,10 @@ members report about themselves.
 An `Alert` is also called a *notice*, and a `PendingAlert` a *finding*. The argument `told` has, by
 key, the notices that have begun and not ended. A *muted* notice is tracked but never posted. A
 *resource* is something that one member at a time should run; its problems have the kind `owner`.
+An *outage* is a member, service or instance that is down; a member's own problem can count as one
+too (`is_outage`), and is otherwise a warning. A notice's key is a hash of its labels, so other
+labels make it another notice. A member `is_withdrawn` while it is in maintenance.
+
 `Rounds` calls these rules each time that it looks at what is wrong.
 """
 
@@ -105,7 +109,8 @@ class AlertRules:
         found += self.of_drained_members()
         if self._as_alerts:
             return found
-        # An instance that fails just after many others of its service is no second message.
+        # The receiver gets no message about a failing instance if `PLACES_MAX` others of its
+        # service were reported within the last `PASSING_TIME` seconds.
         recent = self._agent.wall_clock() - PASSING_TIME
         recent_failures: dict[str, int] = defaultdict(int)
         for notice in told.values():
@@ -129,6 +134,7 @@ class AlertRules:
             listed = self._agent.member(member.name)
             if listed is None or listed.status is Status.FAILED:
                 # `listed` is None if this node knows the member only from before its own restart.
+                # `unattended` is set if the maintenance should end by itself, as for a reboot.
                 is_sure = listed is not None or not member.unattended
                 found.append(self._of_member(member)._replace(is_due=is_sure))
         return found
@@ -142,6 +148,8 @@ class AlertRules:
         self, problems: Sequence[MemberProblem], told: Mapping[str, Alert]
     ) -> list[PendingAlert]:
         """Return the findings about members' own problems; several members may share a finding."""
+        # Both group the reports, and have them by member: `unheld` those about a resource that runs
+        # nowhere, by plugin and resource, and `alike` the others.
         alike: dict[tuple[str, str, bool], dict[str, MemberProblem]] = defaultdict(dict)
         unheld: dict[tuple[str, str], dict[str, NodeProblem]] = defaultdict(dict)
         for listed in problems:
@@ -156,7 +164,8 @@ class AlertRules:
             best = max(reports.values(), key=lambda report: bool(report.due_to))
             found.append(self.of_resource(plugin, name, best, reports))
         for (kind, subject, is_outage), members in alike.items():
-            # An `owner` warning lacks `may_pass` only if its resource fails on several members.
+            # `may_pass` says that a problem can end by itself. A resource's warning lacks it only
+            # if the resource fails on several members, which is called spreading here.
             has_spread = kind == "owner" and not all(
                 listed.problem.may_pass for listed in members.values()
             )
@@ -254,7 +263,11 @@ class AlertRules:
     # Members' own problems.
 
     def _is_covered(self, found: MemberProblem) -> bool:
-        """Whether a check's problem is that of an instance, or its member is in maintenance."""
+        """Whether the problem of a failing check needs no notice of its own.
+
+        It needs none if the check is an instance's, whose outage is a notice already, or if the
+        member is unknown or in maintenance.
+        """
         if found.problem.kind != "check":
             return False
         member = self._agent.member(found.member)
@@ -320,8 +333,10 @@ class AlertRules:
         """Build the alert with this name for a problem, adding the configured labels to these."""
         is_direct = self._subscriptions[name].is_direct
         own = {"alertname": name, **{label: readable(value) for label, value in labels.items()}}
-        # A direct alert keeps the labels that it has without `problems`, so none is added. A
-        # configured `severity` replaces only that of outages; a warning stays a warning.
+        # A direct alert is one that `member-failed` or `service-changed` selects for Alertmanager.
+        # It gets no label `severity`, so that its labels are the same with and without the event
+        # `problems`. A configured `severity` replaces only that of outages; a warning stays a
+        # warning.
         if not is_direct and not (problem.is_outage and "severity" in self._labels):
             own["severity"] = severity_of(is_outage=problem.is_outage)
         problem = replace(problem, subject=readable(problem.subject), cause=readable(problem.cause))
@@ -348,7 +363,8 @@ def without_consequences(
     causes = Causes([*told.values(), *(pending.notice for pending in found.values())])
 
     def is_no_news(notice: Alert) -> bool:
-        # A member that is away for maintenance has no notice, but explains as much.
+        # A warning that follows from a member's absence is never due. `causes` alone would miss a
+        # member that is away for maintenance, because that has no notice.
         is_excused = is_due_to_absence(notice.due_to) and not notice.is_outage
         return is_excused or causes.explain(notice)
 

@@ -30,7 +30,7 @@ _log = logging.getLogger("serfd.services")
 class Maintenance:
     """Begins and ends this node's withdrawals, the records of what is in maintenance and why.
 
-    The registry announces and stores them.
+    The registry of services, which owns this object, announces and stores them.
 
     The node is in maintenance while it has the tag health=maint, which people can also set and
     delete by hand. A tag set by hand becomes an operator's withdrawal, and so outlasts a restart,
@@ -53,6 +53,7 @@ class Maintenance:
         self.is_drained = False
         """Whether the node has been drained, so that it may hold no resources, such as a virtual
         IP, until its maintenance ends."""
+        # Called after each change of `is_drained`.
         self.drained_changed: Callable[[], None] = lambda: None
         self._is_overdue = False
         self._old_files: set[Path] = set()
@@ -127,7 +128,10 @@ class Maintenance:
             self._ended(withdrawal.scope)
 
     def hand_down(self, shutdown: Withdrawal, instances: Iterable[str]) -> None:
-        """Replace the whole node's `shutdown` withdrawal with one for each of `instances`."""
+        """Replace the whole node's `shutdown` withdrawal with one for each of `instances`.
+
+        After a restart, this lets the node return while its failing instances stay out.
+        """
         # The node's withdrawal ends last, so that these instances are never in service meanwhile.
         for instance in instances:
             self.begin(replace(shutdown, instance=instance, is_from_node=True))
@@ -148,8 +152,9 @@ class Maintenance:
         # A tag that was set by hand needs a withdrawal now, so that something waits for checks.
         if scope == WHOLE_NODE and self._is_only_a_tag:
             ending.append(Withdrawal(author="operator"))
-        # An instance that leaves the withdrawal of its service must not return unchecked, so it
-        # gets a copy of its own.
+        # `exempt` takes the instance out of the withdrawals of its whole service, and returns
+        # those. It must not return unchecked, so it gets its own copy of each, without `returned`,
+        # which lists the exempted instances of a service.
         for withdrawal in self.withdrawals.exempt(scope.instance):
             ending.append(replace(withdrawal, instance=scope.instance, service="", returned=()))
         for withdrawal in ending:
@@ -173,6 +178,9 @@ class Maintenance:
 
     def follow_instances(self, defined: Definitions, provisions: Provisions) -> None:
         """Record which instances exist now, and end the withdrawals of instances that are gone."""
+        # `provisions` are the instances that plugins provide. Some are absent only for now: the
+        # `awaited` ones have not been provided since serfd's start, and the `returning` ones may
+        # come back. A new identity shows that an instance was replaced.
         ended = self.withdrawals.follow(
             {instance: settings.name for instance, settings in defined.instances.items()},
             awaited=provisions.awaited,
@@ -180,7 +188,7 @@ class Maintenance:
             identities=provisions.identities(),
         )
         for withdrawal in ended:
-            if withdrawal.until_gone:
+            if withdrawal.until_gone:  # it was meant to last until the instance goes
                 self._log(withdrawal.scope, "ends with the instance")
 
     def follow_tag(self, *, remember: bool) -> None:
@@ -214,6 +222,7 @@ class Maintenance:
         if all(withdrawal.is_unattended for withdrawal in withdrawals):
             unattended = "overdue" if self._is_overdue else "expected"
         is_lasting = any(withdrawal.is_lasting for withdrawal in withdrawals)
+        # Only a lasting tag is written to the tags file.
         self._health.begin_maintenance(is_lasting=is_lasting, unattended=unattended)
 
     def _ended(self, scope: Scope) -> None:

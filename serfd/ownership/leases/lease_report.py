@@ -2,7 +2,10 @@
 
 The lease's *holder* runs the resource. The members that may hold are its *candidates*, and they ask
 its *voters* with *ballots*. An operator can *move* the resource to a chosen member, or *drain* a
-member, which then hands over what it holds. Both arrive here as an `Order`.
+member, which then hands over what it holds. Both reach the lease as an `Order`.
+
+A candidate is *unfit* if it should hold only when nobody else can. A *term* is the time for which a
+lease lasts without a renewal. `LeaseStatus` calls `update`; `Report` describes each field.
 """
 
 import math
@@ -30,6 +33,8 @@ class LeaseReport:
         self._session = session
         self._state = session.state
         self._overrides = session.overrides
+        # `known` has this node's `name`, the lease's settings (`terms`), its voters and candidates
+        # (`view`), and the votes that have arrived, by voter (`heard`).
         self._known = session.state.known
         self._facts = facts
         self._number = 0
@@ -41,7 +46,10 @@ class LeaseReport:
         self._has_known_holder = False
 
     def open(self, number: int, ordered: Callable[[Order], None]) -> None:
-        """Subscribe to the operator's orders for a session, beginning with the one that stands."""
+        """Pass the operator's orders to `ordered`, and tell it now whether this node is drained.
+
+        `number` identifies the lease's session to the daemon. Further calls have no effect.
+        """
         if self._unsubscribe is None:
             self._unsubscribe = self._resources.follow(number, ordered)
             self._number = number
@@ -65,11 +73,16 @@ class LeaseReport:
         """
         state = self._state
         known = self._known
+        # `members.order` lists the candidates, best first, as membership alone ranks them.
+        # `known.view.order` is that list after a move and a drain have been applied.
         members = self._session.members
         is_holding = state.phase is Phase.HOLDING
+        # `unleased_holder` is a member of 0.2.0, which runs the resource without a lease.
         self._note_holder(now, state.holder or state.unleased_holder)
         is_moved = is_holding and self._overrides.is_chosen(now)
         first = members.order[0] if members.order else known.name
+        # When the move's effect ends, the best candidate takes the resource back, unless the lease
+        # is sticky, so that a holder keeps it.
         returns = is_moved and first != known.name and not known.terms.is_sticky
         kept_at = self._kept_at() if is_holding else math.inf
         report = Report(
@@ -113,13 +126,16 @@ class LeaseReport:
         state = self._state
         if state.phase is Phase.HOLDING:
             return TAKING if error or state.work is Work.STARTING else HELD
-        # A `lost` that has failed for `timeout` no longer keeps the lease, but is not over.
+        # An error while this node does not hold means that stopping the resource (the plugin's
+        # function `lost`) keeps failing. The lease may be gone, but the resource may still run.
         return RELEASING if error or state.phase is Phase.STOPPING else RELEASED
 
     def _answering(self) -> tuple[str, ...]:
         """Return the voters that have answered the last ballots, however rare those are."""
         heard = self._known.heard
         voters = self._known.view.voters
+        # `_facts.asked_at` is when the last ballot was sent, and a vote's `asked_at` is when the
+        # ballot that it answers was sent. So this does not depend on the current time.
         recent = self._facts.asked_at - self._known.terms.term / 2
         return tuple(name for name in voters if name in heard and heard[name].asked_at >= recent)
 
@@ -127,6 +143,7 @@ class LeaseReport:
         """Return why the resource cannot be moved to this node; empty if it can."""
         older = self._state.older
         me = self._known.name
+        # `leader` is another resource, which this one follows to the same member.
         if self._facts.leader:
             return f"it is in the group of {self._facts.leader}: move that"
         if self._overrides.is_drained:
@@ -143,6 +160,8 @@ class LeaseReport:
             return f"{me} cannot serve it now, for example because {why}"
         if not members.may_begin:
             return f"{me} does not trust its list of members: see serfctl status there"
+        # Either names a member of an older release: one that is about to take the resource, or the
+        # one that membership elects.
         if name := older.left_to or older.elected:
             return f"{name} runs a release before 0.4.0, which would take it back: upgrade it"
         return ""
@@ -154,7 +173,11 @@ class LeaseReport:
         return is_candidate and me in members.unfit
 
     def _kept_at(self) -> float:
-        """Return when a drained holder has waited long enough for the vote of a successor."""
+        """Return from when the report says why this drained node still holds; else infinity.
+
+        That is at once if all candidates have answered since the drain began, and otherwise half a
+        term into the drain. `drained_at` is infinite while this node is not drained.
+        """
         known = self._known
         drained_at = self._overrides.drained_at
         answered = {name for name, heard in known.heard.items() if heard.asked_at >= drained_at}
