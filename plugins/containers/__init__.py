@@ -73,11 +73,14 @@ class Plugin:
     def __init__(self, agent: Agent, settings: Settings) -> None:
         self._agent = agent
         self._settings = settings
+        # The follower tracks the engine's containers, and calls `_publish` when they change.
         self._follower = Follower(agent, self._publish)
+        # `_crashes` and `_file` are empty stand-ins until `_load_records` replaces them.
         self._crashes = Crashes(None, "", agent.wall_clock())
         self._stored: Stored | None = None
         """The records of crashed containers that `crashes.json` holds, or is about to hold."""
         self._file = StateFile(None, lambda: self._stored, agent.in_thread, agent.reactor)
+        # This fires when the verdict on an ended container changes by time alone.
         self._review = Timer.in_plugin(agent, self._publish)
         self._problems = ProblemSet(agent.report_problem)
         self._faults: Mapping[str, str] = {}
@@ -88,6 +91,8 @@ class Plugin:
         self._address = ""
         """The node's IP address, to which checks connect. It may change."""
         self._was_shutting_down = False
+        # While serfd starts, keep the node in maintenance until this plugin has provided its
+        # instances.
         agent.registry.expect_instances(agent.plugin)
 
     @staticmethod
@@ -140,6 +145,7 @@ class Plugin:
         else:
             self._file = StateFile(path, lambda: self._stored, agent.in_thread, agent.reactor)
             self._file.problem.connect(agent.report_problem)
+            # After a rollback to a release before 0.6, the file is stale, and this call renames it.
             if not is_outdated(path, first_release=(0, 6)):
                 self._stored = self._file.read(Stored)
         kept = agent.take_over()
@@ -164,6 +170,8 @@ class Plugin:
 
     def _is_shutting_down(self) -> bool:
         """Whether this node is shutting down, and has put itself into maintenance for that."""
+        # A withdrawal with neither instance nor service is the whole node's. One that `is_ending`
+        # is left from the last shutdown, and only waits for the checks to pass.
         return any(
             withdrawal.author == "shutdown"
             and not (withdrawal.is_ending or withdrawal.instance or withdrawal.service)
@@ -174,13 +182,16 @@ class Plugin:
         """Register the instances of the containers as they are now, and report their faults."""
         follower = self._follower
         faults: dict[str, str] = {}
-        if follower.containers is not None:
+        if follower.containers is not None:  # None until the engine first answers
             offers, faults = self._offers(follower.containers)
+            # Watch the health and the exit of only those running containers that have instances.
             follower.attend_to(
                 offer.container
                 for offer in offers.values()
                 if offer.container.id in follower.containers
             )
+            # While the engine does not answer, only a check of its port shows that an instance has
+            # ended.
             self._provide(offers, check_ports=bool(follower.outage))
             for instance, why in self._refused.items():
                 faults[offers[instance].container.name] = f"{instance!r} is left out: {why}"
@@ -215,12 +226,14 @@ class Plugin:
             crashes=crashes,
             registrator=self._settings.registrator,
         )
-        # While an end may yet be a stop, only an instance that is critical already stays listed. So
+        # For a moment after a container's end, it is not certain whether it has crashed or was
+        # stopped on purpose. Its instance then stays listed only if it is critical already, so that
         # a stop begins no alert, and a crash ends none.
         critical = {
             service.id for service in self._agent.me.services if service.health == "critical"
         }
-        # After a reboot, the node's maintenance covers them all, and must not end for lack of them.
+        # After a reboot, list them all. The node is in maintenance until its instances pass their
+        # checks, and would return too early if the doubtful ones were missing.
         if self._agent.me.tags.get("health") == "maint" and self._agent.registry.is_booting:
             return offers, faults
         return {

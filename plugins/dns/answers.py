@@ -92,6 +92,7 @@ class Responder:
         self._answers: dict[tuple[bytes, int, bool], Answer] = {}
         """By the query without its ID, the most bytes of its answer, and `may_recurse`."""
         self._found: dict[tuple[Name, int], Found] = {}
+        """The records by name and type, from which answers to differing queries are built."""
         self.kept_size = 0
         """The approximate size of cached records and answers, in bytes."""
 
@@ -111,6 +112,8 @@ class Responder:
         if now >= self._expires_at:
             self._renewed_at = now
             self._expires_at = now + ORDER_TIME_MAX
+            # The zone counts the hosts that it looks at, by which `_changed` estimates what filling
+            # the cache again would cost.
             self._zone.examined = 0
             self._forget()
         id_ = query[:2]
@@ -133,6 +136,7 @@ class Responder:
             self._make_room(len(query) + answer.size)
             self._answers[key] = answer
         self._agent.metrics.count(answer.outcome)
+        # The second argument rotates the cached records, so that clients spread over the members.
         return answer.encode(id_, 0.0 if self._is_sorted else self._rng.random())
 
     def _resolved(self, result: "Found | Reply", id_: bytes, request: Request, size: int) -> bytes:
@@ -168,7 +172,9 @@ class Responder:
         """Look a name up. Long answers are kept for clients that vary the case of their queries."""
         found = self._found.get((name, kind))
         if found is None:
-            self._changed()  # or a change that is undone at once would stay in the cache
+            # Take note of pending changes first. If one were cached now and undone before the next
+            # look, the zone would see no difference, and the cache would keep the wrong state.
+            self._changed()
             found = self._records.find(name, kind)
             if found.answers.records or found.aliases:
                 more = KEPT_OVERHEAD // 4 * len(found.answers.records)
@@ -190,7 +196,9 @@ class Responder:
         size += KEPT_OVERHEAD
         if self.kept_size + size > KEPT_SIZE_MAX:
             self._forget()
-            self._zone.used.add(None)  # for the answer that is cached next
+            # `used` has the nodes and services on which the cache depends. `_forget` has just
+            # dropped those of the answer that is cached next, so None makes it depend on all.
+            self._zone.used.add(None)
         self.kept_size += size
 
     def _forget(self) -> None:
@@ -203,6 +211,8 @@ class Responder:
 
     def _changed(self, _: object = None) -> None:
         """Let the cache expire soon if a member or service that it depends on has changed."""
+        # `has_changed` reports each change only once. The cache lasts for a `pause` after its last
+        # renewal, so that constant changes do not keep the node encoding records.
         if self._zone.has_changed():
             pause = RENEWAL_PAUSE * min(self._zone.examined, 5 * HOSTS_MAX)
             self._expires_at = min(self._expires_at, self._renewed_at + pause)

@@ -87,7 +87,7 @@ class Access:
 
     def caller(self, request: HttpRequest, now: float) -> Caller | None:
         """Return the client that sent the request; None if its token is invalid."""
-        if request.headers.get("x-consul-token"):
+        if request.headers.get("x-consul-token"):  # the header that Consul's clients send
             return self.owner_of(request.headers["x-consul-token"])
         # Other schemes, such as Basic, are meant for a proxy in front of this server.
         kind, _, token = request.headers.get("authorization", "").partition(" ")
@@ -195,6 +195,7 @@ class Access:
 def is_local(peer: HttpPeer) -> bool:
     """Whether the client runs on this machine."""
     host = peer.host.removeprefix("::ffff:")
+    # The host is empty for a client on a unix socket.
     return not host or host == "::1" or host.startswith("127.")
 
 

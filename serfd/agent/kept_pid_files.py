@@ -24,6 +24,7 @@ class KeptPidFiles(PidFiles):
     """
 
     def __init__(self, in_thread: InThread, clock: Any) -> None:
+        # `eagerly` blocks briefly for the thread, so a healthy disk has the file at once.
         self._in_thread = eagerly(in_thread)
         self._clock = clock
         self._programs: BoundedMap[Path, Program | None] = BoundedMap(FILES_MAX)
@@ -56,6 +57,7 @@ class KeptPidFiles(PidFiles):
 
     def running_for(self, file: str, *, adopt: bool = True) -> float | None:
         """Return the seconds since the program started; None unless it is known to be running."""
+        # With `adopt=False` the caller only looks, and nothing is set up to end the program.
         seconds = super().running_for(file)
         if adopt:
             self._adopt(file)

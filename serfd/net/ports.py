@@ -83,6 +83,8 @@ class Place(NamedTuple):
 
     def excludes(self, other: "Place") -> bool:
         """Whether no socket can be bound to `other` because of one that is bound to this."""
+        # Two sockets with one port count as conflicting on any hosts. Without a port, as for unix
+        # sockets, the host or path decides.
         is_same_port = self.port == other.port and (bool(self.port) or self.host == other.host)
         return self.kind == other.kind and is_same_port
 
@@ -92,6 +94,7 @@ class Bound:
 
     def __init__(self, bound: socket.socket, closed: Callable[[], None] = lambda: None) -> None:
         self.socket = bound
+        # In a plugin's own process, `closed` gives a lent socket back to the daemon.
         self._closed = closed
         name = bound.getsockname()
         self.path = name if isinstance(name, str) else ""
@@ -148,6 +151,7 @@ class PortOpener:
 
     def keep(self, place: Place, bound: Bound) -> None:
         """Keep a socket for the next port at its place."""
+        # `ChildCaller` uses this and `take` for sockets that it lends to a plugin's own process.
         self._unused[place] = bound
 
     def take(self, key: str, place: Place) -> Bound:
@@ -228,7 +232,9 @@ class _WildcardSocket(socket.socket):
         data, controls, _, source = self.recvmsg(size, _PKTINFO_SPACE, flags)
         self.asked = None
         for level, kind, info in controls:
-            # Routing chooses the interface, unless an address is link-local: ip(7), ipv6(7).
+            # Zero the interface's index, so that routing chooses the interface for the answer. It
+            # is the first 4 bytes of `in_pktinfo` and the last 4 of `in6_pktinfo`: ip(7), ipv6(7).
+            # It stays if an IPv6 address is link-local; the source then has a scope id, `[3]`.
             if level == socket.IPPROTO_IP:
                 info = bytes(4) + info[4:]
             elif not (source[3] or info.startswith(b"\xfe\x80")):

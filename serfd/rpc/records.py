@@ -184,7 +184,8 @@ class RecordSender:
         self.peer = peer
         self.clock = clock
         self.is_full = False
-        """Whether the transport holds as much as it should, because the client does not read."""
+        """Whether the transport holds as much as it should, because the client does not read.
+        The connection sets this when Twisted pauses it, and calls `resume` when there is room."""
         self._transport = transport
         self._subscriptions = subscriptions
         self._streams: dict[int, RecordStream] = {}
@@ -266,7 +267,8 @@ class RecordSender:
     def has_streams(self) -> bool:
         """Whether any client of the server, not only this one, has a stream of events.
 
-        A client's live list of members may follow events on a connection of its own.
+        The command `services` takes that as a sign that its caller keeps a live view of the
+        cluster. Such a client may follow the events on another connection.
         """
         return bool(self._subscriptions.streams)
 
@@ -292,6 +294,8 @@ class RecordSender:
         """Whether no stream, monitor or query is open."""
         return not (self._streams or self._monitor or self._queries)
 
+    # The connection calls `hold` before each command, and `reply_sent` after its reply. If the
+    # command has to wait for something, it calls `release` in between.
     def hold(self) -> None:
         """Keep back all records: a reply may be sent any moment and comes first."""
         self._is_holding = True

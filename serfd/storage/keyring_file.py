@@ -143,7 +143,9 @@ class RotatedKeys(KeyringFile):
         self._unknown = Unknowns()
         try:
             document = msgspec.json.decode(read_text(self._path))
-            # The keys count as one entry: without one of them, another might encrypt.
+            # `_unknown` keeps the fields that a later release has added, and `_write` puts them
+            # back. The file is read as one entry, so that no single unreadable key is skipped:
+            # without the first key, another would encrypt.
             stored = self._unknown.read_entry(document, _Rotated, at=())
             keys = [decode_key(text, what="one of its keys") for text in stored.keys]
         except FileNotFoundError:

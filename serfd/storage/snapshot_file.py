@@ -41,7 +41,8 @@ class SnapshotFile:
         self._reactor = reactor
         self._in_thread = in_thread
         self._metrics = metrics
-        # There are two writers, so that lines are still appended while a long copy is written.
+        # A `Writer` runs its function on request, one run at a time, and repeats it after a
+        # failure. There are two, so that lines are still appended while a long copy is written.
         self._appender = Writer(self._append, self._report, reactor, retry=RETRY_AFTER)
         self._replacer = Writer(self._replace, self._report, reactor, retry=RETRY_AFTER)
         self._turn = DeferredLock()
@@ -86,12 +87,15 @@ class SnapshotFile:
     def flush(self, *, sync: bool = False) -> Deferred[str]:
         """Write waiting lines now; fires when that is done, has failed or hangs.
 
-        With `sync` they survive a power failure, as do all later lines: few follow a leave.
+        With `sync` they survive a power failure, and so do all later lines. That costs little,
+        because a node asks for it when it leaves, and writes few lines after that.
         """
         if self._is_closed:
             return succeed("")
         self._cancel_flush()
         self._is_synced |= sync
+        # `answered` starts a write, and fires with "" or with the reason why it has failed or
+        # hangs.
         replaced = self._replacer.answered() if self._is_behind else succeed("")
         return replaced.addCallback(lambda _: self._appender.answered())
 
@@ -110,7 +114,7 @@ class SnapshotFile:
     def restore_if_gone(self) -> None:
         """Write the file again, as soon as possible, if it was deleted or replaced."""
         if not self._is_closed:
-            self._appender.write_soon()
+            self._appender.write_soon()  # `_append` looks for that, even without lines
 
     def rewrite(self) -> None:
         """Write the file again, as soon as possible, because a failed sync may have left a hole."""
@@ -165,7 +169,9 @@ class SnapshotFile:
             try:
                 is_gone = await self._in_thread(append)
             except OSError as error:
-                if not batch:  # a second fsync succeeds even if the first one has lost lines
+                # `LineFile.append` removes from `batch` what it has written. If nothing is left,
+                # the sync has failed, and a second one would succeed even if lines were lost.
+                if not batch:
                     self._write_again()
                 elif not self._is_behind:
                     self._unwritten[:0] = batch
@@ -196,7 +202,7 @@ class SnapshotFile:
             copied = bytes(replacement)
             copy = await self._in_thread(partial(self._file.write_copy, copied))
             async with self._turn:
-                if replacement is not self._replacement:
+                if replacement is not self._replacement:  # `replace` was called again meanwhile
                     await self._in_thread(partial(self._file.drop, copy))
                     return ""
                 await self._take_over(copy, replacement, len(copied))
@@ -216,11 +222,14 @@ class SnapshotFile:
 
     async def _take_over(self, copy: int | None, replacement: bytearray, copied: int) -> None:
         """Let the copy, which has `copied` bytes of the content, be the file. Raises OSError."""
+        # `copy` is a descriptor, or None if no copy can be made and the file is written in place.
         content = bytes(replacement)
         included = len(self._unwritten)
         await self._in_thread(
             partial(self._file.replace_by, copy, content, copied, sync=self._is_synced)
         )
+        # The file now has `content`, so only the lines appended during that write still wait. If a
+        # newer replacement has come meanwhile, it stays to be written.
         if replacement is self._replacement:
             self._unwritten = replacement[len(content) :]
             self._replacement = None

@@ -129,4 +129,5 @@ def _birth(pid: int) -> str:
         fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
     except OSError:
         return ""
+    # The fields follow the program's name: 0 is the state (Z: a zombie), 19 the start time.
     return "" if fields[0] == b"Z" else f"{boot_id()}/{int(fields[19])}"

@@ -3,6 +3,8 @@
 A *run* reads the members and makes the outside equal to them. `GeneratedFile` and `keep_in_step`
 each supply their kind of run; this module decides when one takes place. A *drain*, which takes a
 member's instances out of use, waits through `Runs.progress` for a run that has applied it.
+
+`watch_served` gives both users their watch of the members.
 """
 
 from collections.abc import Callable, Coroutine, Sequence
@@ -64,6 +66,7 @@ class Runs:
         """What is kept in step, for the log and the testing kit."""
         self.wait = WAIT
         self.wait_max = WAIT_MAX
+        # The lambda tells drains whether the latest run has read the inputs as they are now.
         self.progress = RunProgress(agent, lambda: self._used == inputs())
         self._used: object = None
         """The inputs of the latest run; None while changes are not followed."""
@@ -182,7 +185,10 @@ class Runs:
                 raise
 
     def _unfinished(self) -> str:
-        """Return the subject while a change is on its way out. Repetitions may never end."""
+        """Return the subject if the testing kit is to wait for a run; otherwise an empty string.
+
+        It does not wait for planned repetitions, because those may never end.
+        """
         is_planned = self._timer.is_set and not self._is_repeating
         is_soon = self._changed_since is None or self.wait <= AWAITED
         return self.subject if self.is_running or (is_planned and is_soon) else ""
@@ -239,6 +245,8 @@ def watch_served(
 
     With several services, a member is selected if it has a healthy instance of any of them.
     """
+    # A *last resort* is a critical instance that is still served because its service has no healthy
+    # one (`serve_when_all_fail`). `as_served` shows its member as only having a warning.
     names = service_names(service)
 
     def is_served(member: Member) -> bool:

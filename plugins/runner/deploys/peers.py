@@ -154,6 +154,7 @@ class Peers:
         """The members that kept this one waiting when it last asked."""
         self._ahead: Positions = {}
         """The member that last kept this one's repair waiting, with its position then."""
+        # While this is true, this member's answers to the others show its claim.
         self.is_claiming = False
         self._failures: dict[str, float] = {}
         """The reactor time at which this member has learned of each failure in `failed_on`."""
@@ -188,6 +189,7 @@ class Peers:
 
     def has_cured(self, installed: str) -> bool:
         """Whether a member that had the deploy with the id `installed` has caught up and serves."""
+        # If so, the same repair has worked elsewhere, and this member need not wait for its turn.
         agent = self._agent
         names = (
             name for name, position in self._known.items() if position.replaced == installed != ""
@@ -220,7 +222,8 @@ class Peers:
         is_unchanged = await self.ask(self._ahead) == self._ahead
         if is_unchanged and awaited(self._ahead) and not self.has_cured(installed):
             return False
-        # Only the first in the queue gets to its claim, which the others' would keep disturbing.
+        # Ask without a claim first, and claim only if nobody is ahead. If all waiting members
+        # claimed, their claims would keep making the first in the queue wait.
         for ask in self.ask, self._claim:
             positions = await ask(members())
             if self.has_cured(installed):
@@ -297,7 +300,8 @@ class Peers:
                 standing=DeployStanding.WAITING if is_pending else DeployStanding.CURRENT
             )
         self._known[member] = answer
-        # Its records have the entries that `failed_on` needs if a member dies at work or after it.
+        # Fetch the member's deploy records when it begins or ends an attempt, or stops being in the
+        # way without the deploy. `failed_on` needs their entries if the member dies afterwards.
         has_given_way = answer.standing is DeployStanding.DIFFERS and member in self.awaited
         has_news = has_given_way or _is_eventful(answer) or (before and _is_eventful(before))
         if has_news and answer != before:

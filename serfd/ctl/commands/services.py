@@ -28,6 +28,7 @@ def services(given: Parsed) -> str:
     name = "".join(given.arguments)
     healthy = given.flag("healthy")
     with connect(given) as client:
+        # Without `stale`, the agent refuses to answer while its list of members may be incomplete.
         found = client.services(name, healthy=healthy, stale=given.flag("stale"))
     if not (found or as_json):
         of = f" of {escape_line(name)}" if name else ""
@@ -45,6 +46,8 @@ def _sorted(found: Sequence[Mapping[str, Any]]) -> list[Instance]:
 
 
 def _json(found: Sequence[Mapping[str, Any]]) -> str:
+    # `__slots__` has the fixed attributes; `fields` has further ones that differ from their
+    # defaults.
     names = Instance.__slots__
     shown = [
         {name: getattr(instance, name) for name in names} | instance.fields

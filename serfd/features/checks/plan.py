@@ -208,7 +208,7 @@ def _validate_http(check: CheckSettings) -> None:
     for name in check.headers:
         if name.lower() in ("content-length", "transfer-encoding"):
             raise ValueError(f"headers: {name!r} is not allowed, it follows from the body")
-    request_of(check).exchange()
+    request_of(check).exchange()  # only to raise for an invalid URL, method or header
     if not check.statuses:
         raise ValueError("statuses is empty, so the check could never pass")
     parse_statuses((*check.statuses, *check.warning_statuses))

@@ -65,7 +65,7 @@ def next_down(down: Down | None, facts: Facts, now: float) -> Down | None:
     report = facts.report
     if report is None:  # the lease is gone: a reload if it is back within `RELOAD`, else a removal
         return down if down is not None and now < down.seen_at + RELOAD else None
-    # It runs here, or all candidates are in maintenance, so that it need not run.
+    # It has started here (`HELD`), or need not run because all candidates are in maintenance.
     if report.state == HELD or report.is_taken_out:
         return None
     # It is an outage already. Remember that, for the time when the lease stops reporting it.
@@ -201,7 +201,8 @@ class Downtime:
             for lease in leases
             if lease.key == report.key
         ]
-        # A holder of a release before 0.4.0 cannot say, so its lease must do as evidence.
+        # `HELD` means that the holder has started the resource. A holder that is too old for the
+        # question (`older`, before 0.4.0) cannot say so, and is assumed to have started it.
         if not is_failing_here and (HELD in states or found.older):
             self._down.pop(subject, None)
             self._problems.set(subject, None)

@@ -1,9 +1,12 @@
 """`ReturnLimit`: notices maintenance that should have ended by itself, and has not.
 
+A *withdrawal* records who has put an instance, a service or the node (its *scope*) into
+maintenance. One that `is_ending` lasts only until the checks pass.
+
 A withdrawal for a shutdown or a deploy is *unattended*: no person has decided that the instance may
 stay away. So is an operator's, once the operator has asked for its end. When an unattended
 withdrawal has lasted for `return_timeout`, it is *overdue*, and what it covers counts as down. The
-withdrawal itself stays, so that readers get no instance that has not passed its checks.
+withdrawal itself stays, so that load balancers get no instance that has not passed its checks.
 """
 
 import shlex
@@ -96,8 +99,8 @@ class ReturnLimit:
         """List a problem for each overdue withdrawal, given this node's announced instances.
 
         An instance that is announced as critical needs none, because all members see its outage.
-        They also see that of a standby's instances, whose checks may pass only on the holder. Those
-        were critical before the reboot too, so the standby itself does not count as down.
+        Nor does a rebooted *standby*, a node whose checks may pass only while it holds a resource.
+        Its instances were critical before the reboot too, so the node does not count as down.
         """
         self._problems.replace(self._overdue_problems(announced) if self._overdue else ())
 

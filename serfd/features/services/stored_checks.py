@@ -55,7 +55,7 @@ def stored_check(defined: DefinedCheck) -> StoredCheck:
     )
     if not any(getattr(exact, kind) for kind in _FIRST_KINDS):
         exact = _stand_in(instance)
-    oldest = replace(exact, complete_body=True)
+    oldest = replace(exact, complete_body=True)  # the default, so that the key is left out
     if exact.grpc or exact.tls:  # The nearest check that 0.3.0 has is one that only connects.
         server = exact.tcp or exact.grpc.partition("/")[0]
         oldest = replace(oldest, tcp=server, grpc="", tls=False, server_name="")

@@ -58,6 +58,8 @@ class Feeder:
 
     def feed_from_handler(self, step: Step, took: float) -> None:
         """Feed once, if plugin code that has blocked for `took` seconds is within its limit."""
+        # `fed_for` is for how many seconds of blocking this run of plugin code has the watchdog
+        # fed.
         if took < step.fed_for:
             self._feed()
 
@@ -71,5 +73,6 @@ class Feeder:
             return False
         # A plugin's callback may be waiting in C, where the signal's handler could not find it.
         calls = self._authors.on_stack(sys._current_frames().get(self._reactor_thread))
-        # Each call is a frame with its plugin, and the last is the outermost.
+        # Each call is a frame with its plugin, and the last is the outermost. `time_max` is for how
+        # many seconds that plugin's code may block.
         return bool(calls) and now - iteration_began < calls[-1][1].time_max

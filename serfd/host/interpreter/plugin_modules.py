@@ -62,6 +62,7 @@ def offer_to_workers(name: str, source: Source) -> None:
 def forget_module(name: str) -> None:
     """Drop an imported plugin, with the other modules of its folder, and their loggers."""
     _sources.pop(name, None)
+    # Clear the entry by which serfd recognises this module's code as a user's plugin.
     plugin_code.enter(name).users_modules = frozenset()
     for known in (sys.modules, logging.root.manager.loggerDict):
         for module in list(known):
@@ -75,6 +76,7 @@ class _Entry(str):
     __slots__ = ()
 
     def __reduce__(self) -> tuple[object, ...]:
+        # Unpickling the entry calls `_arrive` in the worker, with all the files.
         return _arrive, (_sources,)
 
 
@@ -90,6 +92,8 @@ def _arrive(sources: dict[str, Source]) -> _Entry:
 
 
 class _Finder:
+    """Finds the modules in `_sources`, and the other modules of their folders."""
+
     @staticmethod
     def find_spec(
         name: str, path: Sequence[str] | None = None, target: ModuleType | None = None

@@ -6,6 +6,9 @@ task over, because the plugin may yet run that loop itself, or hand it to a thre
 
 A private loop from `new_event_loop` raises no warning: blocking libraries keep one, and run it only
 during their calls. A loop is no longer private once `set_event_loop` has made it the default.
+
+serfd's replacement for `asyncio.Task` calls `note`, and `HookCaller` calls `watch` after plugin
+code has run.
 """
 
 import asyncio
@@ -36,6 +39,8 @@ def note(task: "asyncio.Task[Any]") -> None:
     defaults = getattr(getattr(asyncio.events, "_event_loop_policy", None), "_local", None)
     if task.get_loop() is getattr(defaults, "_loop", None):
         for frame in callers(inspect.currentframe()):
+            # Find the innermost caller in a user's plugin; `users_modules` is empty for all other
+            # code.
             if of_module(module_of(frame)).users_modules:
                 _noted.append((ref(task), f"{frame.f_code.co_filename}:{frame.f_lineno}"))
                 return

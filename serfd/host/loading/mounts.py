@@ -1,4 +1,8 @@
-"""The mounts that this process sees, to tell a container's volume from a mere read-only view."""
+"""The mounts that this process sees.
+
+`other_writers` refuses a plugin's file that other users could change. It makes an exception for a
+container's read-only volume, unless they can reach the same file through a writable mount.
+"""
 
 import os
 import re
@@ -31,9 +35,11 @@ class Mounts:
 
     def of(self, path: Path) -> Mount | None:
         """Return the mount that contains `path`, if known. No symbolic link may be above `path`."""
+        # The deepest mount point wins. Of several at one point it is the latest, hence `reversed`.
         above = [mount for mount in reversed(self._all) if path.is_relative_to(mount.point)]
         mount = max(above, key=lambda mount: len(mount.point.parts), default=None)
-        # A later mount on a directory further up may cover this one.
+        # A later mount on a directory further up may cover this one. So believe that it is
+        # read-only only if the kernel says the same of that path.
         if mount and mount.is_read_only and not os.statvfs(mount.point).f_flag & os.ST_RDONLY:
             return None
         return mount

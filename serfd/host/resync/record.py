@@ -259,4 +259,5 @@ def _row_of(member: Member) -> Row:
 
 def _member_in(row: Row) -> Member:
     name = row.name.decode("utf-8", "surrogateescape")
+    # The file has neither the status nor the six protocol versions, so those are placeholders.
     return Member(name, row.addr, row.port, tags_of(row.meta), Status.FAILED, bytes(6))

@@ -22,13 +22,16 @@ def reminders_of(runner: PluginRunner, triage: Triage) -> Iterator[Reminder]:
     """Yield a note about a plugin's failed events, and one about those behind a long call."""
     plugin = runner.plugin
     advice = f"see serfctl deliveries {plugin.name}"
-    # With `once`, the other members may yet succeed with an event that has failed here.
+    # With the option `once`, an event that has failed here may yet succeed. `shared` has the events
+    # that this member or another will still try.
     passed_on = set(map(identity_of, triage.shared))
     failed = [entry.event for entry in triage.failed]
     given_up = [event for event in failed if identity_of(event) not in passed_on]
     count = sum(_is_worth_a_retry(event, runner, triage) for event in given_up)
     if count:
         text = f"plugin {plugin.name} has {count} failed event(s) to retry or skip; {advice}"
+        # `lost_events` has a note for each hook that has lost an event. Where `serfctl` has shown
+        # those, the flag lets it leave out this reminder about the same failures.
         yield Reminder(text, is_among_lost_events=bool(runner.lost_events))
     if _keeps_event_waiting(runner.deliveries, plugin.agent.wall_clock()):
         text = f"plugin {plugin.name} has kept an event waiting for over a minute; {advice}"
@@ -37,11 +40,16 @@ def reminders_of(runner: PluginRunner, triage: Triage) -> Iterator[Reminder]:
 
 def _is_worth_a_retry(event: Logged, runner: PluginRunner, triage: Triage) -> bool:
     """Return whether a failed event can be retried, and nothing newer has made up for it."""
+    # An `Occasion`, such as a query, was never queued, so it cannot be delivered again. Nor can an
+    # event for which the plugin no longer has a hook.
     if isinstance(event, Occasion) or hook_of(event) not in runner.plugin.hooks:
         return False
     if isinstance(event, UserEvent):
         failure = triage.logbook.failure_of(event)
+        # `SUPERSEDED` means that a newer event of the same name has been handled.
         return failure is not None and failure.outdated != SUPERSEDED
+    # This is a change of members or services. It needs no retry if `resync_members` repeats it
+    # anyway (`makes_up_for`), or if a retry could undo something newer (`why_outdated`).
     return not runner.deliveries.makes_up_for(event) and not triage.why_outdated(event)
 
 
@@ -50,8 +58,11 @@ def _keeps_event_waiting(deliveries: Deliveries, now: float) -> bool:
     if not deliveries.is_in_call:
         return False
     book = deliveries.logbook
+    # The first queued event is the running one. Of the rest, the oldest with a handler decides.
     for key, event in islice(deliveries.queued.items(), 1, None):
         if not deliveries.has_no_handler(event):
+            # An event from before a restart has no arrival time, and counts from the opening of the
+            # mailbox, which is the plugin's queue.
             arrived_at = arrival_time(book.arrivals, key) or book.mailbox_opened_at
             return now - arrived_at > HOLD_UP_MAX
     return False

@@ -113,6 +113,8 @@ class LeaseState:
         self.grants = Grants()
         self.watermark = Watermark()
         self.older = OlderReleases(self.known)
+        # `older` deals with members of 0.2.0 and 0.3.0, and `_succession` with whose turn it is.
+        # `_no_quorum` has the rules for the cases in which no majority of votes decides.
         self._succession = Succession(self.known)
         self._no_quorum = NoQuorum(self.known, self._succession)
         self._schedule = Schedule(self.known)
@@ -161,6 +163,7 @@ class LeaseState:
         # Count before the transitions, since `has_expired` goes by the last granted ballot.
         if self.phase in REQUESTING:
             self._count_grants()
+        # `may_begin` says that this node's list of members is trustworthy enough to take the lease.
         if self.is_involved() and self.known.view.may_begin:
             self._succession.note_able()
         # Another member may have taken over during the stall; see `NoQuorum.is_outvoted`.
@@ -175,6 +178,7 @@ class LeaseState:
         occasion = self._present_occasion()
         # A member that has never been a voter has no news for anybody. One that has just become
         # IDLE must still tell of that.
+        # `known.number` is the number of the last ballot, and 0 before the first.
         has_begun = self.phase is not Phase.IDLE or self.known.number > 0
         is_due = is_urgent or self.known.now >= self._next_ballot()
         ballots = []
@@ -280,8 +284,9 @@ class LeaseState:
 
     def has_overslept(self) -> bool:
         """Whether the process did not run for a term, so the voters had no chance to answer."""
-        # The first test asks whether this round has had a ballot. Without it, the new round that
-        # this condition begins would at once have overslept too, for ever.
+        # `first` is the number of the round's first ballot, so the first test asks whether this
+        # round has had one. Without it, the new round that this condition begins would at once have
+        # overslept too, for ever.
         return self.known.number >= self.known.first and self.known.has_slept
 
     def sees_request(self) -> bool:
@@ -332,6 +337,7 @@ class LeaseState:
 
     def has_failed_to_win(self) -> bool:
         """Whether a rival was first, too few voters answer, or this member may not take it."""
+        # `since` is when the round began, so a bid gets half a term.
         is_late = self.known.now > self.known.since + self.known.terms.term / 2
         return is_late or bool(self.rivals) or not self._may_take()
 
@@ -415,8 +421,8 @@ class LeaseState:
             case Phase.HOLDING:
                 return self.expiry
             case Phase.LOOKING:
-                # A rival here is overdue, or the phase would be STANDBY. It blocks until it
-                # expires.
+                # A rival here is overdue (silent for too long), or the phase would be STANDBY. Its
+                # request still blocks this member until it expires, at `own_until`.
                 return known.own_until if known.own_rivals() else self._bid_time()
             case Phase.STANDBY | Phase.ASKING:
                 return min(known.own_until, known.overdue_at)

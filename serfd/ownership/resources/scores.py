@@ -164,7 +164,8 @@ class Scores:
             return
         offered_for = min(comparison.until - now, OFFER) - OFFER_MARGIN
         if offered_for > 0:
-            # Each offer is sent once, because it says for how long it stands.
+            # Each offer is sent once, because it says for how long it stands. Its answer is of no
+            # use: a candidate accepts by asking for the lease.
             offer = _Ask(comparison.number, offered_for)
             _ = self._ask(comparison.better[0], offer, timeout=ASK_INTERVAL)
 
@@ -172,6 +173,8 @@ class Scores:
         """Return the fit candidates, or all if none of those would take the resource."""
         view = self._lease.view
         heard = self._lease.heard
+        # `order` has the candidates, best one first. The `unfit` ones among them should hold only
+        # if nobody else can.
         fit = [name for name in view.order if name not in view.unfit]
         # A member votes with the role `VOTER` if it will not take the resource, as when it is
         # drained. One that is not in `heard`, such as this node, counts as willing.
@@ -248,7 +251,7 @@ class Scores:
             return NoAnswer.ABSENT
         # This node, n1, has given up starting the resource, and n2 has given up after it. Now n3
         # has won the lease. If n1 answered with a higher score, it would get the resource back, and
-        # n3 would never have its turn.
+        # n3 would never have its turn. `is_passed_on` is true in just that case.
         if self._lease.is_passed_on and winner != self._agent.name:
             return NoAnswer.ABSENT
         if run is None or run.comparison != ask.comparison:
