@@ -56,6 +56,7 @@ def describe(routes: Iterable[Route], version: str) -> Mapping[str, Any]:
 
 
 def _duration(kind: type) -> dict[str, Any]:
+    # msgspec calls this for each type that it has no schema for, which is taken to be a duration.
     return {"type": "string", "examples": ["10s"]}
 
 

@@ -1,4 +1,7 @@
-"""What the neighbours on an Ethernet know about an address: ARP (RFC 826, 5227), NDP (RFC 4861)."""
+"""Announces a virtual IP address on an Ethernet, and asks whether a neighbour has it already.
+
+IPv4 uses ARP (RFC 826, 5227), and IPv6 uses NDP (RFC 4861). Both are written as raw frames.
+"""
 
 import socket
 import struct
@@ -22,8 +25,10 @@ _IPV6_HEADER = struct.Struct("!LHBB16s16s")
 _ICMPV6 = 58
 _SOLICITATION = 135
 _ADVERTISEMENT = 136
+# The flags of a neighbour advertisement.
 _ROUTER = 0x80000000
 _OVERRIDE = 0x20000000
+# The header of the option "target link-layer address": type 2, length 1 (in units of 8 bytes).
 _TARGET_LINK = b"\x02\x01"
 _ALL_ETHERNET = b"\xff" * 6
 _NOBODY = bytes(6)
@@ -77,9 +82,11 @@ class Link:
         if not self._has_neighbours:
             return ""
         for _ in range(PROBES):
+            # A probe has zeros as its sender's IP address, so that it does not claim the address.
             if self._is_arp:
                 self._send_arp(1, bytes(4), _NOBODY)
             else:
+                # The solicited-node multicast group, which the holder of the address listens to.
                 group = IPv6Address("ff02::1:ff00:0").packed[:13] + self._ip[13:]
                 self._send_ndp(_SOLICITATION, 0, bytes(16), group, b"")
             deadline = time.monotonic() + PROBE_TIME
@@ -108,10 +115,14 @@ class Link:
             *_, sender, ip, _, _ = _ARP_PACKET.unpack_from(body)
             return bytes(sender) if ip == self._ip else b""
         head = _IPV6_HEADER.size
+        # Byte 6 of the IPv6 header names the protocol. The ICMPv6 message begins with its type
+        # (0x88 is `_ADVERTISEMENT`), and has the advertised address in bytes 8 to 23.
         is_answer = body[6:7] == bytes([_ICMPV6]) and body[head : head + 1] == b"\x88"
         return source if is_answer and body[head + 8 : head + 24] == self._ip else b""
 
     def _send_arp(self, operation: int, sender: bytes, target: bytes) -> None:
+        # `operation` is 1 for a request and 2 for a reply. `sender` is an IP address, and `target`
+        # an Ethernet address. The constants say: Ethernet, IPv4, and their address sizes.
         body = _ARP_PACKET.pack(1, 0x0800, 6, 4, operation, self._own, sender, target, self._ip)
         self._socket.send(_FRAME.pack(_ALL_ETHERNET, self._own, _ARP) + body)
 
@@ -123,6 +134,7 @@ class Link:
         body = body[:2] + struct.pack("!H", _checksum(pseudo + body)) + body[4:]
         # Neighbours ignore a packet whose hop limit is not 255: it may have crossed a router.
         header = _IPV6_HEADER.pack(6 << 28, len(body), _ICMPV6, 255, source, destination)
+        # The Ethernet address of an IPv6 multicast group, RFC 2464.
         group = b"\x33\x33" + destination[-4:]
         self._socket.send(_FRAME.pack(group, self._own, _IPV6) + header + body)
 

@@ -1,11 +1,11 @@
 """How far an incarnation may jump, so that there is always a higher one to answer with.
 
 A member answers a rumour about itself with the next higher incarnation, and on the wire there are
-only 2³² of them. A real agent believes any number: at 2³²-1, a member can never answer again.
+only 2³² of them. HashiCorp's Serf believes any number: at 2³²-1, a member can answer no more.
 
-Every limit on rumours has an edge: a member that answers a rumour at the edge is beyond it, and is
-no longer believed by nodes that missed the rumour. So nobody goes beyond `LEAP_MAX` because of a
-rumour alone. A node that hears of more asks a member, over a stream to its known address:
+A fixed limit would not do: a member that answers a rumour at the limit exceeds it, and is no longer
+believed by nodes that missed the rumour. So no member jumps beyond `LEAP_MAX` because of a rumour
+alone. A node that hears a higher number asks a member, over a stream to its known address:
 
 - about another member, that member itself, whose word is believed whatever it says;
 - about itself, the member that passed the rumour on. If that one believes the rumour, the node
@@ -33,8 +33,9 @@ ANSWER_BURST = 4.0
 NEWCOMER_MAX = 3 * 2**30
 """The highest incarnation believed of an unknown member."""
 OWN_LEAP_MAX = LEAP_MAX + 2**29
-"""The highest incarnation that a node answers because a member believes it. Constant rumours would
-take eight years to move it from here to `NEWCOMER_MAX`."""
+"""The highest incarnation in a rumour about itself that a node refutes, once the member that it has
+asked confirms the rumour. From here, constant rumours would take eight years to drive the node to
+`NEWCOMER_MAX`."""
 
 
 class Reach:
@@ -62,7 +63,7 @@ class Reach:
         return None
 
     def accusation(self, incarnation: int, held: int) -> str | None:
-        """Judge a suspicion or death notice: above `LEAP_MAX`, it must be about a known life."""
+        """Judge a suspicion or death notice; above `LEAP_MAX`, it may not exceed the `held` one."""
         if incarnation <= max(LEAP_MAX, held):
             return None
         return f"incarnation {incarnation} is too high, the member is at {held}"
@@ -82,6 +83,7 @@ class Reach:
 
     def allow_step(self, name: str, now: float) -> None:
         """Believe one more step of a member that has announced it to this node itself."""
+        # A negative charge puts one token back into the member's bucket.
         self._steps.of(name).charge(now, -1.0)
 
 

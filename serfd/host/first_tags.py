@@ -49,6 +49,8 @@ class FirstTags:
                 self._check(plugin.name, merged, delete=self._abandoned(results))
                 tags = merged
             except SerfdError as error:
+                # `is_signal`: the hook has failed only because a signal is ending the daemon's
+                # start.
                 if not plugin.found.is_drop_in or is_signal(error):
                     raise
                 why = str(error)
@@ -58,8 +60,9 @@ class FirstTags:
         delete = self._abandoned(results)
         self._results |= results
         if tags or delete:
-            # The tags hold at once. The start waits neither for gossip nor for the tags file, which
-            # reports its own problem: on a full disk, too, a node must be able to turn critical.
+            # The tags take effect at once, and the result is not awaited. They are not stored
+            # first, because a node must be able to turn critical even on a full disk. A failure to
+            # write the tags file is reported as a problem elsewhere, and so is dropped here.
             updated = self._agent.update_tags(tags, delete=delete, store_first=False)
             _ = updated.addErrback(lambda failure: failure.trap(CommandError))
 
@@ -74,9 +77,12 @@ class FirstTags:
             raise ConfigError(f"plugin {plugin!r}: {FIRST_TAGS}: {error}") from None
 
     async def _ask(self, plugin: LoadedPlugin, *, blocking: bool) -> dict[str, str]:
+        # `child` is set if the plugin has a process of its own. With `blocking`, the daemon waits
+        # for that process without running the reactor.
         if plugin.child is not None:
             return dict(await plugin.child.first_tags(blocking=blocking))
         limit = plugin.agent.hook_timeout
+        # The hook of a drop-in has a time limit even if `load_timeout` sets none.
         must_end = plugin.found.is_drop_in
         with self._watchdog.loading(plugin.name, FIRST_TAGS, limit, must_end=must_end):
             return dict(first_tags_of(plugin))
@@ -84,7 +90,8 @@ class FirstTags:
     def _changed(self, plugin: str, result: Mapping[str, str]) -> Mapping[str, str]:
         """Return the tags of a result that are to be set.
 
-        A first value of `health` means "not checked yet", which is not true of a running node.
+        After a plugin's first result, those are the tags that differ from its last one. `health` is
+        then left out: from this hook it means "not checked yet", which is no longer true.
         """
         last = self._results.get(plugin)
         if last is None:

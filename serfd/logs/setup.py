@@ -59,9 +59,11 @@ def send_to(handlers: list[logging.Handler]) -> None:
     route_twisted()
 
 
-@cache  # once, so that a worker that a plugin forks keeps the fields
+# This runs only once. A worker that a plugin forks sets up its log again, and must not undo
+# `collect_all_fields`.
+@cache
 def _skip_unused_fields() -> None:
-    """Save the time for the fields that serfd's formats do not use (logging, "Optimization")."""
+    """Stop collecting fields that serfd's formats do not use (Logging HOWTO, "Optimization")."""
     vars(logging).update(dict.fromkeys(_FIELD_SWITCHES))
 
 

@@ -78,9 +78,12 @@ class Truth:
             ]
             if what in _ENDS:
                 ended = [earlier for earlier in current if earlier.kind in _ENDS[what]]
+                # A restart ends all these spells. Any other entry ends only the oldest, because
+                # faults of one kind may overlap.
                 for spell in ended if what == STARTS else ended[:1]:
                     spell.until = time
             elif _BEGINS[what] not in DOWN or not any(earlier.kind in DOWN for earlier in current):
+                # The condition keeps a node that is down already from getting a second such spell.
                 self.spells.append(Spell(_BEGINS[what], who, time))
 
     def during(self, since: float, until: float, kinds: Collection[Kind] = ALL) -> list[Spell]:
@@ -101,12 +104,16 @@ class Truth:
         It must have stood between the two. Lost packets and faults of others are no excuse.
         """
         for spell in self.during(now - AFTERMATH, now, SILENT | {Kind.SLOW, Kind.TWIN}):
+            # A spell without a process is an excuse only if the member had it, not the reporter.
+            # TWIN is a second node with the same name.
             if member in spell.who if spell.kind in DOWN else spell.separates(reporter, member):
                 return spell
         return None
 
     def count_excuses(self, shares: "Shares", keys: Collection[str], times: Iterable[int]) -> None:
-        """Count at these times for how many pairs of running nodes a failure would be wrong."""
+        """Record in `shares` how much the check for false failures was able to judge."""
+        # Each ordered pair of running places among `keys` is one case at each time. It is exempt if
+        # a fault would have excused the first for declaring the second failed.
         for now in times:
             for pair in permutations(set(keys) - self.ailing(now, now, DOWN), 2):
                 shares.judges("no false failure, by pair and second", not self.excuse(*pair, now))

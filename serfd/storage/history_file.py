@@ -1,6 +1,7 @@
 """`HistoryFile`: the entries of `serfctl history` in SQLite.
 
-Its methods block, and run in one thread at a time.
+Its methods block, and run in one thread at a time. `last_start_before` reads the same file, so that
+other state files can find out whether an older release, which did not update them, has run since.
 """
 
 import logging
@@ -61,7 +62,7 @@ class HistoryFile:
         return self._database is not None and self._files.is_any_gone()
 
     def read(self, member: str, since: float, limit: int) -> list[HistoryEntry]:
-        """Return the latest entries, oldest first. Raises OSError."""
+        """Return the latest entries, oldest first; `member` "" means all. Raises OSError."""
         with self._opened() as database:
             rows = database.execute(
                 "SELECT time, kind, member, text FROM history"

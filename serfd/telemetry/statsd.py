@@ -40,7 +40,7 @@ class Statsd:
         """Send the lines in datagrams, as soon as the name is resolved."""
         self._waiting.add(lines)
         if self._reactor.seconds() >= self._look_up_due:
-            self._look_up_due = inf
+            self._look_up_due = inf  # no second lookup while this one runs
             self._looking_up = Deferred.fromCoroutine(self._look_up()).addErrback(self._not_found)
         self._send_waiting()
 

@@ -32,10 +32,13 @@ class VirtualLoop(GuestLoop):
         self._in_thread = in_thread
         self._from_threads: deque[Callable[[], None]] = deque()
         self._poll = Timer(reactor, self._look)
+        # `_patience` is what is left of `PATIENCE`, and `_looked_at` the last poll's real time.
         self._patience = self._looked_at = 0.0
         super().__init__(reactor)
 
     def run_in_executor(self, executor: Any, func: Any, *args: Any) -> "asyncio.Future[Any]":  # type: ignore[override]
+        # Virtual time waits for the threads of `in_thread`. So one of those waits for the work
+        # of a plugin's own executor.
         if executor is not None:
             func = executor.submit(func, *args).result
             args = ()
@@ -46,6 +49,7 @@ class VirtualLoop(GuestLoop):
         return super().create_future()
 
     def _from_thread(self, function: Callable[[], None]) -> None:
+        # `GuestLoop` would wake the real reactor here. This loop runs the call at its next poll.
         self._from_threads.append(function)
 
     def _watch_sockets(self) -> None:
@@ -63,6 +67,8 @@ class VirtualLoop(GuestLoop):
             self._from_threads.popleft()()
         before, self._looked_at = self._looked_at, monotonic()
         self._patience -= min(self._looked_at - before, LOOK_TIME_MAX)
+        # `_sockets` is the selector of `GuestLoop`, and `_due` has the callbacks that are ready to
+        # run. The poll blocks, for 5 ms, only if there is nothing else to do.
         is_patient = bool(self._sockets.get_map()) and self._patience > 0
         is_patient = is_patient and any(map(_awaits_outside, asyncio.all_tasks(self)))
         is_ready = self._sockets.select(0.005 if is_patient and not self._due else 0)
@@ -75,6 +81,8 @@ class VirtualLoop(GuestLoop):
 def _awaits_outside(task: "asyncio.Task[Any]") -> bool:
     """Whether a task awaits something other than a Deferred or `asyncio.sleep`."""
     coroutine: Any = task.get_coro()
+    # On this loop, the coroutine is a `Steps` wrapper, whose `wait` is set while it awaits a
+    # Deferred.
     if getattr(coroutine, "wait", None) is not None:
         return False
     while hasattr(coroutine.cr_await, "cr_await"):

@@ -34,11 +34,13 @@ class KeptList:
     ) -> None:
         """`tags`, `exclude` and `service` are the settings of the file."""
         self._agent = agent
+        # Select as the file does, but keep the members that it excludes only for bad health.
         self._selection = Selection(tags=tags, exclude=set(exclude).difference(NOT_WELL))
         self._services = service_names(service)
         self._changed = changed
         self._candidates: Watch | None = None
         """The members that the file would select if they were well. Open only while it is used."""
+        # `FileMembers` sets this attribute.
         self.members: Sequence[Member] | None = None
         """Those in the file, as they were when they were selected; None if that is unknown."""
 

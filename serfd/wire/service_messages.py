@@ -78,7 +78,6 @@ def encode_tag(digest: bytes, services: Sequence[Service]) -> str:
 
     Its length does not depend on health, so a change of health always fits into the tags.
 
-
     An instance that has ended is announced as in maintenance, because members before 0.6.0 may
     serve a critical one as a last resort. Newer members show it as critical.
     """
@@ -87,6 +86,7 @@ def encode_tag(digest: bytes, services: Sequence[Service]) -> str:
         for n, service in enumerate(services)
         if service.health != "passing"
     )
+    # Twelve instances fill three bytes. Padding to a multiple of three spares base64 its `=`.
     data = digest + healths.to_bytes(-(-len(services) // 12) * 3, "little")
     return _VERSION + b2a_base64(data, newline=False).decode()
 
@@ -111,6 +111,8 @@ def with_full_digest(tags: bytes, digest: bytes) -> bytes:
     tags keeps the last of two entries with one name, so neither Serf nor a serfd shows it as a tag.
     """
     size = _header_size(tags)
+    # The tags are a magic byte and a MessagePack map, whose header has the number of entries: 0x80
+    # plus that number below 16, otherwise 0xDE and two bytes.
     count = 1 + (tags[1] & 0x0F if size == 2 else int.from_bytes(tags[2:4], "big"))
     header = bytes([0x80 + count]) if count < 16 else b"\xde" + count.to_bytes(2, "big")
     return b"".join((tags[:1], header, _FULL_ENTRY, b2a_base64(digest, newline=False), tags[size:]))
@@ -146,6 +148,7 @@ def encode_row(service: Service) -> bytes:
         service.weight,
         service.checks,
     )
+    # Fields newer than 0.5.0 (*later* fields) go by name into an extra last column.
     later = {
         name: dict(sorted(value.items())) if isinstance(value, Mapping) else value
         for name, value in later_values(service).items()

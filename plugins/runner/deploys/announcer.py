@@ -25,6 +25,9 @@ signature."""
 
 def entry_of(progress: Progress) -> Entry:
     """Return the entry that an event about one member stands for."""
+    # In an event, `at` is the `Step`, `state` its coarser form for older releases, and `step` the
+    # sequence number of the member's own entry. A numbered event without `at` comes from a release
+    # before 0.6.0, which keeps no records (`is_older`).
     step = step_of_event(progress.state, progress.at)
     is_older = bool(progress.step and not progress.at)
     return Entry(step=step, count=progress.step, text=progress.text, is_older=is_older)
@@ -50,6 +53,7 @@ class Announcer:
 
     def entry(self, run: str, member: str, entry: Entry, *, is_drained: bool) -> None:
         """Announce a member's own entry; a final one also lets the deploy go on, or stops it."""
+        # `is_drained` says that the member has its service out of use. See `entry_of` for the rest.
         progress = Progress(
             id=run,
             node=member,
@@ -65,6 +69,7 @@ class Announcer:
 
     def progress(self, progress: Progress) -> None:
         """Announce what a member is doing or how its part has ended, shortened to fit an event."""
+        # Cut an eighth of the text at a time, since its size in JSON is not its length.
         while len(progress.text) > 8 and not _fits(progress):
             kept_length = len(progress.text) * 7 // 8 - 1
             progress = replace(progress, text=progress.text[:kept_length] + "…")

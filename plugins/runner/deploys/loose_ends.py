@@ -2,12 +2,12 @@
 
 The record has an *entry* for each member, and the deploy counts as running while one is unfinished.
 
-The members of a deploy notice such a member while they wait for their turn. But nobody waits for
-the last one, and nobody may be left to wait.
+Members take turns in a deploy, and those that wait for their turn notice if an earlier one is gone.
+This class covers the case that none is waiting: the lost member was the last, or the rest are gone.
 
-n3 is the last member of a deploy, and loses power while it runs the job. n1 has finished already,
-but sees that n3 has failed, and ends n3's entry for it. Otherwise the deploy would count as running
-for as long as n3 is away.
+Say n3 is the last member of a deploy, and loses power while it runs the job. n1 has finished
+already, but sees that n3 has failed, and ends n3's entry for it. Otherwise the deploy would count
+as running for as long as n3 is away.
 """
 
 from collections.abc import Iterable
@@ -60,8 +60,9 @@ class LooseEnds:
 
     def _inquire(self) -> None:
         self.plan()
-        # Judge others only with a usable view, and after fetching their records, in which the
-        # entries may have ended long ago.
+        # Judge others only if this node's member list is good enough for a deploy, and only after
+        # their records have been fetched (`is_settled`), in which the entries may have ended long
+        # ago.
         if may_act.may_take_turns(situation_of(self._agent)) and self._exchange.is_settled:
             for record in self._unfinished():
                 _ = self._agent.as_task(self._settle(record))
@@ -85,7 +86,9 @@ class LooseEnds:
             return
         now = agent.reactor.seconds()
         doubted_for = now - self._doubted_since.setdefault(run, now)
-        report = self._slots.report_of(run, member)  # all that serfd 0.3.0 sends
+        # Whether the member's event `run-done` reported a success; None if none has come. For a
+        # member with serfd 0.3.0, only that event tells the result.
+        report = self._slots.report_of(run, member)
         verdict = judge(state, report=report, doubted_for=doubted_for, patience=LOOSE_END_TIME)
         match verdict:
             case PollVerdict.DONE | PollVerdict.FAILED:
@@ -104,6 +107,7 @@ class LooseEnds:
 
     def _end(self, run: str, members: Iterable[str], step: Step, text: str) -> None:
         for member in members:
-            # The entry has no `count`, so it never replaces a member's own final one. If a DONE
-            # from here prevails, the member is taken to run a release without records: `is_older`.
+            # A member numbers its own entries in `count`. This one has no number, so it never
+            # replaces the member's own final entry. If a DONE from here stays, the member had no
+            # entry of its own, and is taken to run a release without records: `is_older`.
             self._store.note(run, member, Entry(step=step, text=text, is_older=step is Step.DONE))

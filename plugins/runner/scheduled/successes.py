@@ -1,8 +1,8 @@
 """`Successes`: ends the problem of a job with `once` when another member has run it with success.
 
-Only a member that has such a problem asks, so a cluster without problems sends nothing.
-
-Such a job runs on the *holder* of its lease, which may change between runs.
+A job with `once` runs on one member only, the *holder* of its lease, which may change between runs.
+A member on which a run has failed or was missed lists that as a *problem*, and may never run the
+job again. So it asks the others for their last success. A cluster without problems sends nothing.
 """
 
 from collections.abc import Callable, Mapping
@@ -52,6 +52,7 @@ class Successes:
 
     def _troubled(self) -> list[str]:
         """Return the names of the jobs whose failed or missed run is still a problem here."""
+        # `troubled_at` is the date of the latest such run, and 0 if there is no problem.
         return [name for name in self._once if self._outcomes[name].troubled_at]
 
     def _plan(self, delay: float = SUCCESS_INTERVAL) -> None:
@@ -60,6 +61,7 @@ class Successes:
 
     async def _inquire(self) -> None:
         self._plan()
+        # This corrects stored dates that lie in the future, because the clock has been set back.
         self._outcomes.clock_reads(self._now())
         number = next(self._rounds)
         asked = [
@@ -82,6 +84,7 @@ class Successes:
         members = self._agent.members(status=Status.ALIVE, tags=self._jobs[name].tags)
         others = sorted({member.name for member in members} - {me, holder})
         first = round_number * OTHERS_ASKED % max(1, len(others))
+        # The list is doubled so that the slice wraps around its end.
         return sorted({holder, *(others * 2)[first : first + OTHERS_ASKED]} - {me})
 
     def _last_success(self, member: str, name: str) -> float:

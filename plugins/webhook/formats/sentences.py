@@ -33,8 +33,8 @@ VALUE_MAX = 200
 SENTENCE_MAX = 512
 """The most characters that a message shows of a problem's cause, or of its remedy."""
 SHORT_TEXT_MAX = 2000
-"""The most characters of a text that the receiver has refused whole. This is what Discord accepts
-in a message."""
+"""The most characters of the shorter text that is posted if the receiver has refused the full one.
+This is what Discord accepts in a message."""
 
 HEALTH_WORDS = {
     "passing": "passing",
@@ -106,6 +106,7 @@ def names_of(names: Sequence[str], most: int = PLACES_MAX) -> str:
 
 def _all_lines(report: Report, quote: Quote) -> list[str]:
     """Return a line for each member, problem or kind of change, or one for a user event."""
+    # `what` is the user event, or else the members concerned. `changes` are those of instances.
     if isinstance(report.what, UserEvent):
         text = text_of(report.what)
         line = f"User event {quote(report.what.name)}"
@@ -201,6 +202,8 @@ def _lines_of_notices(notices: Sequence[Alert], quote: Quote) -> list[str]:
 
 def _likeness(notice: Alert) -> str:
     """Return what the notices that share a line have in common."""
+    # Failed members share a line if their causes differ only in the member's name (`subject`), and
+    # instances if they are of one service. Any other notice has its own line: `key` is unique.
     if notice.name == MEMBER:
         return notice.cause.removeprefix(notice.subject)
     return notice.labels.get("service", "") if notice.name == INSTANCE else notice.key

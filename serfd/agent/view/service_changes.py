@@ -99,6 +99,7 @@ class ServiceChanges:
         self._watch = watch = Watch(self._watches, Catalog.LISTED, trusted=True)
 
         def look_if_due() -> None:
+            # `take_due` returns and clears the watch's flag that members or trust have changed.
             if watch.take_due():
                 self._look()
 
@@ -194,7 +195,7 @@ class ServiceChanges:
     def _instances(self, member: Member | None) -> _Instances:
         if member is None:
             return {}
-        bare = replace(member, services=())  # or each change would carry all the others
+        bare = replace(member, services=())  # or each instance would carry its siblings
         instances = (Instance(bare, service) for service in self._catalog.services_of(member))
         return {instance.key: instance for instance in instances}
 

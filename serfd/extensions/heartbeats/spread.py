@@ -48,6 +48,7 @@ class Place:
             signs += SAME_NETWORK
         ours = self.round_trip
         theirs = other.round_trip
+        # Round trips within a factor of two of each other suggest one site.
         if ours <= 2 * theirs + ROUND_TRIP_NOISE and theirs <= 2 * ours + ROUND_TRIP_NOISE:
             signs += SAME_DISTANCE
         return signs
@@ -58,7 +59,8 @@ def spread(
 ) -> list[Peer]:
     """Choose `count` nodes, each as far as possible from the member and those chosen before it.
 
-    Of equal ones, the first in `places` wins.
+    Of equal ones, the first in `places` wins. Nodes in `last_resort`, which are slow or keep
+    failing, are chosen only when no other is left.
     """
     risks = {place: member.closeness(place) for place in places}
     chosen: list[Peer] = []

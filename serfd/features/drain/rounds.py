@@ -104,8 +104,9 @@ class PeerRound:
         answer = self._answers.get(name)
         if answer is None:
             return self._listed[name]
-        # n1 and n2 drain the last two instances, and each finds the other's claim. n2 gives up,
-        # because n1 comes first by name. n1 asks again, and finds that n2's instance stays.
+        # Of two members that drain at once, the one whose name sorts first prevails. Say n1 and n2
+        # drain the last two instances, and each finds the other's claim. n2 gives up. n1 asks
+        # again, and finds that n2's instance stays.
         return answer.staying + answer.claimed if name > self._me else answer.staying
 
 
@@ -156,8 +157,8 @@ class ReaderRound:
                 if name in self._awaited:
                     self.unconfirmed[name] = "it has left"
             elif name in self._awaited:
-                # lb's serfd is restarted or cut off during the wait, and its HAProxy goes on
-                # sending requests. Only a reader that was gone before the wait began is given up.
+                # If a load balancer's serfd is restarted or cut off during the wait, its HAProxy
+                # goes on sending requests. Only a reader that was gone before is given up.
                 self.waiting[name] = f"it is {status.text}"
                 self._gone.add(name)
             else:
@@ -190,6 +191,7 @@ class ReaderRound:
             else:
                 self.confirmed.add(member)
             self._excuse_replaced()
+        # STUCK: the reader keeps the instance on purpose, for example because it has no other.
         elif progress.outcome is Outcome.STUCK and self._is_forced:
             del self.waiting[member]
             self.unconfirmed[member] = self._stuck[member] = progress.why

@@ -30,11 +30,11 @@ LISTED_MAX = 64
 class Withdrawn(Struct, frozen=True, omit_defaults=True):
     """A `Withdrawal` as other members get it. A later release may know further authors."""
 
-    name: str = ""
+    name: str = ""  # the instance or service; empty for the whole node
     author: str = ""
-    by: str = ""
+    by: str = ""  # who has asked, such as `ada on n1`
     reason: str = ""
-    is_ending: bool = False
+    is_ending: bool = False  # it ends as soon as the checks pass
 
 
 class DeployStep(Struct, frozen=True):
@@ -65,6 +65,7 @@ def own_report(
 ) -> MemberReport:
     """Return this node's problems, withdrawals and deploys, each cut to `LISTED_MAX` entries."""
     withdrawals = registry.withdrawals()
+    # A withdrawal that one of these deploys has made is left out, because the deploy is listed.
     runs = {deploy.run for deploy in deploys}
     withdrawn = [
         Withdrawn(
@@ -77,11 +78,14 @@ def own_report(
         for withdrawal in withdrawals
         if withdrawal.run not in runs
     ]
+    # The whole node is in maintenance, but no withdrawal accounts for that.
     if NODE in registry.maintenance() and all(
         withdrawal.scope != WHOLE_NODE for withdrawal in withdrawals
     ):
-        withdrawn.insert(0, Withdrawn(author="operator"))  # somebody has set the tag by hand
+        withdrawn.insert(0, Withdrawn(author="operator"))  # `health=maint` was set by hand
     omitted = sum(len(entries[LISTED_MAX:]) for entries in (problems, withdrawn, deploys))
+    # A problem of the kind `UNMET` says that a service has fewer instances than `expected` asks
+    # for.
     short_services = {problem.subject for problem in problems[:LISTED_MAX] if problem.kind == UNMET}
     unmet = {service: count for service, count in expected.items() if service in short_services}
     return MemberReport(
@@ -116,6 +120,7 @@ def conclude(
         _deploys(reports),
         answered=len(reports),
         silent=[name for name in unanswered if answers[name] is NoAnswer.SILENT],
+        # These members run, but their release does not know the question.
         older=[name for name in unanswered if answers[name] is not NoAnswer.SILENT],
         failed=[],
         omitted={name: report.omitted for name, report in reports.items() if report.omitted},
@@ -138,6 +143,8 @@ def _problems(reports: Mapping[str, MemberReport]) -> list[ClusterProblem]:
     members: dict[NodeProblem, dict[str, None]] = defaultdict(dict)
     for name, report in reports.items():
         for problem in report.problems:
+            # Drop the nodes of a problem that concerns only its reporter, so that the same problem
+            # on several members compares equal.
             is_own = problem.nodes == (printable(name),)
             nodes = () if is_own else tuple(map(printable, problem.nodes))
             members[with_printable_text(problem, nodes)][name] = None

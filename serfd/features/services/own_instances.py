@@ -20,7 +20,7 @@ class OwnInstances:
     def __init__(self) -> None:
         self.defined = Definitions()
         self.checks: dict[str, list[str]] = {}
-        """The ids of each instance's checks, and of those of `NODE`."""
+        """The ids of the checks, by instance; those of the whole node have the key "" (`NODE`)."""
         self.passing: dict[str, Service] = {}
         """The instances as if they passed, sorted by id so that equal hosts are equal."""
 
@@ -60,8 +60,11 @@ class OwnInstances:
     ) -> list[Service]:
         """Return the instances with the worst status of their checks, or in maintenance.
 
-        Those with an id in `ended` are critical and marked as ended, except in maintenance.
+        `statuses` is keyed by the ids of checks. `ended` names the instances whose programs have
+        ended; they are critical and marked as ended, unless they are in maintenance.
         """
+        # Passing is 0, and so false. After sorting, the worst status of an instance comes last, and
+        # wins.
         unwell = [(status, check) for check, status in statuses.items() if status]
         healths = {
             self.defined.checks[check].instance: status.text for status, check in sorted(unwell)

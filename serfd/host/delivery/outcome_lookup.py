@@ -34,6 +34,8 @@ def outcome_in(
     if "user_event" not in plugin.hooks:
         return None
     if plugin.is_bundled and plugin.options.plugin not in _WITH_HANDLERS:
+        # The plugin `runner` starts a job for an event named `run`, and its result is not recorded
+        # here.
         if plugin.options.plugin == "runner" and name == "run":
             return PluginOutcome(plugin.name, OutcomeState.UNKNOWN, "for a job, use serfctl run")
         return None
@@ -53,8 +55,11 @@ class _Lookup:
         if found := self._in_mailbox() or self._in_notes():
             return found
         is_replaced = any(map(self._is_meant, intake.replaced))
+        # `is_past` is true once the node will not emit the event any more.
         if not is_replaced and not intake.is_past(self._digest):
             return self._outcome(OutcomeState.WAITING, "for the event to arrive or be coalesced")
+        # The node is done with the event, but this plugin has no trace of it. Handlers are chosen
+        # by name alone, so a stand-in without payload shows whether any would have run.
         namesake = UserEvent(self._ltime, name, b"", coalesce=False)
         if name and self._deliveries.has_no_handler(namesake):
             return self._outcome(OutcomeState.NONE)
@@ -72,6 +77,7 @@ class _Lookup:
                 return self._outcome(OutcomeState.NONE)
             if place:
                 return self._outcome(OutcomeState.WAITING, f"for {place} earlier event(s)")
+            # The event is the oldest in the queue, but may not have reached its hook yet.
             if not deliveries.is_in_call:
                 awaited = deliveries.awaited or "its turn"
                 return self._outcome(OutcomeState.WAITING, f"for {awaited}")
@@ -84,6 +90,7 @@ class _Lookup:
         note = next((note for note in book.outcomes if self._is_meant(note.event)), None)
         if note is None:
             return None
+        # Somebody is waiting for this event, so its note becomes the last to be evicted.
         book.outcomes.keep(note)
         return self._outcome(
             note.state,
@@ -94,6 +101,8 @@ class _Lookup:
 
     def _full_error(self, event: UserEvent) -> str:
         book = self._deliveries.logbook
+        # Scripts that failed without error output (`silent_exits`) are recorded apart from the
+        # other failures, so both lists are needed.
         errors = [run.error for run in book.silent_exits if self._is_meant(run.event)]
         failure = book.failure_of(event)
         return "; ".join([failure.error, *errors] if failure else errors)

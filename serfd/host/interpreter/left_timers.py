@@ -2,6 +2,8 @@
 
 A pending timer fires, because it may have to finish something, such as lifting a ban. What it
 starts may fire too, unless that would run the same code again. A `LoopingCall` is stopped.
+
+After a reload, `leftovers.py` waits a little for the timers to go, and then calls `end_repeats`.
 """
 
 import gc
@@ -63,9 +65,10 @@ class LeftTimers:
         self._pending: dict[_OneShot, frozenset[_Callee]] = {}
         """The timers that may fire, each with its callee and those of the timers that led to it."""
         self._called: frozenset[_Callee] = frozenset()
-        """Those callees for the timers that fired last, which a new timer is taken to follow."""
+        """The callees of the timers that fired last, and of those that led to them. Nothing records
+        who has started a new timer, so it is assumed that one of these has."""
         self._restarts: list[float] = []
-        """For each timer that has fired and has no successor yet, until when one is expected."""
+        """For each timer that has fired, until when to look for a new one that it has started."""
         for timer, callee in self._timers():
             if not isinstance(timer, LoopingCall):
                 self._let_fire(timer, callee)

@@ -2,6 +2,10 @@
 
 A thread's own stack does not tell: that of an MQTT client runs only the library's code. So the two
 `start` methods are wrapped as soon as a user's plugin is loaded, and look at who calls them.
+
+An *origin* stands for one import of a plugin's file, or for one instance of a plugin. After a
+reload, it shows which threads and timers a stopped version has left behind.
+
 The same wrapper sends a thread's traceback to the log, which hides secrets, and logs the error
 that ends a `LoopingCall`.
 """
@@ -39,6 +43,7 @@ looping_calls: WeakSet[LoopingCall] = WeakSet()
 def follow_file(module: str, plugin: str) -> Origin | None:
     """Record what the module of a plugin's file starts; return the origin of its import."""
     code = follow_package(module)
+    # A module that is still loaded will not be imported again, and so keeps its origin.
     if module not in sys.modules or code.imported is None:
         code.imported = Origin(plugin)
     return code.imported
@@ -79,11 +84,15 @@ def due_in(timer: threading.Timer) -> float:
 def _current() -> Origin | None:
     """Return on whose behalf the calling code runs. What serfd starts for a plugin is serfd's."""
     inherited = origin_of(threading.current_thread())
+    # Walk outwards from the caller of the wrapped `start`. The nearest frame of serfd or of a
+    # user's plugin decides, and those of libraries are skipped. Without either, the new thread or
+    # timer gets the origin of the thread that starts it.
     for frame in callers(sys._getframe(2)):
         module = module_of(frame)
         if module.partition(".")[0] == "serfd":
             return None
         code = plugin_code.of_module(module)
+        # Either field shows that the frame's package has the code of a user's plugin.
         if code.users_modules or code.imported:
             running = _LOADING.get() or of_pools.get(CURRENT_POOL.get())
             return running or inherited or code.imported
@@ -96,6 +105,7 @@ def _thread_raised(show: Callable[[threading.Thread], None], thread: threading.T
     A `threading.excepthook` of a plugin or of pytest still gets the exception, and a program that
     has its own log keeps Python's output.
     """
+    # The logger `serfd` propagates unless serfd has set up the log itself.
     if threading.excepthook is not threading.__excepthook__ or logging.getLogger("serfd").propagate:
         show(thread)
         return

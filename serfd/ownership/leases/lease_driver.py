@@ -56,7 +56,8 @@ class LeaseDriver:
             status: is updated after each run of full steps.
             advanced: is called in each full step, after the transitions and before the ballots.
             renewed: is called when a vote may have prolonged the lease without a full step.
-            mark_raised: is called when a vote has raised the watermark.
+            mark_raised: is called when a vote has raised the *watermark*, the number up to which
+                the holders of a scheduled job have done its work.
         """
         self._agent = agent
         self._now: Callable[[], float] = agent.reactor.seconds
@@ -68,6 +69,8 @@ class LeaseDriver:
         self._renewed = renewed
         self._mark_raised = mark_raised
         self._routine = Routine(session)
+        # `Lateness` notices when a voter is short of CPU, and `Workload` when this process is. All
+        # leases in the process share one `Workload` and one `_AtRest`.
         self._lateness = Lateness(self._state)
         self._workload = agent.shared(Workload)
         self._at_rest = agent.shared(_AtRest)
@@ -102,6 +105,7 @@ class LeaseDriver:
                 self._step_once()
         finally:
             self._is_stepping = False
+            # Book the time that the steps took, which delays repeated ballots for at most a term.
             self._workload.note_steps(began, self._now(), most=self._state.known.terms.term)
 
     def _voted(self, vote: Vote) -> None:
@@ -109,17 +113,21 @@ class LeaseDriver:
         now = self._now()
         due = self._state.due
         self._lateness.note_vote(now, vote)
+        # `absorbs` records the vote if it changes nothing but times. It may move `due`, the time of
+        # the session's next step.
         if self._routine.absorbs(now, vote):
             if self._state.due != due:
                 self._renewed()
                 self._set_timer()
             return
-        # A witness only votes. One of 0.2.0 sends a plain ack, which `Session.voted` ignores.
+        # A *witness* is a member that votes but never holds. One with serfd 0.2.0 knows no leases
+        # and sends a plain ack, which `Session.voted` ignores.
         if vote.voter in self._session.witnesses:
             self._status.problems.note_witness(
                 vote.voter, can_vote=vote.release is not Release.V0_2
             )
         mark = self._state.watermark.mark
+        # The result is false only for such an ignored ack.
         if self._session.voted(self._now(), vote):
             if self._state.watermark.mark > mark:
                 self._mark_raised()
@@ -127,6 +135,7 @@ class LeaseDriver:
 
     def _step_once(self) -> None:
         session = self._session
+        # Leave the short path; `_after_steps` returns to it if the lease is at rest.
         self._routine.end()
         self._set_patience(self._now())
         self._fail_after = self._agent.fail_after or math.inf
@@ -153,12 +162,13 @@ class LeaseDriver:
             self._at_rest.pop(self, None)
         # The update of the status may itself have caused an input, which needs a full step.
         if not self._must_step:
+            # `status.due` is when the status needs an update, and so a full step, at the latest.
             self._routine.begin(self._status.due)
         self._set_timer()
         # A closed lease goes on until nothing is due: it must still end its request with the
         # voters.
         if self._state.known.view.is_closed and min(self._state.due, self._status.due) == math.inf:
-            self._status.listing.close()
+            self._status.listing.close()  # its entry in `serfctl owner`
             if self._unsubscribe is not None:
                 self._unsubscribe()
             self._unsubscribe = None
@@ -174,8 +184,9 @@ class LeaseDriver:
 
     def _renew_all(self, now: float) -> None:
         """Renew each lease of this process whose renewal is due soon, to share packets."""
-        # An early renewal only prolongs a lease. Half of the pause is enough for all leases with
-        # one term to fall into step, and a short term at most doubles the renewals of a long one.
+        # An early renewal only prolongs a lease. "Soon" is within half of the pause between two
+        # renewals. That is enough for all leases with one term to fall into step, and a lease with
+        # a short term at most doubles the renewals of one with a long term.
         for driver in list(self._at_rest):
             if driver._routine.renews_at - driver._state.known.terms.term / RENEWALS / 2 <= now:
                 driver._session.ask_now()
@@ -201,12 +212,16 @@ class LeaseDriver:
         if len(ballots) > 1:
             self._status.note_asked(now)
             (own, ballot), (others, sent) = ballots
-            if replace(ballot, local_role=None) == sent:  # one command is cheaper than two
+            # `local_role` is only for this node's own voter, and is never sent. If the two ballots
+            # differ in nothing else, one command for all voters is cheaper than two.
+            if replace(ballot, local_role=None) == sent:
                 ballots = [(own + others, ballot)]
         self._set_timer()
         self._send(ballots)
 
     def _set_patience(self, now: float) -> None:
+        # *Patience* is how long to wait for votes before a ballot is repeated; 0 unless CPU is
+        # short.
         self._state.set_patience(max(self._lateness.patience(now), self._workload.patience(now)))
 
     def _send(self, ballots: list[tuple[list[str], Ballot]]) -> None:

@@ -35,7 +35,9 @@ class Knowledge:
 
     def __init__(self, name: str, terms: Terms) -> None:
         self.name = name
+        # The lease's settings. A `quorum` of 0 means that a holder needs no votes, only no rivals.
         self.terms = terms
+        # The resource's voters and candidates, and their state, mostly as gossip shows them.
         self.view = View()
         self.now = -math.inf
         self.since = -math.inf
@@ -74,7 +76,8 @@ class Knowledge:
         """Record what this node's own voter says, whether it was asked or not."""
         self.own = vote
         # `remaining` is the time until all rivals' requests expire, and `silence` the time since
-        # the last ballot of any rival. `terms.memory` is the length of a request without a start.
+        # the last ballot of any rival. `terms.memory` is the longest that a voter keeps the request
+        # of a holder whose resource has finished starting.
         self.own_until = self.now + vote.local.remaining
         self.overdue_at = self.now - vote.local.silence + self.terms.memory
 
@@ -116,7 +119,8 @@ class Knowledge:
 
     def rivals_in(self, vote: Vote) -> Sequence[str]:
         """Return the rivals in a vote for which this member must wait."""
-        # A holder that restarts may be listed as failed, even for a moment after it holds again.
+        # With `awaits_restart`, a holder keeps the lease while its daemon restarts. It may be
+        # listed as failed then, and even for a moment afterwards, so failed rivals count too.
         if self.terms.quorum or self.terms.awaits_restart:
             return vote.rivals
         # Without a quorum, two holders are better than none: nobody waits for a failed member.
@@ -140,7 +144,9 @@ class Knowledge:
         n4 has nothing to do with the resource, but matches `tags` except for its health. As a
         fourth voter, it could give n1 a quorum of 2 while n2 has one with n3 (leases.md §1).
         """
+        # A voter is *unwell* if only its health keeps it from being a candidate for the resource.
         if vote.voter not in self.view.unwell or not self.terms.quorum:
             return True
-        # V0_4 means 0.4.0 or later. Older votes have no role, so they cannot show this.
+        # A STRANGER has no plugin with this resource. V0_4 means 0.4.0 or later; older votes have
+        # no role, so they cannot show that the voter knows the resource.
         return vote.release is Release.V0_4 and vote.role is not Role.STRANGER
