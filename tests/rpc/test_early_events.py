@@ -94,6 +94,29 @@ def test_a_client_need_not_wait_for_a_slow_seed_but_its_event_does(cluster, rest
     assert payloads(cluster, "n2") == [b"main", b"main"]
 
 
+@pytest.mark.parametrize("ending", ["leave by a signal", "leave by a client", "stop"])
+def test_a_leave_or_stop_loses_no_event_that_got_an_early_reply(
+    cluster, restart, monkeypatch, ending
+):
+    monkeypatch.setattr(Agent, "has_seeds", True)
+    client = restart(peer=lambda: cluster.simulation.pause("n2", 1.5))()
+    daemon = cluster._hosts["n1"].daemon
+    cluster.run(REPLY_WITHIN + 0.1)
+    assert client.received() == SENT
+    if ending == "leave by a signal":
+        ended = daemon.leave()
+    elif ending == "leave by a client":
+        ended = daemon.agent.leave()
+    else:
+        ended = Deferred.fromCoroutine(daemon.stop())
+    results = []
+    ended.addBoth(results.append)
+    cluster.run(0.1)
+    assert results == []
+    cluster.run(10)
+    assert (results, payloads(cluster, "n2")) == ([None], [b"main", b"main"])
+
+
 def test_a_client_that_has_sent_several_events_gets_no_early_reply(cluster, restart, monkeypatch):
     """It may have closed its socket, so that the reply would fail, and end the connection."""
     monkeypatch.setattr(Agent, "has_seeds", True)
