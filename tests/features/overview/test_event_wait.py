@@ -279,6 +279,16 @@ def test_a_sender_that_has_not_seen_a_leave_awaits_the_member_too(start, hooks):
     assert "n3" not in hooks.ran
 
 
+def test_a_dead_member_that_has_just_been_pruned_is_not_awaited(start):
+    client = start()
+    client.cluster.fail("n3")
+    client.cluster.simulation.force_leave("n2", "n3", prune=True)
+    client.pass_time(1)
+    wait = client.wait()
+    assert (wait.result, wait.states) == ("succeeded", {"n1": "handled", "n2": "handled"})
+    assert wait.seconds < 1
+
+
 def test_a_member_that_has_left_for_good_does_not_count(start):
     client = start()
     client.cluster.leave("n3")
