@@ -67,7 +67,7 @@ class Targets:
         if self._settings.port is None and not self._settings.port_tag:
             instances = self._catalog().instances(members, self._settings.service)
             groups = [*prometheus_instances(instances)]
-            members = ()
+            members = ()  # the instances are the targets, so the loop below adds none
         for member in members:
             try:
                 groups.append(

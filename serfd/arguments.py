@@ -113,9 +113,11 @@ def checked(method: F) -> F:
     @wraps(method)
     def call(self: object, /, *args: Any, **kwargs: Any) -> Any:
         nonlocal positional, named
+        # The annotations are read at the first call, and not at import.
         if not named:
             positional, named = _parameters(method)
         index = 0
+        # A value of exactly the `usual` type is passed on as it is. Any other is converted.
         for parameter in positional[: len(args)]:
             given = args[index]
             if type(given) is not parameter.usual or (type(given) is str and not given.isascii()):
@@ -384,9 +386,8 @@ def _pair(value: object) -> object:
 
 
 def _mapping(convert_key: _Convert, convert: _Convert, value: Any) -> object:
-    if convert is _unchanged and isinstance(
-        value, Struct
-    ):  # settings in place of their table, which the method checks
+    # A plugin's `Settings` object may stand in for a table of any values; the method checks it.
+    if convert is _unchanged and isinstance(value, Struct):
         return value
     try:
         given = dict(value)
@@ -409,6 +410,7 @@ def _any_of(options: Sequence[_Convert], kinds: tuple[object, ...], value: objec
         except _Refused as refused:
             refusals.append(refused)
     expected = " or ".join(dict.fromkeys(refusal.expected for refusal in refusals))
+    # A refusal with a `place` has accepted the outer type and names the wrong part, so it is best.
     raise next((refusal for refusal in refusals if refusal.place), _Refused(value, expected))
 
 

@@ -232,7 +232,7 @@ def _indent(text: str) -> str:
 
 
 def as_config_option(argument: str) -> str:
-    """Return an argument behind the daemon's option that reads it; empty if it names no file."""
+    """Return `--config FILE` or `--config-dir DIR` as a hint for a stray argument, if it fits."""
     from shlex import quote
 
     if os.path.isdir(argument):

@@ -43,7 +43,7 @@ class LoopTest:
             self._test(question)
 
     def recognizes(self, name: Name) -> bool:
-        """Whether a query for this name is the test that is under way."""
+        """Return whether an incoming query is the current test; if so, note that it came back."""
         if self._lookup is None or name != self._lookup.question.name:
             return False
         self._has_come_back = True
@@ -75,5 +75,6 @@ class LoopTest:
             self._agent.logger.warning("the recursor %s passes queries back", self._recursor)
         remedy = "in recursors, name the servers of your network, not a resolver that asks serfd"
         self._problem.set(NodeProblem("recursor", cause, remedy))
+        # Test again later, to see the loop end. `[1:]` drops the random label that `_test` added.
         question = Question(lookup.question.name[1:], lookup.question.kind)
         self._repetition = self._reactor.callLater(TEST_INTERVAL, self._test, question)

@@ -3,6 +3,9 @@
 Nobody watches a scheduled job, and a deploy goes on after its terminal is lost. So each member
 stores how these jobs have last ended on it. The texts contain neither a job's arguments nor its
 output, because both can be secret.
+
+A *problem* is an entry in `serfctl status`. A job is a rolling *deploy* if its setting `drain`
+names a service. An *occurrence* is a time at which a scheduled job is due.
 """
 
 from collections.abc import Callable, Mapping
@@ -62,7 +65,8 @@ class Outcomes:
         path = directory / "outcomes"
         self.file = StateFile(path, lambda: self._outcomes, agent.in_thread, agent.reactor)
         stored = self.file.read(dict[str, JobOutcome]) or {}
-        # An older release may have run what was due, and repeated what had failed.
+        # If a serfd before 0.6 has run since the file was written, the file is ignored. That
+        # release may have run what was due, and repeated what had failed, without noting it here.
         for name, job in () if is_outdated(path, first_release=(0, 6)) else jobs.items():
             if name in stored and (job.runs_by_itself or job.drain):
                 self._outcomes[name] = stored[name]
@@ -192,6 +196,8 @@ class Outcomes:
             remedy = "this node may have the old version: correct the cause, and run the job again"
             if job.converge:
                 remedy = "correct the cause; this ends when all have the last version that worked"
+            # If the deploy has stopped before this member's turn, its problem is shown as a
+            # consequence of the one on the member where the deploy has failed.
             due_to = "" if name in self._failed_here else problem_id("deploy", name)
             return NodeProblem(
                 "deploy", outcome.failure, remedy, subject=name, may_pass=False, due_to=due_to

@@ -122,6 +122,7 @@ class VirtualAddress:
         self._missing_since = math.inf
         """The reactor's time since which this node has been a candidate without the interface."""
         self._missing_interface = ProblemSlot(agent.report_problem)
+        # The longest that a release takes: `Linger` may run two more programs after its wait.
         linger = settings.linger + 2 * PROGRAM_TIME_MAX if settings.linger else 0.0
         self._resource = OwnedResource(
             agent,
@@ -129,7 +130,9 @@ class VirtualAddress:
             settings,
             self._follow,
             start_max=settings.timeout if settings.gained else 0.0,
-            # Removing the address takes no time, unless it lingers.
+            # These three say how long a stop may take. Removing the address takes no time, unless
+            # it lingers. `gained` and `lost` are the operator's programs for after a take and a
+            # release. The next holder waits out `stop_time` even after a crash, but not `linger`.
             needs_allowance=bool(settings.lost),
             stop_time=0.0 if settings.linger_needs_lease else linger,
             linger=linger if settings.linger_needs_lease else 0.0,
@@ -276,12 +279,14 @@ class VirtualAddress:
                 self._remove()
 
     def _neighbour(self) -> str:
+        """Return which other machine on the link answers for the address; empty if none. Blocks."""
         with Link(self._address, self.settings.interface) as link:
             return link.holder()
 
     def _add(self) -> None:
         self._renewed_at = _now()
-        # The address must not outlive the news of this node's failure.
+        # If this node hangs, the kernel must drop the address by the time that the others declare
+        # the node failed. With the setting `fail_after` they do so after that many seconds.
         self._lifetime = math.ceil(min(self.settings.lifetime, self._agent.fail_after or math.inf))
         settings = self.settings
         kernel.add(self._address, settings.interface, self._lifetime, has_label=settings.label)

@@ -17,12 +17,13 @@ class Listing(NamedTuple):
     """The members in Serf's part of a peer's state. Serf remembers them longer than gossip."""
 
     names: dict[str, int]
-    """The members in any status, as keys. The receiver may change it."""
+    """Its keys are the members in any status; gossip ignores the values, and may remove keys."""
     left: Collection[str] = ()
+    """Those of them that have left on purpose."""
 
 
 class Delegate(Protocol):
-    """`SerfLayer` implements this. It is asked and notified by plain calls within one input."""
+    """`SerfLayer` implements this. Gossip calls it directly while it handles a packet or timer."""
 
     # Members.
 
@@ -48,7 +49,7 @@ class Delegate(Protocol):
         """A member failed or left."""
 
     def name_conflict(self, held: Peer, rumour: Alive) -> None:
-        """Two addresses claim one name."""
+        """A rumour claims the name of the member `held` for another address."""
 
     def name_contested(self, rumour: Alive) -> None:
         """A node at another address answers to this node's name."""

@@ -32,7 +32,7 @@ class State(IntEnum):
     SUSPECT = 1
     """Some node has probed this incarnation in vain. The member may still run, and refute that."""
     DEAD = 2
-    """The member has not refuted in time, or its watchers have lost it. It may only be cut off."""
+    """The member has not refuted in time, or its heartbeats have ended. It may only be cut off."""
     LEFT = 3
     """The member has declared itself dead, so its silence is no failure."""
 

@@ -60,7 +60,7 @@ class SharedCpu:
         self.used += packets * self._cost
 
     def _inputs_of(self, process: Process) -> deque[Step]:
-        if not self._inputs:
+        if not self._inputs:  # the CPU is idle, and must be started
             self._agenda.after(0.0, self._run_next)
         return self._inputs.setdefault(process, deque())
 
@@ -77,6 +77,6 @@ class SharedCpu:
         if not self._inputs[process] or self.used >= self._slice_ends:
             self._slice_ends = self.used + TIME_SLICE
             if inputs := self._inputs.pop(process):
-                self._inputs[process] = inputs
+                self._inputs[process] = inputs  # moves the process to the end of the line
         if self._inputs:
             self._run_next()

@@ -269,7 +269,7 @@ def draw_faults(
                 much = rng.uniform(-1e6, 1e6)
             case _:
                 pass
-        if len(free) < count + 1:
+        if len(free) < count + 1:  # one place must stay without a fault
             continue
         who = tuple(rng.sample(free, count))
         for key in who:

@@ -61,6 +61,7 @@ class SerialCalls:
                 raise TypeError("a plain function runs in a thread; use async def to use the agent")
             return returned
 
+        # A result that is a coroutine runs as a task, and the lock is held until that has ended.
         def finish(returned: object) -> "Deferred[object] | None":
             if not iscoroutine(returned):
                 return None

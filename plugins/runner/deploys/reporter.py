@@ -47,6 +47,7 @@ class Reporter:
         """The deploy's record as it was when this member's part began."""
         self.is_catch_up = announcer is None
         entries = record.catch_ups if self.is_catch_up else record.parts
+        # `EXPECTED` is the blank entry of a member that has not begun.
         self._entry_count = entries.get(agent.name, EXPECTED).count
         """The `count` of this member's latest entry; 0 before its first."""
         self._remove_from_status: Callable[[], None] = lambda: None
@@ -88,6 +89,8 @@ class Reporter:
 
     def forget_attempt(self) -> None:
         """Store that this catch-up is unfinished, but has not failed and so may be begun again."""
+        # An incomplete installation counts as a failed catch-up only with `is_catch_up`. So this
+        # stores it again without that flag.
         self._store.install(self.record.id, is_complete=False)
 
     async def stored(self) -> None:
@@ -108,10 +111,11 @@ class Reporter:
     def newer(self) -> StoredDeploy | None:
         """The deploy that has succeeded since this one, and is the one to have; or None."""
         record = self._current_record()
+        # `wanted` is the newest deploy that has installed a version of the service with success.
         wanted = self._store.wanted(self.record.service)
         if wanted is None:
             return None
-        if not self._store.installs(record):  # no version supersedes a rolling restart
+        if not self._store.installs(record):  # a mere restart is never superseded
             return None
         return wanted if wanted.order > record.order else None
 

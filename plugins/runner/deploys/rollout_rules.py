@@ -1,8 +1,9 @@
 """Decides what the failure of one member's part in a deploy means. `host_rollout.py` acts.
 
 In its *part*, a member withdraws a service from use, runs the job, and returns the service. A
-*catch-up* is a part that it does alone, with `converge`, to get the last successful version. A
-*reader* is something that routes to the service's instances.
+*catch-up* is a part that it does alone, if the job has the setting `converge`, to get the last
+successful version. A *reader* is something that routes to the service's instances. A *problem* is
+an entry in `serfctl status`; a failure gets none if another problem covers it, or no harm is done.
 """
 
 from dataclasses import dataclass
@@ -41,7 +42,7 @@ class Consequence(Enum):
 def consequence_of(failure: PartFailure) -> Consequence:
     """Return whether the member notes a failure, and whether it reports a problem too."""
     if failure.is_catch_up and failure.last in BEFORE_THE_JOB:
-        return Consequence.NONE
+        return Consequence.NONE  # nothing has changed here, and no other member waits for it
     if failure.is_catch_up or failure.is_superseded:
         return Consequence.RECORD  # `CatchUp` has a problem if this member's version differs
     if failure.is_withdrawn:

@@ -79,7 +79,8 @@ class NotificationLog:
         """Return the entries as built-in values, for the file or the plugin's successor."""
         entries = to_builtins(self._entries)
         for entry in entries.values():
-            # 0.6.0 would warn of this key after a rollback, and the next round restores it.
+            # After a downgrade, serfd 0.6.0 would warn of this unknown key. It need not be stored,
+            # because the next look at the problems restores it.
             entry.get("notice", {}).pop("due_to", None)
         return entries
 
@@ -97,9 +98,11 @@ class NotificationLog:
         self._replace(notices, self._agent.wall_clock())
 
     def insist(self, notices: Iterable[Alert]) -> None:
-        """Record notices that were posted again while another side may have posted their ends.
+        """Record notices that were posted again after a partition, so that they count as open.
 
-        Clocks cannot tell which post came last. So these count, and are ended once more later.
+        The other side's reporter may have posted their ends, and clocks cannot tell which post came
+        last. Dating these entries ahead by `CLOCK_SKEW` makes them win. At worst, the receiver is
+        told of an end twice.
         """
         self._replace(notices, self._agent.wall_clock() + CLOCK_SKEW)
 
@@ -108,7 +111,7 @@ class NotificationLog:
         self._replace(notices, posted=None)
 
     async def exchange(self, members: Iterable[str], *, is_reply: bool = False) -> None:
-        """Take over what these members know. Each that differs then fetches this node's entries."""
+        """Take over these members' newer entries. Each member that differs then asks back."""
         answers = await self._topic.survey(members, _Ask(self._digest, is_reply))
         newer: dict[str, _Entry] = {}
         for member, answer in answers.items():
@@ -139,6 +142,7 @@ class NotificationLog:
         self._file.save_soon()
 
     def _answer(self, member: str, ask: _Ask) -> bytes:
+        """Return all entries to a member whose own differ, and plan to fetch those in turn."""
         if ask.digest == self._digest:
             return b""
         if not ask.is_reply and member not in self._fetching:

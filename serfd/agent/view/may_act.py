@@ -31,7 +31,10 @@ class Situation(NamedTuple):
     """Whether its process was suspended, and has not learned yet all that it has missed."""
 
 
-# What a state of trust means.
+# What a state of trust means. Only `TRUSTED` is true, and only its `reason` is empty. The others:
+# `JOINING`: no other member has been met yet. `ISOLATED`: no other member answers any more.
+# `RECOVERING`: after an isolation, the members that failed meanwhile are being checked.
+# `FETCHING`: the services of some members have not arrived. `LEFT`: it is leaving or has left.
 
 
 def is_completing(trust: Trust) -> bool:
@@ -54,15 +57,15 @@ def is_usual_distrust(trust: Trust) -> bool:
     return trust in (Trust.JOINING, Trust.FETCHING, Trust.LEFT)
 
 
-# Changing things. A pause does not count here: it is noticed only after the process has woken up,
-# so what must not happen twice needs a lease, which ends by the clock.
+# Changing things. These rules ignore `is_catching_up`, because a suspension is noticed only after
+# the process has woken up. What must not happen twice needs a lease, which ends by the clock.
 
 
 def may_write_list(trust: Trust, *, allow_empty: bool) -> bool:
-    """Whether a generated file may follow the members.
+    """Whether a generated file, such as a balancer's list of servers, may be rewritten now.
 
-    A survivor may not: an outdated list serves better than an empty one. `allow_empty` chooses
-    otherwise, but not for a list that lacks members which nobody has seen fail.
+    A survivor may not: an outdated list serves better than an empty one. The file's setting
+    `allow_empty` overrides that, except while the list is merely incomplete.
     """
     return bool(trust) or (allow_empty and trust not in (Trust.JOINING, Trust.FETCHING))
 
@@ -86,7 +89,7 @@ def may_run_once(situation: Situation, *, has_unseen: bool, acts_alone: bool) ->
 
     `has_unseen`: the job's file names members that this one has not met since its restart. It only
     seems to be a survivor then, and one of them may run the job. `acts_alone`: it has met nobody
-    within `alone_after`, with which the operator has accepted a second run.
+    within `alone_after` seconds of its start. By that setting, the operator accepts a second run.
     """
     return bool(situation.trust) or (situation.is_survivor and not has_unseen) or acts_alone
 
@@ -105,7 +108,7 @@ def may_take_lease(trust: Trust, *, quorum: int, acts_alone: bool) -> bool:
     return trust in (Trust.TRUSTED, Trust.ISOLATED)
 
 
-# Telling people. No lease guards a message, so a pause counts here.
+# Telling people. No lease guards a message, so these rules do heed `is_catching_up`.
 
 
 def doubt_about_outages(situation: Situation) -> str:

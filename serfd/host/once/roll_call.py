@@ -1,11 +1,12 @@
 """`RollCall`: reports the members that stay away after all have lost their power together.
 
-Nobody has seen those fail, so no event says so. This node cannot tell a power cut of all from its
-own crash, during which others may have reported a failure. It therefore asks a few members as soon
-as it has met them, since they too may be gone when the time to return is over.
+Nobody has seen those fail, so no event says so. The members get `MEETING_TIME` to return. Those
+that are still absent then are reported in a made-up `member-failed` event.
 
-The `Gate` of a plugin with `once` begins a roll call if the last daemon has ended abruptly. The
-report is a made-up `member-failed` event, which one member then handles like any other.
+With a plugin's option `once`, one member handles each event for all. The `Gate` of such a plugin
+begins a roll call if this node's last daemon has ended abruptly. But perhaps only this node has
+crashed, and the others have handled those failures meanwhile. So it asks a few members about that.
+It does so as soon as it has met them, since they too may be gone when `MEETING_TIME` is over.
 """
 
 from collections.abc import Callable
@@ -54,6 +55,7 @@ class RollCall:
         if not absent:
             return
         event = MemberEvent(MemberEventKind.FAILED, absent)
+        # `doubt` says why this node cannot tell what is down, as while it joins; empty if it can.
         can_tell = not self._agent.outages.doubt
         if can_tell and self._agent.reactor.seconds() > self._due_at:
             self._report(event)
@@ -64,4 +66,6 @@ class RollCall:
             _ = Deferred.fromCoroutine(self._poller.check_briefly(event)).addCallback(self._asked)
 
     def _asked(self, poll: Poll) -> None:
+        # The poll has an item for each absent member. Its `call` numbers the call of a hook that
+        # has handled the failure, and is None or 0 if nobody knows of one.
         self._reported = {item.member.name for item in poll.items if item.member and item.call}

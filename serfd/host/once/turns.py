@@ -3,11 +3,18 @@
 With a plugin's option `once`, one member handles each event. It first *claims* the event by asking
 the others, whose answers use these functions. A *receipt* records that an event was handled.
 
-n1 and n2 have the events 4, 5 and 6 waiting, and n3 joins and gets only 7. It claims 7. The others
-name older events, and n3 waits unless it has their receipts, in which case the others only lag.
+Say n1 and n2 have the events 4, 5 and 6 waiting, and n3 joins and gets only 7. It claims 7. The
+answers of n1 and n2 name their older events, so n3 waits. It need not wait if it has the receipts
+of those events: then they were handled, and n1 and n2 just do not know that yet.
 
-A member names only the events that it handles *before* any that is not older. So nobody holds up
-the oldest of all members' next events, even if their mailboxes differ in order: no deadlock.
+A member looks through its queue from the front, and stops at the first event that is not older than
+the claimed one. It does not name older events behind that, since it cannot handle those first. So
+nobody holds up the oldest of all members' next events, and queues in different orders cannot
+deadlock.
+
+An `Item` is an event as this member tracks it, and an `ItemQuestion` is one in another member's
+claim. Their `ltime` is None for a change of a member, and in a claim from serfd 0.12.0; such an
+event is not ordered.
 """
 
 from collections.abc import Container, Iterable, Iterator
@@ -27,7 +34,10 @@ def precedes(one: Item | ItemQuestion, other: Item | ItemQuestion) -> bool:
 def older_than(
     asked: ItemQuestion, waiting: Iterable[UserEvent], settled: Container[bytes]
 ) -> Iterator[bytes]:
-    """Yield the digests of the waiting events that come before a claimed one, unless `settled`."""
+    """Yield the digests of the events at the front of `waiting` that are older than a claimed one.
+
+    `settled` has the digests of the events that have a receipt; those are skipped.
+    """
     for event in waiting:
         digest = digest_of(event)
         if digest not in settled:

@@ -1,13 +1,21 @@
 """`Owners`: the members agree on an owner for each resource.
 
-For a key with a `Lease`, the lease decides, and `Candidates` only says who goes first. Any other
-key belongs to the member that `Candidates` elects, so members that see different clusters disagree.
+A *key* names a resource, such as a floating IP. A member can stand out for a key in three ways:
 
-Each change of members, leases or fitness schedules one review, `_owners_changed`. The review gives
-each lease a new view of the members, updates `ResourceTags`, and runs the `ChangeListeners`.
+- The *elected* member is the one that `Candidates` computes from the member list, without a
+  message. It owns a key that has no `Lease`, so members that see different clusters disagree.
+- The *holder* is the member to which the *voters* have granted the key's lease. It owns a key that
+  has one. `Candidates` then only supplies the lease's *view*: who votes, and who goes first.
+- The *chosen* member is the target of an operator's move, and goes before the other candidates.
+
+Each change of members, leases or fitness schedules one *review*, `_owners_changed`, through
+`_plan`. The review gives each lease a new view, updates this node's tags (`ResourceTags`), and
+calls the functions that the plugin has passed to `on_change` (`ChangeListeners`). A key for which
+such a function asks `mine` is *declared*: with a quorum, it gets a lease behind the scenes.
 
 A node is *unfit* for a key if it should own it only when no other member can. Resources form a
-*group* if they follow one resource, the group's leader, and so run on the member that holds it.
+*group* if they are *followers* of one resource, the *leader*, and so run on the leader's holder.
+With `sticky`, an owner sets the tag `own-KEY`, so that it keeps the key when a better one returns.
 
 A reload replaces a plugin's `Owners` and their leases. Two things keep its resources on this node
 meanwhile. A *reservation* (`reserve`) keeps the old leases in use, so that no other member takes
@@ -112,20 +120,31 @@ class Owners:
         self._keys: defaultdict[str, _KeyState] = defaultdict(_KeyState)
         self._has_unleased_keys = False
         """Whether the plugin has asked for the owner of a key that has no lease."""
+        # Four helpers share the work. Each `partial(self._plan, 0)` lets one of them schedule a
+        # review at once. `ElectedKeys` reports the declared keys without a lease to the daemon, for
+        # `serfctl owner` and drains, and calls back when a drain begins or ends. The lambda is
+        # needed because `_candidates` does not exist yet.
         self._elected = ElectedKeys(
             agent, rules, partial(self._plan, 0), lambda: self._candidates.has_newcomer()
         )
+        # This object is shared by the node's plugins, and so outlasts a reload.
         self._inheritances: Inheritances = agent.shared(Inheritances)
+        # Keeps this node's tags `own-KEY` and `unfit-KEY`, and calls back when they may have to
+        # change. It reads the very dict `_leases`, to which this class keeps adding.
         self._tags = ResourceTags(agent, self._leases, self._elected, partial(self._plan, 0))
         self._is_stopped = self._has_acted_alone = False
-        self._view_changed: Callable[[], None] = lambda: None
+        self._view_changed: Callable[[], None] = lambda: None  # set by `group_lease`
         self._timer = Timer.in_plugin(agent, self._owners_changed)
+        # Calls the functions of `on_change`, and calls back when a failed call is to be repeated.
         self._listeners = ChangeListeners(agent, self._elected, partial(self._plan, 0))
+        # Follows the member list, and calls back when the candidates or this node's tags change.
         self._candidates = Candidates(agent, rules, self._members_changed, self._own_tags_changed)
         self._is_booting = agent.registry.is_booting
         """Whether this node has started after a shutdown and not all its checks have passed yet.
         Until they have, it counts as unfit to own any key."""
+        # `_is_booting` follows from this node's withdrawals, its stored orders for maintenance.
         self._subscriptions = [agent.registry.follow_withdrawals(self._withdrawals_changed)]
+        # The registry is told that `health=maint` can keep this node from holding a resource.
         if HEALTH in tags:
             self._subscriptions.append(agent.registry.need_health_tag())
         self._end = agent.at_stop(self._stop)
@@ -137,6 +156,8 @@ class Owners:
         While a lease is passed on, that is the member that will probably get it. `besides`: the
         names of members that cannot own it.
         """
+        # Asking has side effects: here, and at `_has_unleased_keys` below. A plugin does not
+        # register keys without a lease, so this class learns of them from such questions.
         self._note_sticky(key_text(key))
         if (lease := self._leases.get(key_text(key))) is not None:
             # Either name may be empty, or no candidate any more; `member` then returns None.
@@ -159,11 +180,11 @@ class Owners:
         calls this, `key` counts as one of the plugin's keys from then on. With a quorum, this node
         owns such a key only while it holds its lease.
         """
-        if self._listeners.is_calling:
+        if self._listeners.is_calling:  # the functions of `on_change` are being called
             self._declare(key)
         if (lease := self._leases.get(key_text(key))) is not None:
             return lease.is_held
-        self._has_unleased_keys = True
+        self._has_unleased_keys = True  # from now on, `_election` must report changes
         # Without a lease, only the member list shows that there is a quorum, so it must be trusted.
         return self._is_elected(key) and (self._rules.terms.quorum < 2 or bool(self._agent.trust))
 
@@ -231,6 +252,7 @@ class Owners:
             for lease in held.values():
                 lease.use(user, is_running=is_running)
 
+        # This stops the old `Holder`s from retrying, which could undo what the new ones start.
         for lease in self._leases.values():
             lease.is_replaced = True
         use(is_running=True)
@@ -238,6 +260,8 @@ class Owners:
         end = agent.at_stop(partial(use, is_running=False))
 
         def end_soon(successor: Owners | None = None) -> None:
+            # A new lease calls `end_reservation` as soon as it is held or not wanted. After
+            # `RESERVED` seconds, all reservations end in any case.
             for key, new_lease in successor._leases.items() if successor else ():
                 if key in held:
                     new_lease.end_reservation = partial(held[key].use, user, is_running=False)
@@ -252,7 +276,8 @@ class Owners:
         alone_after = self._rules.alone_after
         if not (alone_after and agent.awaits_others and agent.uptime >= alone_after):
             return False
-        # Once it has begun, it goes on while the first member that it meets is still joining.
+        # The first read that finds no other member alive sets `_has_acted_alone`, and warns. The
+        # result then stays true while the first member that this node meets is still joining.
         if not self._has_acted_alone and agent.status_counts()[Status.ALIVE] == 1:
             self._has_acted_alone = True
             agent.logger.warning(
@@ -291,10 +316,19 @@ class Owners:
     ) -> Lease:
         """Return a lease for `key` as `lease` does, for a resource that may be part of a group.
 
-        `view_changed` is called when the voters or the holder may have changed. If the key
-        `follows` another, the caller tells the lease who votes and who may hold. `linger` is the
-        part of the allowance, in seconds, that a stop uses only while the lease is renewed.
+        `view_changed` is called when the voters or the holder may have changed. `follows` names the
+        resource that this one follows, or is empty. For a follower, the caller tells the lease who
+        votes and who may hold.
         """
+        # `is_ranked`: the resource has a `rank` program, whose number decides who takes over. Here
+        # that only enters the hash by which the voters compare their settings.
+        # `wait_for_restart`: the seconds for which others leave the resource to a holder whose
+        # daemon has stopped cleanly. With `assume_restart`, so do members that were stopped when
+        # the holder went down.
+        # `linger`: the seconds of `allowance` that a stop uses only while a quorum still renews the
+        # lease, as when it waits for connections to end. After a crash, nobody waits for them.
+        #
+        # Changing the rules for all keys is safe, because these `Owners` serve only this resource.
         terms = self._rules.terms._replace(
             awaits_restart=bool(wait_for_restart),
             restart_wait=float(wait_for_restart),
@@ -317,7 +351,9 @@ class Owners:
         return self._candidates.is_released
 
     def elected(self, key: str) -> str:
-        """Return the member that releases up to 0.3.0 would choose for a key."""
+        """Return the name of the member that the member list elects for a key; empty if none."""
+        # serfd 0.3.0 and older have no leases, and run a resource on the elected member. A lease
+        # needs this name in a cluster that still has such members.
         return self._candidates.elected(key)
 
     # For `OneCaller`.
@@ -353,12 +389,17 @@ class Owners:
         self, key: str, scope: str, changed: Callable[[], object], start_max: float
     ) -> Lease:
         """Create the lease of `key`. Each change of it schedules a review, and calls `changed`."""
+        # Leases exclude each other if their plugin, key and `scope` are the same. A declared key's
+        # scope is a text made of `tags` and `prefer`, so that two `Owners` which differ in those do
+        # not compete for it. All other keys have the empty scope.
         terms = self._rules.terms_for(start_max)
 
         def report() -> None:
             self._plan(0)
             changed()
 
+        # The first callback is for winning or losing the lease. The second is for other news, such
+        # as a new holder elsewhere.
         self._leases[key] = Lease(
             self._agent, key, scope, terms, report, partial(self._plan, 0), self._rules.witnesses
         )
@@ -420,6 +461,8 @@ class Owners:
         # In both cases the others see no tag, so the lease must say in its votes that it is unfit.
         lacks_tag = state.votes_as_unfit or UNFIT + key in self._tags.missing
         view = lease_view(view, own, is_held_back=state.is_held_back, lacks_unfit_tag=lacks_tag)
+        # A follower's view is discarded: `OwnedResource` gives its lease one that is derived from
+        # the leader's, when `_update_leases` calls `_view_changed`.
         if not self._rules.follows:
             lease.update_members(view, excluded=self._candidates.why_excluded(view.voters))
 
@@ -449,9 +492,10 @@ class Owners:
         self._leave_inheritances()
         self._unsubscribe()
         self._update_leases()
-        self._elected.update({})
+        self._elected.update({})  # takes all keys without a lease out of `serfctl owner`
         # The hook `stop` may still call `release`. If n1 gave its leases back now, n2 would start
-        # before the functions on n1 have stopped the resources (leases.md §4, Exclusion).
+        # before the functions on n1 have stopped the resources (leases.md §4, Exclusion). So the
+        # leases of declared keys, `_listeners.leases`, stay in use for as long as a hook may take.
         if self._listeners.leases:
             self._agent.reactor.callLater(self._agent.hook_timeout, self._listeners.end_leases)
 
@@ -479,6 +523,7 @@ class Owners:
     # Reports of changes.
 
     def _members_changed(self) -> None:
+        # A plugin that only asks `owner` or `mine` for plain keys needs no review.
         if self._listeners.functions or self._tags.sticky_keys or self._leases:
             self._plan(BURST)
 
@@ -520,6 +565,8 @@ class Owners:
 
     def _election(self) -> object:
         """Return the inputs of the election without leases, to detect changes; None if unused."""
+        # `_listeners.leases` are those of the declared keys. If the plugin has such leases and has
+        # never relied on the election, a change of the election is no reason to call it.
         if self._listeners.leases and not self._has_unleased_keys:
             return None
         agent = self._agent
@@ -531,6 +578,7 @@ class Owners:
     # Tags.
 
     def _note_sticky(self, key: str) -> None:
+        """With `sticky`, maintain the tag `own-KEY` for this key from now on."""
         if self._rules.terms.is_sticky:
             self._tags.add_sticky(key)
 
@@ -554,5 +602,5 @@ class Owners:
         )
 
     def _own_tags_changed(self) -> None:
-        if self._tags.is_incomplete:
+        if self._tags.is_incomplete:  # there may be room now for a tag that is missing
             self._plan(BURST)
