@@ -20,6 +20,8 @@ def install_command(*packages: str) -> str:
     """Return the shell command that installs packages, given by their names on PyPI."""
     python = sys.executable or "python3"
     venv = _venv_settings()
+    # The Debian package has two builds. One brings its own libraries ("false"), and the other uses
+    # those of Debian ("true"). Any other installation gets None.
     uses_system = venv.get("include-system-site-packages") if is_debian_package() else None
     if uses_system == "false":
         command = ["serfctl", "plugin", "install"]

@@ -27,6 +27,7 @@ def main() -> int:
     if is_daemon:
         from serfd.daemon import early_signals
 
+        # Keep signals pending until the daemon can handle them, even across `_use_utf8`.
         early_signals.hold()
     standard_files.open_closed()
     _use_utf8()
@@ -51,9 +52,11 @@ def _run_to_exit(command: Callable[[], int]) -> int:
         status = request.code if isinstance(request.code, int) else status
         raise
     finally:
-        if "serfd.host.loader" in sys.modules:  # any other command is spared the import
+        # Only a command that has imported the plugin loader can have run plugins.
+        if "serfd.host.loader" in sys.modules:
             from serfd.daemon.stop_deadline import end_after_verdict
 
+            # This sets a deadline, at which the process ends with `status` despite any threads.
             end_after_verdict(status)
     return status
 

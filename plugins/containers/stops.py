@@ -90,13 +90,15 @@ class StopSigns:
     """
 
     def __init__(self) -> None:
+        # Other modules of the plugin update these four fields, and read them to judge crashes.
         self.is_podman = False
         self.is_recalling = False
         """Whether the engine has yet to return the events from before the plugin connected."""
         self.is_docker_lost = False
         """Whether Docker has broken off the connection, and has not listed its containers since."""
         self.unconfirmed: set[str] = set()
-        """The ids of the containers that got a signal after the last request for the list."""
+        """The ids of the containers that got a stop signal after the last request for the list.
+        Until the engine answers another, their stop may be part of Docker's own shutdown."""
         self._times: BoundedMap[str, dict[tuple[str, int], list[float]]] = BoundedMap(SIGNALLED_MAX)
         """By container, action and signal, the times of the last two events, oldest first."""
 
@@ -116,20 +118,23 @@ class StopSigns:
 
     def has_docker_seen_end(self, container: Container) -> bool:
         """Whether the latest run of a container has ended since Docker's own latest start."""
+        # Events other than Docker's `kill` have the signal 0.
         ends = self._times.get(container.id, {}).get(("die", 0), ())
         return not self.is_podman and any(ended_at >= container.run.began_at for ended_at in ends)
 
     def was_stopped(self, container: Container, after: float, *, has_crashed: bool = False) -> bool:
         """Whether somebody has ended the latest run of a container that no longer runs.
 
-        Events before `after`, in seconds since 1970, do not count. Nor does Podman's mark if
-        the run `has_crashed` by an earlier verdict, whose evidence may be gone.
+        Events before `after`, in seconds since 1970, do not count. `has_crashed` means that this
+        run was judged a crash before, perhaps by events that are forgotten now. Podman's mark,
+        `is_stopped_by_user`, then does not count either.
         """
         run = container.run
         if run.status in ("stopping", "removing"):
             return True
-        # Podman does not say which signal it has sent, but the exit status shows a SIGKILL.
+        # Podman reports every signal as 0, but the exit status shows a SIGKILL.
         fatal = {container.stop_signal, SIGKILL, *([0] if run.exit_code == 128 + SIGKILL else [])}
+        # A signal from before this time was survived, and so did not end the run.
         survived_before = run.ended_at - container.stop_timeout - SURVIVAL
         is_marked = run.is_stopped_by_user and run.ended_at >= after and not has_crashed
         for (action, signal), all_times in self._times.get(container.id, {}).items():
@@ -137,7 +142,8 @@ class StopSigns:
             if action == "kill":
                 if signal in fatal and any(moment >= survived_before for moment in times):
                     return True
-                is_marked &= not times  # the mark may be that of a SIGHUP
+                # Any `podman kill` sets the mark, even one with a harmless signal such as SIGHUP.
+                is_marked &= not times
             elif action != "die" and len(times) >= (2 if action == "cleanup" else 1):
                 return True
         return is_marked

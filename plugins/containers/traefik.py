@@ -28,7 +28,10 @@ def default_port(labels: Mapping[str, str], ports: Ports) -> str:
 
 
 def tags_for_traefik(labels: Mapping[str, str], ports: Ports, address: str) -> list[str]:
-    """Return a tag `LABEL=VALUE` for each of Traefik's labels."""
+    """Return a tag `LABEL=VALUE` for each of Traefik's labels.
+
+    If the instance has an `address` of its own, its ports need not be published on the host.
+    """
     tags = []
     for label in sorted(labels):
         if not label.lower().startswith("traefik."):

@@ -32,6 +32,7 @@ SAME = reference(0)
 """A compression pointer to the question's name."""
 _NS = encode_labels([b"ns"])
 _HOSTMASTER = encode_labels([b"hostmaster"])
+# The labels that say what a name looks up, as in `web1.node.DOMAIN`.
 _TOPS = ((b"node",), (b"service",), (b"tag",))
 
 
@@ -44,7 +45,7 @@ class Options(NamedTuple):
     """A label that may stand before the domain, or empty."""
     ttl: int
     addresses_max: int
-    """Addresses in one answer; 0: all."""
+    """The most addresses in one answer, or 0 for all. `Responder` applies this limit."""
 
 
 class Found(NamedTuple):
@@ -112,10 +113,13 @@ class Records:
 
     def _find(self, labels: Name, domain: Name, kind: int) -> Found:
         """Return the records of a name in a domain; `labels` come before the domain."""
+        # A compression pointer to the domain, which is the end of the question's name.
         end = reference(len(encode_labels(labels)))
         authority = record(end, Kind.SOA, self._options.ttl, self._soa(end))
         if not labels and kind in (Kind.SOA, Kind.ANY):
-            self._zone.used.add(None)  # for the serial
+            # `used` has the names on which cached answers depend, and None stands for all members.
+            # So any change of a member drops this answer, with its serial.
+            self._zone.used.add(None)
             return Found(Code.NOERROR, Section.of([authority]))
         if not labels and kind == Kind.NS:
             return self._name_server()
@@ -132,6 +136,7 @@ class Records:
 
     def _group(self, labels: Name) -> Sequence[Host] | Code:
         """Return the hosts behind the labels before a domain, or the code for a missing name."""
+        # Remove the optional `DATACENTER` or `DATACENTER.dc` before the domain.
         if datacenter := self._options.datacenter:
             if labels[-1:] == (b"dc",) and datacenter != b"dc":
                 labels = labels[:-1]
@@ -140,6 +145,7 @@ class Records:
         group = self._zone.find(labels)
         if group is not None:
             return group
+        # In a name such as `web.service.other`, the last label names another datacenter.
         if datacenter and labels[-2:-1] in _TOPS and labels[-1:] not in _TOPS:
             return Code.SERVFAIL  # as in Consul: that datacenter is out of reach
         return Code.NXDOMAIN
@@ -149,6 +155,7 @@ class Records:
 
         A CNAME must stand alone, so a host name counts only if no host has an IP address.
         """
+        # `host.kind` is the type of record for the host's address: A or AAAA for an IP address.
         direct = [host for host in group if host.kind in ADDRESSES]
         if group and not direct:
             target = self._target(self._order(group)[0], self._domain_of(aliases.target))
@@ -177,18 +184,21 @@ class Records:
         """Return the answers and the additional records for a type other than an address."""
         ttl = self._options.ttl
         if kind == Kind.TXT:
+            # Only members have TXT records, one for each tag. Instances have none.
             hosts = self._order([host for host in group if host.service is None])
             tags = [f"{tag}={value}" for host in hosts for tag, value in host.member.tags.items()]
             encoded = [tag.encode("utf-8", "surrogateescape") for tag in tags]
             return [record(SAME, Kind.TXT, ttl, txt(tag)) for tag in encoded], ()
         if kind == Kind.SRV:
+            # Maps each SRV record to the address record of its target, or to b"" if it has none.
             pairs = {}
             for host in self._order(list(filter(_has_srv, group))):
                 assert host.service is not None
                 target = self._zone.name_of(host, domain)
                 weight = Instance(host.member, host.service).weight
                 content = srv(weight=weight, port=host.service.port, target=target)
-                # Twisted reads at most 1,000 references, so the address repeats the name.
+                # Twisted's DNS client reads at most 1,000 compression pointers, so the address
+                # record spells out the target's name.
                 behind = self._behind(host)
                 address = b"" if behind is None else self._address(target, behind)
                 pairs[record(SAME, Kind.SRV, ttl, content)] = address
@@ -201,7 +211,8 @@ class Records:
             return host
         name = decode_name(host.address)
         domain = self._domain_of(name)
-        # Only a member's name: that of a service could take as long as this whole answer.
+        # Only a member's name is looked up, since that of a service could take as long as this
+        # whole answer. `node` is among the last three labels, because `DATACENTER.dc` may follow.
         if not domain or b"node" not in name[-len(domain) - 3 : -len(domain)]:
             return None
         group = self._group(name[: -len(domain)])
@@ -252,4 +263,5 @@ class Records:
 def _has_srv(host: Host) -> bool:
     """Whether a host gets an SRV record; as in Consul, a declared service needs no port."""
     service = host.service
+    # `member.services` lacks the instances that are only implied by tags.
     return service is not None and (service.port > 0 or service in host.member.services)

@@ -45,9 +45,11 @@ class Peers:
     def rivals(self, likely: Iterable[str], *, besides: str = "") -> list[str]:
         """Return the members to ask before a post, since one of them may be posting already.
 
-        These are the living ones among `likely`, and some that may only seem to have failed: n4
-        returns from a partition. The state that brings it the events which n1 has posted meanwhile
-        does not yet bring n1 back to life, so n4 is the only reporter that it knows.
+        These are the living ones among `likely`. If this node may have been cut off, a few failed
+        members are added, except `besides`, the member that the event is about.
+
+        Say n4 returns from a partition. A state exchange brings it events that n1 has posted
+        meanwhile, but n4 still lists n1 as failed. Unless it asks n1, it posts them again.
         """
         rivals = list(filter(self.may_answer, likely))
         if may_act.may_be_cut_off(self._agent.trust):

@@ -73,6 +73,7 @@ def _leave_refusal(words: Sequence[str], own: str, reply: Mapping[str, Any]) -> 
     refused only if it names another member and not the agent.
     """
     addresses = {member_name(member): address_text(member) for member in reply["Members"]}
+    # `Remembered` has the names of absent members that the agent no longer lists.
     member_by_word = {name: name for name in reply.get("Remembered", ())}
     # The agent comes last, so that an IP address which it shares means the agent.
     for name, address in (*addresses.items(), (own, addresses[own])):
@@ -82,11 +83,13 @@ def _leave_refusal(words: Sequence[str], own: str, reply: Mapping[str, Any]) -> 
     named = [member_by_word.get(word) for word in words]
     other = next((name for name in named if name and name != own), "")
     unlisted = set(words) - {*member_by_word, "localhost"}
+    # An unlisted word is harmless only if it is an alias of the agent, and of no other member.
     has_unknown = any(
         {member_by_word[spelling] for spelling in member_by_word if _is_alias(word, spelling)}
         != {own}
         for word in unlisted
     )
+    # `screen_width` is 0 unless a person is at a terminal.
     is_refused = (other or has_unknown) if screen_width() else (other and own not in named)
     if not is_refused:
         return ""

@@ -32,14 +32,17 @@ class Crowded(NamedTuple):
 
 
 class Doubted(NamedTuple):
-    """The incarnation is too high to be believed because of a rumour: ask a member."""
+    """The rumour's incarnation is implausibly high: refuse it, and ask `peer` for its state.
+
+    If `peer` is this node, the rumour's sender or another member is asked instead.
+    """
 
     peer: Peer
     why: str
 
 
 class Hearsay(NamedTuple):
-    """The member has ended, and the rumour may be older than that: ask the member."""
+    """The rumour calls an ended member alive, but may predate its end: ask the member itself."""
 
 
 class Refute(NamedTuple):

@@ -43,6 +43,7 @@ def warn_of_busy_threads(log: logging.Logger, who: str) -> None:
 
 
 def _is_idle(frame: FrameType | None) -> bool:
+    """Whether a thread is a pool's worker that waits for work, or has ended and has no frame."""
     while frame is not None and frame.f_globals.get("__name__") in _WAITING_MODULES:
         if frame.f_back is None:
             return False  # its target is a function like `Event.wait`

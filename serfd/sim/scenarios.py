@@ -49,6 +49,7 @@ def mass_join(seed: int, *, nodes: int = 81, limit: float = 30.0) -> Figures:
     for process in others:
         cluster.join(process.key, first.key)
     took = _until(cluster, cluster.all_list_all, limit, every=0.05)
+    # Count packets and wrong failures over at least two seconds, however fast the join was.
     cluster.pass_time(max(0.0, 2.0 - took))
     return Figures(took, _wrong(cluster, {}), cluster.packets - before)
 

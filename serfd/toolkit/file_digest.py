@@ -35,11 +35,14 @@ class Digests:
         blank = _DIGEST.sub(BLANK, new)
         key = sha256(blank).digest()
         found = None
+        # If nothing but the digest would change, the file keeps the digest that it has.
         if old is not None and _DIGEST.sub(BLANK, old) == blank:
             found = _DIGEST.search(old)
         if found:
             self._last = key, found[0]
-        elif key != self._last[0]:  # a reload command that edits the file makes no new version
+        elif key != self._last[0]:
+            # Only new content gets a new digest. If `new` is the same as last time, `old` may
+            # differ merely because a reload command has edited the file.
             digits = sha256(key + (old or b"")).hexdigest()[:16]
             self._last = key, f"serfd-digest-{digits}".encode()
         return _DIGEST.sub(self._last[1], blank)

@@ -2,8 +2,8 @@
 
 A *run* brings something outside serfd, such as a load balancer's file, in step with the members. A
 *drain* withdraws a member's instances (puts them into maintenance), and waits until each *reader*,
-a plugin that routes requests to them, has applied that change. So does their return. A change is
-applied when a run that has read it succeeds.
+a plugin that routes requests to them, has applied that change. The return of the instances waits in
+the same way. A change is applied when a run that has read it succeeds.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
@@ -44,7 +44,7 @@ def service_names(service: str | Sequence[str]) -> tuple[str, ...]:
 
 
 class RunProgress:
-    """Numbers the runs of one `Runs`, and is the reader that drains wait for."""
+    """Numbers the runs that its owner, a `Runs`, reports, and is the reader that drains await."""
 
     def __init__(self, agent: PluginAgent, is_current: Callable[[], bool]) -> None:
         """`is_current` says whether the latest run has read the members as they are now."""
@@ -64,6 +64,7 @@ class RunProgress:
         self._kept: Collection[str] | None = None
         self.changes = Wakeup(agent.reactor)
         """To be woken when the result of `is_current` may have changed."""
+        # The code that uses this object may replace the next two functions.
         self.can_change: Callable[[str], bool] = lambda member: (
             member == agent.name or self.has_tags(member)
         )
@@ -134,8 +135,9 @@ class RunProgress:
 
     def is_optional(self, instance: str) -> bool:
         """Whether a drain of the instance with this id waits only for runs that work."""
-        # `instance` is empty if a whole member is drained. Runs that follow the list of members may
-        # route to its instances or be a mere inventory, so their failure must not block this drain.
+        # `instance` is empty if a whole member is drained. `MEMBER_LIST` stands in for the service
+        # if the runs follow the list of members. Such runs may route to the instance or be a mere
+        # inventory, so their failure must not block its drain.
         return bool(instance) and MEMBER_LIST in self._readers
 
     def judge(

@@ -42,6 +42,7 @@ class Keyring:
         Raises CommandError if a key has the wrong size.
         """
         self._ciphers: dict[bytes, AESGCM] = {}
+        # The exception for a key that does not fit. `add` sets it when it imports the package.
         self._wrong_key: type[Exception] | tuple[()] = ()
         self.has_keys = False
         """Whether encryption is on. Every packet needs this, and `len` would call Python code."""

@@ -37,6 +37,7 @@ class Filter:
 
     def __init__(self, text: str, example: Any) -> None:
         """`example` is an entry that has all fields. Raises ValueError."""
+        # The tokens are reversed, so that `pop` takes the next one.
         self._tokens: list[str] = _TOKEN.findall(text)[::-1]
         if len(self._tokens) > TOKENS_MAX or self._tokens.count("matches") > PATTERNS_MAX:
             raise ValueError(f"expected at most {TOKENS_MAX} words and {PATTERNS_MAX} patterns")
@@ -46,6 +47,7 @@ class Filter:
             raise self._unexpected("`and` or `or`")
 
     def _expression(self) -> Test:
+        # `and` binds more tightly than `or`: each choice is a list of tests that must all hold.
         choices = [[self._term()]]
         while word := self._take("and", "or"):
             if word == "or":
@@ -73,6 +75,7 @@ class Filter:
             operator = self._expect("in", "contains", "matches", *comparisons)
             is_negated = is_negated or operator == "!="
             value = self._operand()
+        # `VALUE in FIELD` is the only comparison that has the field on its right.
         if operator == "in":
             path, value = value, path
         try:
@@ -81,7 +84,9 @@ class Filter:
             raise ValueError(f"there is no field {'.'.join(path)!r}") from None
 
         def holds(found: Any) -> bool:
-            if found is None:  # a key that the map lacks, as Consul treats it
+            # The map lacks the key. As in Consul, `is empty` then holds, and so does every negated
+            # comparison but `is not empty`. `matches` holds whether negated or not.
+            if found is None:
                 return operator == "matches" or (operator == "empty") != is_negated
             return test(found) != is_negated
 
@@ -128,6 +133,8 @@ def _values(entry: Any, path: Sequence[str]) -> list[Any]:
 
 def _test(operator: str, text: str, example: Any) -> Test:
     """Return the test of one comparison; `example`, a value of the field, gives its type."""
+    # An `example` of None is a key that the example's map lacks; its values are strings. Lists of
+    # strings, such as a service's tags, are tuples in an entry. The caller negates `!=`.
     match operator, example:
         case "==" | "!=", bool() if text.lower() in ("true", "false"):
             return lambda found: found is (text.lower() == "true")

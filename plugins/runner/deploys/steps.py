@@ -75,6 +75,7 @@ def event_state(step: Step) -> EventState:
 
 def step_of_event(state: EventState, at: str) -> Step:
     """Return the step that an event reports. Releases before 0.6.0 send no `at`."""
+    # `at` is the value of the exact step. If it is missing or unknown, `state` has to do.
     coarse = Step.RUNNING if state == "working" else Step(state)
     return next((step for step in Step if step == at), coarse)
 
@@ -134,7 +135,7 @@ def result_of(steps: Collection[Step]) -> Result:
 
 
 def prevailing(one: Result, other: Result) -> Result:
-    """Return the one that holds of two results of the same deploy."""
+    """Return which of two results of one deploy counts: succeeded, else failed, else running."""
     return max(one, other, key=_RESULTS.index)
 
 
@@ -144,7 +145,9 @@ def prevailing(one: Result, other: Result) -> Result:
 def version_state(installed: str, wanted: str, *, has_missed: bool, is_complete: bool) -> str:
     """Return how the deploy that a member has installed relates to the last successful one.
 
-    `installed` and `wanted` are the ids of these deploys, and empty if there is none.
+    `installed` and `wanted` are the ids of these deploys, and empty if there is none. `has_missed`
+    says that the member has run neither `wanted` nor a newer deploy. `is_complete` says that the
+    job of `installed` has succeeded, and that the instances have passed their checks afterwards.
     """
     if has_missed:
         return "behind"

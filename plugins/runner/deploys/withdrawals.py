@@ -5,9 +5,9 @@ member. serfd's registry stores each withdrawal with its run and its step, so no
 instance withdrawn without saying why. A step in `ENDINGS` means that the deploy has failed or was
 interrupted.
 
-A deploy's job removes n2's only instance, and then fails. n2 keeps the service withdrawn, and sets
-a tag that says so. The others would otherwise see a member without the service, and not count n2
-among the members of the deploy that brings the fix.
+Say a deploy's job removes n2's only instance, and then fails. n2 keeps the service withdrawn, and
+sets a tag that says so. The others would otherwise see a member without the service, and not count
+n2 among the members of the deploy that brings the fix.
 """
 
 import shlex
@@ -30,7 +30,7 @@ _DOWN_PREFIX: Final = _TAG_PREFIX + "down~"
 
 
 class Explanation(NamedTuple):
-    """What the problem says about a withdrawal that a failed deploy has left."""
+    """The texts for the problem that this node lists if a failed deploy has left a withdrawal."""
 
     why: str
     retried: str = ""
@@ -50,7 +50,8 @@ def at_step(withdrawal: Withdrawal, step: str, *, is_catch_up: bool = False) -> 
     docs/spec/draining.md defines the wording of the reason.
     """
     how = ENDINGS.get(step, "is under way")
-    if is_catch_up and step == Step.FAILED:  # the deploy itself has succeeded
+    # In a *catch-up*, this member repeats a deploy that it has missed and that has succeeded.
+    if is_catch_up and step == Step.FAILED:
         how = "could not be repeated here"
     return replace(
         withdrawal, step=str(step), reason=f"deploy {withdrawal.run} {how} (job {withdrawal.job})"
@@ -82,6 +83,7 @@ class Withdrawals:
         """By scope, the withdrawals of failed deploys that are listed as problems, and why."""
         self._broken: set[str] = set()
         """The services whose instances here are critical or gone, or were so before a deploy."""
+        # `make_known` runs whenever a withdrawal or this member changes; `close` ends the former.
         self.close = agent.registry.follow_withdrawals(self.make_known)
         agent.watch(lambda member: member.name == agent.name, self.make_known, trusted=False)
         self.make_known()
@@ -93,6 +95,7 @@ class Withdrawals:
         """
         me = self._agent.me
         found = self._agent.catalog.services_of(me, service)
+        # `found` includes the instances that tags imply; `me.services` does not.
         return [instance.id for instance in found if instance in me.services] or (
             [NODE] if found else []
         )
@@ -121,6 +124,7 @@ class Withdrawals:
 
         If a deploy has withdrawn the service and it has no instance here, return its name.
         """
+        # This has the ids of the instances in maintenance, and `NODE` if the whole member is.
         withdrawn = self._agent.registry.maintenance()
         if instances := self.instances(service):
             return [
@@ -243,7 +247,7 @@ class Withdrawals:
             if withdrawal.service
             else withdrawal.instance in instances
             for withdrawal in self._agent.registry.withdrawals()
-            # That leaves an operator's withdrawals whose end has not been ordered.
+            # `is_unattended` is false only for an operator's withdrawal whose end was not ordered.
             if not withdrawal.is_unattended
         )
 
@@ -295,6 +299,7 @@ class Withdrawals:
             tag: value for tag, value in agent.me.tags.items() if tag.startswith(_TAG_PREFIX)
         }
         if wanted != current:
+            # The tags are announced without waiting for the disk.
             changed = agent.update_tags(wanted, delete=list(current), store_first=False)
             _ = changed.addErrback(
                 lambda why: agent.logger.warning("Failed to tag a deploy's target: %s", why.value)

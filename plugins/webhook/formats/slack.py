@@ -19,7 +19,9 @@ class Slack(Format):
     chats, such as Mattermost, show only `text`, and read it as Markdown whatever `mrkdwn` says.
     """
 
+    # A person reads the posts, and so is spared the problems that follow from another.
     is_for_people = True
+    # The receiver gets no keys of problems, and so does not wait for each problem to end.
     has_keys = False
 
     def body(self, report: Report) -> bytes:
@@ -36,7 +38,7 @@ class Slack(Format):
         )
 
     def bare_body(self, report: Report) -> bytes:
-        """Return the message as one short text, without blocks."""
+        """Return one short text without blocks, for a receiver that has refused `body`."""
         text = "\n".join(lines_of(report, plain, SHORT_TEXT_MAX))
         return encode({"text": without_markup(text), **_AS_IT_IS})
 

@@ -74,7 +74,7 @@ class SharedSenderChoice(SenderChoice):
     def __init__(
         self, agent: Agent, poster: Poster, peers: Peers, *, follows_problems: bool
     ) -> None:
-        """With `follows_problems`, only the members whose table has `problems` take part."""
+        """With `follows_problems`, only the members whose webhook has `problems` set take part."""
         super().__init__(agent)
         self._poster = poster
         self._peers = peers
@@ -83,6 +83,7 @@ class SharedSenderChoice(SenderChoice):
         self._has_yielded = False
         self._is_posting = False
         """Whether this node is posting, or is asking the members after it whether it may."""
+        # Answer the members that ask about the duty. None leaves other digests to other code.
         peers.questions.answer_with(
             lambda digest: PostAnswer(self._state()) if digest == _DIGEST else None
         )
@@ -104,6 +105,7 @@ class SharedSenderChoice(SenderChoice):
         The result is empty if this node may not report, has yielded, or is stopping.
         """
         me = self._agent.name
+        # `problem_followers` are the living members on which this plugin follows the problems.
         among = {me, *self._agent.problem_followers()} if self._follows_problems else None
         self._order = self._ranked(among)
         place = self._order.index(me) if me in self._order else len(self._order)
@@ -122,6 +124,8 @@ class SharedSenderChoice(SenderChoice):
             return ""
         self._order = [name for name in self._order if name not in search.silent]  # for this round
         if reporter != me:
+            # This node makes no post now that could end its problem "does not accept posts". So the
+            # poster ends that problem if it can connect to the receiver.
             await self._poster.review_problem(is_standing_by=True)
         return reporter
 
@@ -143,6 +147,7 @@ class SharedSenderChoice(SenderChoice):
         # This is set before asking, so that a member that asks meanwhile hears of the claim.
         self._is_posting = True
         try:
+            # These are the living ones of the next members, and after a partition some failed ones.
             rivals = self._peers.rivals(order[place + 1 :][:NEXT_MAX])
             yield not (await search.is_any_posting(rivals) or self._peers.questions.is_closed)
         finally:
@@ -151,6 +156,8 @@ class SharedSenderChoice(SenderChoice):
     async def yield_if_cut_off(self) -> None:
         """Yield if only another member gets through. Each later round then checks that again."""
         was_yielding = self._has_yielded
+        # `successor` is the first standby that reaches the receiver. It is empty if none does, or
+        # if this node reaches the receiver itself.
         self._has_yielded = bool(await self._peers.yielding.successor(self.standbys()))
         if was_yielding and not self._has_yielded:
             await self._poster.review_problem(is_standing_by=False)

@@ -31,6 +31,7 @@ class RecordsFile:
         self._agent = agent
         path = Path(state_dir) / FILE if state_dir else None
         if path is not None:
+            # If the history shows that an older release has run since, the file is out of date.
             set_aside_after_older_release(path, path.with_name(history.FILE), FIRST_RELEASE)
         self._file = StateFile(path, self._stored, agent.in_thread, agent.reactor)
         self._file.problem.connect(agent.report_problem)
@@ -39,7 +40,8 @@ class RecordsFile:
             service: self._resumed(record) for service, record in stored.items()
         }
         self._unclaimed = set(stored)
-        """The stored services that are not expected yet: a plugin may still be starting."""
+        """The stored services that are not expected yet. Their records are kept for
+        `STARTING_TIME`, because the plugin that expects them may still be starting."""
         self._starts_until = agent.reactor.seconds() + STARTING_TIME
 
     def update(self, expected: Collection[str], judged: Mapping[str, Record]) -> None:
@@ -66,8 +68,10 @@ class RecordsFile:
         agent = self._agent
         now = self._agent.reactor.seconds()
         record = stored.shifted(now - agent.wall_clock())
+        # A *gap* says since when a member's instances have vanished but still count as present.
         gaps = {name: replace(gap, since=min(gap.since, now)) for name, gap in record.gaps.items()}
-        # A service that has never been seen is still waiting for its cluster to start.
+        # `record.last` names the members that last had the service. Without any, it has never been
+        # seen and is still waiting for its cluster to start, so its old deadline is dropped.
         down_at = record.down_at if record.last else None
         if down_at is not None:
             down_at = min(down_at, now + STARTING_TIME)

@@ -205,6 +205,8 @@ class Follower(Thread):
             self._changes.extend(lines)
             self._counts = []
         counts = [stats.get("serf", {}).get(name) for name in ("members", "failed", "left")]
+        # The list of members may be large, so it is fetched only after a change: other counts, or
+        # an event on the stream, which has emptied `_counts` above.
         if counts != self._counts and monotonic() >= self._members_due:
             asked = monotonic()
             members = self._client.members()

@@ -80,6 +80,7 @@ class Evidence:
     def __init__(self, now: float) -> None:
         self.since = now
         self.pings = 0
+        # The sequence numbers of the latest inquiries.
         self.inquiries: deque[int] = deque(maxlen=INQUIRIES_OPEN)
         self.respondents: dict[Peer, None] = {}
         """The nodes that have answered an inquiry about the silent member, other watchers
@@ -113,6 +114,7 @@ class Monitor:
         self.peer = peer
         self.role = role
         self.fail_after = fail_after
+        # When `Watcher`'s timer for this member is due next.
         self.due = math.inf
         self.beat: Heartbeat | None = None
         """The member's heartbeat that made this node its watcher, kept to recognize repeats."""
@@ -153,6 +155,7 @@ class Monitor:
         # A reserve or deputy that has not heard the member lately may only just have begun to ping.
         # Its short silence is no sign of life, so it abstains, as does a node that stalled.
         is_new = self.role is not MonitorRole.WATCHER and now - self.heard_at > self.fail_after
+        # The last argument is `abstains`; see `Evidence.add`.
         return Silence(self.peer.name, int(1000 * silent), is_new or self._has_stalled(now))
 
     def has_all_colleagues(self, evidence: Evidence) -> bool:
@@ -162,5 +165,5 @@ class Monitor:
         )
 
     def _has_stalled(self, now: float) -> bool:
-        """Whether a ping is long overdue, because this node did not run or holds back."""
+        """Whether a ping is long overdue: this node did not run, or put it off for lack of CPU."""
         return now > self.due + STALL * self.fail_after

@@ -17,7 +17,7 @@ CONNECT_TIMEOUT = 3.0
 
 
 def checked_at_loopback(agent: FullAgent) -> list[Instance]:
-    """Return the instances that are announced elsewhere than at the loopback port that passes."""
+    """Return own instances whose check passes on loopback, but that announce another host."""
     member = agent.member(agent.name)
     assert member is not None
     local = {

@@ -39,7 +39,7 @@ class _Agent(Protocol):
 
 
 class PluginReader:
-    """One result of `add_reader`."""
+    """A reader that a plugin has added with `add_reader`; `apply` is the plugin's function."""
 
     def __init__(
         self,
@@ -70,9 +70,12 @@ class PluginReader:
             return
         change = MaintenanceChange(
             member,
+            # The instance's id, or "" if the whole member has changed.
             request.instance,
             partial(self._explain, job),
             is_withdrawn=request.is_withdrawn,
+            # With this, the plugin declares that its readers on other members wait for the same
+            # work. If this node fails during the drain, their confirmation then counts for it.
             share=lambda name: self._readers.share(job, name),
         )
         self._running[job] = running = self._agent.as_task(self._run(job, change))
@@ -99,4 +102,6 @@ class PluginReader:
         self._readers.report(job, Outcome.APPLIED, "")
 
     def _explain(self, job: int, why: str, is_stuck: bool) -> None:  # noqa: FBT001 - a callback
+        # This is behind `change.explain`, and tells the drain why the job is not applied yet. A
+        # stuck reader keeps its old list on purpose, so a forced drain does not wait for it.
         self._readers.report(job, Outcome.STUCK if is_stuck else Outcome.PENDING, why)

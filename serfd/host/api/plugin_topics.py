@@ -37,13 +37,16 @@ def name_on_the_wire(plugin: str, topic: str) -> str:
 class PluginTopics:
     """Asks and answers for one plugin, from its start until it has stopped.
 
-    That is longer than its timers last: while it handles its last events, it is not `ABSENT`.
+    Its timers end earlier. It still answers while it handles its last events, so that other members
+    do not get `NoAnswer.ABSENT`, which says that nothing here answers the topic.
     """
 
     def __init__(self, carrier: Carrier, plugin: str) -> None:
         self._carrier = carrier
         self._plugin = plugin
+        # This calls each `begin` once the plugin runs, and ends what that began when it stops.
         self._subscriptions = Subscriptions()
+        # By topic, the function that stops answering it. A new `answer` replaces the earlier one.
         self._ends: dict[str, End] = {}
 
     def ask(
@@ -62,7 +65,7 @@ class PluginTopics:
         timeout: float = asking.TIMEOUT,
         interval: float = asking.INTERVAL,
     ) -> Deferred[A | NoAnswer]:
-        """See `asking.request`."""
+        """Like `ask`, but `timeout` and `interval` are for a LAN, and grow on a slower link."""
         own = self._own(topic)
         return asking.request(
             self._carrier, member, own, question, timeout=timeout, interval=interval
@@ -113,6 +116,7 @@ class _Replies:
         elif len(self._under_way) < ANSWERING_MAX:
             copies = self._under_way[key] = deque([arrived], maxlen=REPETITIONS_MAX)
             call = partial(self._call, copies, question)
+            # The log names a call by `__name__`, which should be that of the plugin's function.
             call.__dict__["__name__"] = getattr(self._reply, "__name__", "answer")
             _ = self._caller.call(call).addCallback(lambda _: self._under_way.pop(key))
 

@@ -4,10 +4,10 @@ A member needs the votes of a quorum of *voters* to hold a resource. Each voter 
 members' *requests* for the lease until they expire, but forgets them if it crashes.
 
 Say the quorum is 2 of 3. n2 restarts after a crash, and then n1 leaves. n2 may have forgotten a
-request, so a new holder would normally need the votes of all three. But n1 stopped before it left,
-and n2 and n3 remember all that has happened since, so their votes suffice
-(`grants.would_know_holder`). Otherwise nobody could begin until all that n2 may have forgotten has
-expired.
+request, so a new holder would normally need the votes of all three. But n1 stopped the resource
+before it left, and n2 and n3 remember all that has happened since, so their votes suffice.
+`grants.would_know_holder` decides that from the `times` kept here. Without them, nobody could take
+the resource until all that n2 may have forgotten has expired.
 """
 
 from collections.abc import Callable, Collection

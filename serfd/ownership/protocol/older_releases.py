@@ -7,6 +7,9 @@ leases. A mistake here shows only during an upgrade.
 Say membership elects n1, which runs 0.2.0, and n2 runs this release. n1 starts the resource without
 a request, so all voters would grant the lease to n2, and both would run it. n2 sees the release in
 the vote of n1, and leaves the resource to it (`left_to`).
+
+Members send *ballots* to the voters, which answer with *votes*. A *question* is a ballot without a
+request. A candidate has *settled* once it has been up for the lease's setting `settle`.
 """
 
 import math
@@ -33,6 +36,7 @@ def holder_in(vote: Vote, first_rival: str) -> str:
 
 def is_elected_holder(vote: Vote, view: View) -> bool:
     """Whether the voter runs 0.3.0, has a request, and will not let go while it is elected."""
+    # `vote.rivals` are the members whose requests come before this node's at that voter.
     return vote.release is Release.V0_3 and vote.voter == view.elected and vote.voter in vote.rivals
 
 
@@ -40,6 +44,8 @@ class OlderReleases:
     """Tells from their votes and questions when older members are about to take the resource."""
 
     def __init__(self, known: Knowledge) -> None:
+        # `known` is what this node knows of the lease: its own `name`, the time `now`, the `view`
+        # of the candidates, and in `heard` each voter's last vote.
         self._known = known
         self._questions: dict[str, float] = {}
         """When other members last asked this node's voter without making a request."""
@@ -47,10 +53,12 @@ class OlderReleases:
         """The `_questions` of the members that have afterwards voted as an older release does."""
         self.unleased: Unleased | None = None
         """The last time in which the resource was left to a member of 0.2.0."""
+        # Whether the period `unleased` is still going on.
         self._is_unleased = False
 
     def note_vote(self, vote: Vote) -> None:
         """Record a vote of any voter."""
+        # Only this node's own voter reports who has sent it questions, and how long ago.
         if vote.voter == self._known.name:
             self._questions = {name: self._known.now - age for name, age in vote.local.questions}
         elif vote.release is not Release.V0_4 and vote.voter in self._questions:
@@ -78,7 +86,7 @@ class OlderReleases:
         self._is_unleased = bool(member)
 
     def set_unleased(self, period: Unleased | None) -> None:
-        """Replace `unleased`, as a job does when it has dealt with that period."""
+        """Replace `unleased`, as a scheduled job of the runner does once it has dealt with it."""
         self.unleased = period
 
     def release_of(self, name: str) -> Release | None:
@@ -100,6 +108,7 @@ class OlderReleases:
         release = None if view.elected == known.name else self.release_of(view.elected)
         if release is not None:
             asked_at = self._older_questions.get(view.elected, -math.inf)
+            # A question within the last half of the lease's term counts as "keeps asking".
             if release is Release.V0_2 or asked_at >= known.now - known.terms.term / 2:
                 return view.elected
         # A member of 0.2.0 does not elect this one before it has settled, and may hold until then.
@@ -113,6 +122,7 @@ class OlderReleases:
         name = self._known.view.elected
         return name if self.release_of(name) in (Release.V0_2, Release.V0_3) else ""
 
+    # With the tag `unfit-KEY`, a member says that it cannot hold the resource KEY now.
     def need_unfit_tag(self, view: View) -> bool:
         """Whether a candidate runs 0.3.0, and so takes over only for the tag `unfit-KEY`."""
         return any(self.release_of(name) is Release.V0_3 for name in view.order)
