@@ -31,7 +31,10 @@ class Offer(NamedTuple):
         while the engine does not answer, because its containers may have ended with it.
         """
         table = self.table
+        # The result of the engine's own health check; empty if the container has none.
         health = self.container.health
+        # The instance keeps its maintenance while its container restarts, and is announced again
+        # right after a restart of serfd. `identity` tells it from a later container's instance.
         lasting = partial(
             ProvidedInstance,
             keeps_maintenance=True,
@@ -41,7 +44,8 @@ class Offer(NamedTuple):
         if self.crash is not None:  # its port may be another program's by now, so it has no check
             unchecked = {key: table[key] for key in table if key != "check"}
             return lasting(unchecked, "critical", self.crash.reason, has_ended=True)
-        # A host cannot reach its own containers in a macvlan network.
+        # An endpoint at the container's own address gets no check, because a host cannot reach its
+        # own containers in a macvlan network.
         is_direct = self.endpoint.ip in self.container.addresses
         if (
             check_port
@@ -73,6 +77,7 @@ def offers_of(
     """
     offers: dict[str, Offer] = {}
     faults = {}
+    # Crashed containers come last, so that their replacements get the ids.
     for container in sorted(containers.values(), key=lambda candidate: candidate.id in crashes):
         crash = crashes.get(container.id)
         if crash is None and container.id not in serving:
@@ -93,7 +98,7 @@ def offers_of(
         except LabelError as error:
             if crash is None:
                 faults[container.name] = str(error)
-            elif crash.is_certain:
+            elif crash.is_certain:  # false while the end may yet turn out to be a stop
                 faults[container.name] = f"{error}; {crash.reason}"
     return offers, faults
 
@@ -107,7 +112,8 @@ def _declared(container: Container, ports: Ports, *, registrator: bool) -> list[
     if declared is None:
         declared = declared_for_registrator(container, ports) if registrator else []
     if declared:
-        # Only one instance gets Traefik's labels, or it would send requests to the others too.
+        # Only one instance gets Traefik's labels, or Traefik would send requests to the others too.
+        # If the labels name exactly one port, that is its instance; else the first one with a port.
         first = next((instance for instance in declared if instance.endpoint.port), declared[0])
         address = first.table.get("address", "")
         tags = tags_for_traefik(container.labels, ports, address)

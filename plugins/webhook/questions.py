@@ -60,7 +60,8 @@ def hashed(text: bytes) -> bytes:
 
 
 def check_output(agent: Agent, instance: Instance) -> "Deferred[str]":
-    """Ask an instance's member why it is unwell; a hook keeps most of its time for the post."""
+    """Ask an instance's member for the output of its worst check."""
+    # At most a quarter of the hook's time goes to this, so that the rest is left for the post.
     timeout = answer_time(agent, [instance.member.name], 2 * LAN_ANSWER_TIME)
     return agent.check_output(instance, timeout=min(timeout, agent.hook_timeout / 4))
 
@@ -70,6 +71,8 @@ def _digests(payload: bytes) -> Sequence[bytes]:
     return [payload[start : start + DIGEST_SIZE] for start in starts]
 
 
+# The question is the digests, end to end; the answer has an entry for each, in their order. A
+# topic's name may be empty.
 _TOPIC = Topic("", Encoding[Sequence[bytes]](b"".join, _digests), list[PostAnswer])
 
 
@@ -155,6 +158,7 @@ def _pass_on(
             return
         case NoAnswer.TOO_OLD:
             answers = [None] * len(digests)
+        # Its serfd runs, but this plugin does not, so it posts nothing.
         case NoAnswer.ABSENT:
             answers = [PostAnswer(PostState.UNKNOWN)] * len(digests)
         case _:

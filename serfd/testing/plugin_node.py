@@ -67,6 +67,7 @@ class PluginNode:
         self._daemon = VirtualDaemon(
             VirtualMachine(self._simulation, process),
             self._with(self._tables),
+            # It joins one of the members that it can reach, if there is any.
             lambda agent: JoinOnce(agent, peers[:1]),
         )
         self._wait.coroutine(self._daemon.start())
@@ -77,7 +78,7 @@ class PluginNode:
         self._wait.deferred(self.daemon.leave())
 
     def stop(self) -> None:
-        """Stop the daemon without leaving: waiting events are delivered, then `stop`."""
+        """Stop the daemon without leaving: plugins get their waiting events, then `stop`."""
         try:
             self._wait.coroutine(self.daemon.stop())
         finally:
@@ -88,6 +89,8 @@ class PluginNode:
         """Release the daemon, whose process has ended."""
         self.daemon.end()
         for plugin in self.daemon.plugins:
+            # Drop the plugin's module from `sys.modules`. `as_built` finds the real plugin, also if
+            # it runs in a simulated process of its own.
             as_built(plugin).forget()
         self._daemon = None
 
@@ -102,6 +105,7 @@ class PluginNode:
             raise ValueError(f"[plugins.{name}] exists already: reload it, or choose another name")
         table = settings if name == file else {"plugin": file, **settings}
         plugin = self._change(name, table)
+        # Let simulated time pass until the events in durable mailboxes have been delivered.
         self._wait.stored_events()
         return plugin
 
@@ -229,6 +233,7 @@ class PluginNodes:
 
     def _add(self, name: str) -> None:
         process = self._nodes.running(name)
+        # `HOST` is `n1`.
         config = self._config if name == HOST else self._without_plugins(name)
         self._by_name[name] = node = PluginNode(
             name, self._simulation, self._nodes, self._wait, config, self._folders

@@ -5,6 +5,9 @@ runs a job, and returns the service: that is its *rollout*. Every member keeps a
 deploy. A *catch-up* is a rollout that a member does alone, to get the last successful version.
 *Exceptions* are the members that a request leaves out (`serfctl run -except`).
 
+`job.drain` is the name of the service that a job deploys. `job.converge` allows catch-ups, and
+`job.everywhere` includes the members that have no instance of the service.
+
 n1 takes part in a deploy of version 2 when the request for version 3 comes. It refuses that
 request, and reports a failure, which stops the second deploy on the remaining members too.
 Otherwise two deploys would drain the same service, and leave its members with different versions.
@@ -74,6 +77,7 @@ class Deploys:
         self._withdrawals = Withdrawals(agent, jobs, explain)
         self._announcer = Announcer(agent, gate)
         self._status_poll = StatusPoll(agent, self._state)
+        # `job.version` is a template that makes the version of a deploy from its arguments.
         has_versions = any(job.version or job.converge for job in jobs.values())
         self._exchange = RecordExchange(agent, store, gate, self.review, keeps_asking=has_versions)
         self._loose_ends = LooseEnds(agent, store, self._exchange, self._status_poll, slots)
@@ -101,11 +105,15 @@ class Deploys:
             withdrawals=self._withdrawals,
         )
         self._catch_ups = {service: catch_up(service) for service in store.services}
-        # `stop` hands a value over, which only a reload passes on to the next plugin.
-        if not agent.take_over():  # or this is a reload, and the member was never away
+        # `stop` hands True over, which reaches this plugin only in a reload. Otherwise the member
+        # was away, so `hold_back` withdraws each service until the others have said whether it has
+        # missed a deploy.
+        if not agent.take_over():
             for service_catch_up in self._catch_ups.values():
                 service_catch_up.hold_back()
         self._aftermath = Aftermath(agent, jobs, outcomes, self._catch_ups)
+        # Members ask each other whose turn it is to catch up. 0.7.0 asks `STANDING` in place of
+        # `POSITION`, and 0.6.0 asks `PENDING`.
         agent.answer(POSITION, lambda _, question: self._position(*question))
         agent.answer(STANDING, lambda _, question: self._position(*question).for_older_release)
         agent.answer(
@@ -116,6 +124,7 @@ class Deploys:
         )
         agent.answer(KNOWS_EXCEPTIONS, lambda _member, _job: True)
         agent.on_trust_change(self._report_interrupted)
+        # Review after each change of this member's own entry, such as its tags or instances.
         agent.watch(
             lambda member: member.name == agent.name, lambda _: self.review(), trusted=False
         )
@@ -159,7 +168,7 @@ class Deploys:
             # `report.step` numbers a member's own entries, and is 0 if another member speaks for
             # it. Of those reports, "failed" ends its part, whereas "skipped" is about a member that
             # was left out (see `announce`), and must not fail the deploy.
-            self._store.note(report.id, report.node, entry_of(report))  # not if it is left out
+            self._store.note(report.id, report.node, entry_of(report))
         if report.state == "working":
             self._slots.began(report.id, report.node)
 
@@ -245,6 +254,7 @@ class Deploys:
         if rollout is None:
             # A member that does not know the deploy gives no answer.
             return {"state": "ended"} if self._store.get(request.stop) else None
+        # `job.unsigned` allows requests without a signature.
         if not (is_signed or rollout.run.job.unsigned):
             raise Refused("it is not signed")
         state = "finishing" if rollout.has_run else "stopped"
@@ -367,7 +377,7 @@ class Deploys:
         return record.result != "running" and self._agent.name not in record.unfinished
 
     def _reporter(self, run: Run) -> Reporter:
-        self.open(run)  # for a timer; a request has its record already
+        self.open(run)  # a scheduled run has no record yet; a requested one has
         # `open` makes no record if the roster is empty, or if the store is closed.
         empty = StoredDeploy(id=run.id, job=run.name, service=run.job.drain.lower(), time=0)
         record = self._store.get(run.id) or empty
@@ -380,9 +390,11 @@ class Deploys:
 
     def _is_left_without_instance(self, member: Member, job: Job) -> bool:
         """Whether a deploy keeps the service withdrawn on a member that has no instance of it."""
+        # Another member shows that in a tag. This one reads its own withdrawals, because its tags
+        # may have had no room for it.
         if member.name != self._agent.name:
             return is_left_without_instance(member, job.drain)
-        service = job.drain.lower()  # this member needs no tag, for which there may be no room
+        service = job.drain.lower()
         # A HELD withdrawal is only a precaution at the start, and not the work of a deploy.
         is_withdrawn = any(withdrawal.step != HELD for withdrawal in self._withdrawals.of(service))
         return is_withdrawn and not self._withdrawals.instances(service)

@@ -45,10 +45,12 @@ def judge(
             return PollVerdict.DONE
         case DeployState.FAILED:
             return PollVerdict.FAILED
+        # The member is too old to answer questions, so only its report can tell.
         case DeployState.OLD:
             if report is None:
                 return PollVerdict.AT_WORK
             return PollVerdict.DONE if report else PollVerdict.FAILED
+        # ABSENT lacks the plugin, the job or an instance; UNAWARE has not heard of this run.
         case DeployState.ABSENT | DeployState.UNAWARE | None:
             return PollVerdict.LOST if doubted_for >= patience else PollVerdict.DOUBTED
 
@@ -60,6 +62,7 @@ _TOPIC: Final = Topic(
         lambda state: state.value.encode(), lambda text: DeployState(text.decode())
     ),
 )
+# The states of a member on which no plugin answers the poll, and of one that knows no questions.
 _UNANSWERED: Final = {NoAnswer.ABSENT: DeployState.ABSENT, NoAnswer.TOO_OLD: DeployState.OLD}
 
 
@@ -69,6 +72,7 @@ class StatusPoll:
     def __init__(self, agent: Agent, own_state: Callable[[str, str], DeployState]) -> None:
         """`own_state(run, job)` returns this member's state, given a run's id and a job's name."""
         self._agent = agent
+        # Calling `close` stops the answers.
         self.close = agent.answer(_TOPIC, lambda _, question: own_state(*question[1:]))
 
     async def ask(self, run: str, job: str, members: Collection[str]) -> dict[str, DeployState]:

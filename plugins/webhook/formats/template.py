@@ -2,6 +2,10 @@
 
 A JSON template is parsed first, and its variables are replaced within the parsed strings. So no
 value can end a string, whatever the template looks like.
+
+A `Report` is the subject of one post: a user event, members, changes of instances, or problems. The
+plugin posts `body` first. It tries `shorter_body` if the receiver may have found that too long, and
+`bare_body` if the receiver refuses its text. Both return None if they have nothing else to offer.
 """
 
 import json
@@ -62,6 +66,7 @@ class Template(Format):
         super().__init__(node)
         self._content_type = content_type
         self._text_max = text_max
+        # The receiver's own words for `firing` and `resolved`, which `$state` then gives.
         self._states = states
         if unknown := sorted(states.keys() - set(STATES)):
             raise ValueError(f"states has the key {unknown[0]!r}, expected firing or resolved")
@@ -69,6 +74,9 @@ class Template(Format):
         self._variables: set[str] = set()
         _with_strings(self._parsed, self._check)
         variables = self._variables
+        # The variables tell the plugin how to post. With those of a single member or problem, each
+        # gets a post of its own. A person, who reads sentences, is spared the problems that follow
+        # from another. A receiver that gets the key of a problem expects an end with that key.
         self.is_per_member = not variables.isdisjoint((*OF_ONE_MEMBER, *OF_ONE_CHANGE))
         self.is_per_problem = self.is_per_member or not variables.isdisjoint(OF_ONE_PROBLEM)
         self.is_for_people = not variables.isdisjoint(_IN_WORDS) and "problems" not in variables
@@ -150,6 +158,7 @@ class Template(Format):
     def _values(self, report: Report) -> dict[str, Any]:
         """Return the values of the variables for a report, except `$summary` and `$markdown`."""
         values = fields_of(report, self.node)
+        # The variables for one problem, change or member describe the first in the report.
         if problems := values.setdefault("problems", []):
             labels = report.notices[0].labels
             values |= {"changes": [], "tags": {}, "name": labels.get("member")}
@@ -176,7 +185,8 @@ def _in_words(
     names = _words_in(source)
     if not names:
         return {}
-    # A text whose other variables exceed the limit, such as `$members`, is no chat message.
+    # The variables share the room that the rest of the string leaves. If there is none, as with a
+    # long `$members`, the string is no chat message, and they share all of `text_max`.
     room = text_max - length_of(_filled(source, known, str))
     length_max = (room if room > 0 else text_max) // len(names)
     return {

@@ -25,9 +25,11 @@ def differences(old: Member, new: Member) -> Iterator[Difference]:
 
     If an instance has the same health in both, its definition has changed.
     """
+    # The first test is cheap. The second ignores a change between two forms of one IPv4 address.
     if (old.addr, old.port) != (new.addr, new.port) and old.address != new.address:
         yield Difference(new.name, "address", "", old.address, new.address)
     for tag in _changed(old.tags, new.tags):
+        # That tag encodes the instances, which are compared below.
         if tag != SERVICES_TAG:
             yield Difference(new.name, "tag", tag, old.tags.get(tag), new.tags.get(tag))
     had, has = (
@@ -41,6 +43,7 @@ def differences(old: Member, new: Member) -> Iterator[Difference]:
 
 def _trimmed(old: Sequence[Service], new: Sequence[Service]) -> list[Sequence[Service]]:
     """Return both without the objects that they share at their start and at their end."""
+    # This only saves time: what is the same object in both cannot differ.
     start = sum(takewhile(bool, map(is_, old, new)))
     old, new = old[start:], new[start:]
     end = sum(takewhile(bool, map(is_, reversed(old), reversed(new))))

@@ -153,6 +153,7 @@ class Check:
             tls=self._tls,
             follow_redirects=settings.follow_redirects,
             without_body=None if settings.complete_body else unfinished.append,
+            # Until then, the unneeded rest of a body is read, so the server logs no broken pipe.
             discard_until=self._agent.reactor.seconds() + self._timeout,
         )
         return self._judge(response)
@@ -255,6 +256,8 @@ class _SharedContext:
 def judge_command(result: ProcessResult) -> Finding:
     """Return what the exit status of a program means, in the convention of Nagios."""
     note = output_of(result)
+    # The values of `Health` are those statuses. A Nagios plugin always prints a line, so a silent 1
+    # may come from a program like `pidof`, for which it means failure.
     if result.status == Health.WARNING and not result.stdout.strip():
         return SilentWarning(Health.WARNING, note)
     if result.status in (Health.PASSING, Health.WARNING):

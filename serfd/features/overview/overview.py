@@ -41,11 +41,14 @@ class Overview:
         self._agent = agent
         self._registry = registry
         self._deploys: BoundedMap[Retraction, DeployStep] = BoundedMap(DEPLOYS_MAX)
+        # Members of 0.6.0 do not know the field `due_to`, and get answers without it.
         self._topic = LongTopic(
             agent, "/status", _Ask, MemberReport, self._reply, new_keys=["due_to"]
         )
         self.read = SharedSurvey(self._survey).read
         """Returns the cluster's status. Silent members delay it by about a second in all."""
+        # Two further surveys: of the versions and last deploys, and of the notes about failed
+        # events.
         self._past_deploys = DeploySurvey(agent)
         self.read_deploys = self._past_deploys.read
         self.report_deploys = self._past_deploys.report
@@ -71,19 +74,25 @@ class Overview:
             for member in members
             if member.status in present or member.name == agent.name
         ]
+        # `outages.expected` says how many instances each service should have.
         status = conclude(members, await self._topic.survey(asked, _Ask()), agent.outages.expected)
         # A member may report that a service which it expects is down. That becomes one of this
         # node's outages, even if this node's settings do not expect the service.
         unmet = [
             problem for problem in status.problems if problem.kind == UNMET and problem.is_outage
         ]
+        # `with_reported` returns all outages, or None if this node cannot tell what is down. Only
+        # in that case, or without any outage, do these problems stay in the list.
         if outages := agent.outages.with_reported({problem.subject for problem in unmet}) or []:
             status = replace(
                 status, problems=[problem for problem in status.problems if problem not in unmet]
             )
-        # A member that has left for a reboot has not failed before it is overdue.
+        # A *missing* member has failed, or has left for a reboot and is expected back. The latter
+        # counts as failed only once it is overdue, and so has an outage. A missing member without
+        # an outage counts as switched off, as after it went away during its maintenance.
         excused = {member.name for member in members if member.status is Status.LEFT}
         down = {outage.member for outage in outages}
+        # Why this node cannot tell what is down; empty if it can.
         doubt = agent.outages.doubt
         missing = [member.name for member in agent.outages.missing_members()]
         status = replace(
@@ -101,6 +110,9 @@ def _with_listed_causes(status: ClusterStatus) -> list[ClusterProblem]:
 
     `due_to` names the problem from which another follows, and beneath which that is shown.
     """
+    # The possible causes are failed members, instances that are down on a running member (`since`
+    # is None), and the other problems. The first get stand-ins, since they are not listed as
+    # problems.
     off = set(status.switched_off)
     members = [
         NodeProblem("member", "", "", subject=name, is_outage=name not in off)

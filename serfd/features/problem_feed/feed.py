@@ -73,14 +73,18 @@ class ProblemFeed:
             _Ask,
             _Answer,
             lambda *_: _Answer(self._beacon.read_now()),
+            # Members of 0.6.0 do not know this field, and get answers without it.
             new_keys=["due_to"],
         )
+        # Callers of `read` share the runs of `_collect`, of which one is under way at a time.
         self._survey = SharedSurvey(self._collect)
         self._heard: dict[str, _Heard] = {}
         self._listeners: Listeners[[]] = Listeners()
         self._notice = Timer(agent.reactor, self._notify)
         self._critical = Watch(agent.watches, _is_critical, trusted=False)
         """Members before 0.6.0 announce no problems, but their health shows a failing check."""
+        # `signs.problems` has the digest, and `signs.listeners` the hashes of the following
+        # plugins, of each living member that announces any.
         signs.on_change = self._signs_changed
         self._beacon.signs_changed()
 
@@ -127,6 +131,7 @@ class ProblemFeed:
             self._notice.set_within(0)
 
     def _health_changed(self) -> "Deferred[None]":
+        # Mark the change as seen, or the watch would call this method again at once.
         self._critical.take_due()
         self._notice.set_within(0)
         return succeed(None)
@@ -145,6 +150,7 @@ class ProblemFeed:
             for name, digest in digests.items()
             if name not in heard or heard[name].digest != digest
         ]
+        # The dict serves as an ordered set of the members to ask.
         answers = await self._topic.survey({agent.name: None, **dict.fromkeys(changed)}, _Ask())
         now = agent.reactor.seconds()
         silent = []
@@ -175,6 +181,8 @@ class ProblemFeed:
 def _problems_of(member: str, heard: _Heard, now: float) -> Iterator[MemberProblem]:
     for aged in heard.problems:
         age = aged.age + now - heard.time
+        # The last field is the seconds until a person should be told: a problem that may pass by
+        # itself must first last for `delay_of`.
         yield MemberProblem(member, aged.problem, max(0.0, delay_of(aged.problem) - age))
 
 

@@ -30,6 +30,7 @@ class Removals:
         """`reports` returns this node's current reports; `removed` gets a plugin and a name."""
         self._agent = agent
         self._reports = reports
+        # This is called for each resource that is gone for good, and ends the warning about it.
         self._removed = removed
         self._missing: set[tuple[str, str]] = set()
         """The plugin and the name of each resource whose lease has ended, and may be replaced."""
@@ -37,7 +38,8 @@ class Removals:
         self._is_stopped = False
 
     def lease_ended(self, report: Report) -> None:
-        """Take the last report of a lease."""
+        """Take the last report of a lease, and check later whether a new lease has replaced it."""
+        # `RELOAD` is the seconds that a reload of the plugin is given for that.
         if not self._is_stopped:
             self._missing.add((report.plugin, report.name))
             self._timer.set(RELOAD)
@@ -62,6 +64,7 @@ class Removals:
             # Only these two values are serfd's own: "1" for an unfit node, `DRAINED` for a drained
             # one.
             if name not in in_use and agent.tags.get(UNFIT + name) in ("1", DRAINED):
+                # The deletion is announced even if it cannot be stored, so an error is ignored.
                 deleted = agent.update_tags({}, delete=[UNFIT + name], store_first=False)
                 _ = deleted.addErrback(lambda failure: failure.trap(CommandError))
         if self._missing:

@@ -3,6 +3,10 @@
 A *withdrawal* puts a scope into maintenance: an instance, a service or the whole node. It is
 *ending* if it only waits for checks. An instance has *exited* if the plugin that provides it says
 that its program has ended, as for a container that has crashed.
+
+A withdrawal's `author` is the kind of its maker, such as `operator`, `deploy` or `shutdown`. `NODE`
+stands for the whole node in place of an instance's id. The `Registry` calls `review` after it has
+updated the statuses of the checks.
 """
 
 from collections.abc import Callable
@@ -93,6 +97,7 @@ class Returns:
         """Whether the node is back from a reboot, and its instances may only lack a resource."""
         is_back = withdrawal.author == "shutdown" and withdrawal.is_ending
         is_node_well = withdrawal.scope == WHOLE_NODE and not self._checks.fault(NODE)
+        # A standby is a member that does not hold the resource, so checks that need it fail there.
         return self.may_hold_resources and is_back and is_node_well
 
     def review(self) -> None:
@@ -121,6 +126,7 @@ class Returns:
 
     def _instances_in_service(self) -> list[str]:
         """Return the ids of all instances but those that stay in maintenance."""
+        # `authors` ignores the withdrawals that are ending, so it is empty unless one stays.
         authors = self._maintenance.authors
         return [
             instance for instance in self._registrations.defined.instances if not authors(instance)
@@ -154,6 +160,7 @@ class Returns:
         if not self.may_hold_resources:
             passing &= self._registrations.instances.checks.keys()
         if is_ready or passing or self.health_tag_users:
+            # This replaces the node's withdrawal with one for each failing instance.
             maintenance.hand_down(shutdown, failing)
             self._store()
         elif maintenance.is_drained and not maintenance.authors(NODE):

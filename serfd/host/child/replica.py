@@ -26,9 +26,11 @@ class Update(NamedTuple):
     """The changed members by name; None for one that is no longer listed."""
     trust: Trust
     version: int
+    # The plugins' rules by which a member's tags imply services.
     rules: tuple[ServiceRule, ...]
     reloads: int
     """Grows with each reload of the daemon, after which `rules` and the next field may differ."""
+    # The setting `serve_when_all_fail`: serve critical instances if a service has no healthy one.
     serves_when_all_fail: bool
 
 
@@ -36,12 +38,15 @@ class MemberFeed(Watch):
     """In the daemon: notifies the child of a change, and not again until it has fetched it."""
 
     def __init__(self, agent: "Agent", notify: Callable[[], None]) -> None:
+        # This watch selects all members, and reports their changes even without trust.
+        # `_trust_watch` selects none, and so reports only changes of trust.
         super().__init__(agent.watches, lambda _: True, trusted=False)
         self._agent = agent
         self._reloads = 0
         self._unfetched: list[Deferred[object]] = []
         self._trust_watch = Watch(agent.watches, lambda _: False, trusted=True)
 
+        # A watch does not call this again until the result has fired, which `fetch` sees to.
         def changed() -> Deferred[object]:
             fetched = Deferred[object]()
             self._unfetched.append(fetched)
@@ -54,6 +59,7 @@ class MemberFeed(Watch):
     def fetch(self) -> Update:
         """Return what the child does not know yet."""
         members = {name: after for name, (_, after) in self.changes().items()}
+        # Clear each watch's note of a pending change, or it would notify the child again at once.
         self.take_due()
         self._trust_watch.take_due()
         while self._unfetched:
@@ -69,6 +75,7 @@ class MemberFeed(Watch):
         )
 
     def wake(self, *, select_again: bool) -> None:
+        # The watches are woken after each reload of the configuration.
         self._reloads += 1
         super().wake(select_again=select_again)
 
@@ -81,8 +88,12 @@ class Replica:
     """In the child: fetches changes when members are read. Threads may read them too."""
 
     def __init__(self, fetch: Callable[[Callable[[], None]], Update]) -> None:
+        # This blocks on `MemberFeed.fetch` in the daemon. Its argument is the function that the
+        # daemon calls after the next change.
         self._fetch = fetch
-        self._notify = self._changed  # one object, so that it is lent once
+        # A function travels to the daemon as a reference by its `id`. Each `self._changed` would be
+        # a new bound method, and so a new reference.
+        self._notify = self._changed
         self._lock = RLock()
         self._members: dict[str, Member] = {}
         self._untaken: dict[str, None] = {}
@@ -130,13 +141,15 @@ class Replica:
         return self._members.get(name)
 
     def take_changed(self, notify: Callable[[], None]) -> Iterable[str]:
-        """Return the names changed since the last call; the watches are notified in any case."""
+        """Return the names changed since the last call, for `Watches`."""
+        # `notify` is not needed, because `_changed` updates the watches itself.
         with self._lock:
             self.current()
             names, self._untaken = self._untaken, {}
         return names
 
     def _changed(self) -> None:
+        # Without watches, the fetch can wait for the next read.
         self.is_stale = True
         if self._watches is not None:
             update = self.current()

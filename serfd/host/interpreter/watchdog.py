@@ -146,6 +146,7 @@ class Watchdog:
     def begin(self, plugin: str, call: HookCall, time_max: float) -> Step:
         """Begin to time a run of plugin code, which is interrupted after `time_max` seconds."""
         step = Step(plugin, call, time_max, self._seconds(), self._off_cpu)
+        # Read the scheduler's counters, so that `own_time` can later deduct the wait for a CPU.
         step.take_reading(step.began)
         if self._step is None:
             self._step = step
@@ -294,8 +295,10 @@ class Watchdog:
         catcher = safe_catcher(frame, self._authors)
         if catcher is None:
             return
-        # Twisted copes with both errors, so a callback that has swallowed one gets the stronger.
-        # `last_place` is set once the step has been interrupted.
+        # `catcher` is the code that has called the plugin. Only serfd's PREPARED modules and
+        # Twisted cope with `Interrupted`; others expect an `Exception`. A callback of Twisted first
+        # gets the milder TimeoutError, and `Interrupted` if it has swallowed that. `last_place` is
+        # set once the step has been interrupted.
         is_repeated = catcher is Catcher.TWISTED and bool(step.last_place)
         error = Interrupted if catcher is Catcher.PREPARED or is_repeated else TimeoutError
         step.last_place = place_of(frame)

@@ -47,6 +47,7 @@ class Candidates:
         own_tags_changed: Callable[[], None],
     ) -> None:
         """`changed` is called when the voters or the order of any key may have changed."""
+        # `own_tags_changed` is called after each update of this node's own member entry.
         self._agent = agent
         self._rules = rules
         self._terms = rules.terms
@@ -88,7 +89,7 @@ class Candidates:
 
     def next_settled(self) -> float:
         """Return when the next newcomer has been there for `settle`; infinity if there is none."""
-        self.electable()
+        self.electable()  # brings `_valid_until` up to date
         own = self._newcomers.own_settled_at
         return min(self._valid_until, own if own > self._agent.reactor.seconds() else math.inf)
 
@@ -132,7 +133,7 @@ class Candidates:
         electable = self.electable()
         return {name: tags for name, tags in self._index.tagged.items() if name in electable}
 
-    # With a lease, it only says who votes and who goes first.
+    # With a lease, membership only says who votes and who goes first.
 
     def view(
         self, key: str, *, is_fit: bool, last_owner: str, chosen: str = "", is_held: bool = False

@@ -4,6 +4,10 @@ The resource's *holder* has a lease, for which a quorum of *voters* must grant i
 *Candidates* are voters that may hold, and *witnesses* only vote. *Rivals* are members whose
 requests come before this node's. A *follower* runs wherever another resource, its *leader*, does.
 Votes carry a *digest* of the voter's settings. `LeaseStatus` calls `update` as the lease changes.
+
+In a `LeaseState`, `known.view` is what gossip says: `voters`, and in `order` the candidates, best
+first. `known.terms` has the settings, such as `term`, the seconds that a lease lasts unrenewed.
+`known.answering` has the fresh votes that count, and `known.heard` each voter's last vote.
 """
 
 import math
@@ -68,6 +72,8 @@ class LeaseProblems:
         self._agent = agent
         self._name = name
         self._facts = facts
+        # A slot holds one problem or none. These are for: no holder, differing settings, a silent
+        # witness, no voter to spare, and too many voters for the quorum.
         self._outage = ProblemSlot(agent.report_problem)
         self._settings = ProblemSlot(agent.report_problem)
         self._witness = ProblemSlot(agent.report_problem)
@@ -76,6 +82,7 @@ class LeaseProblems:
         self._witnesses = sorted(witnesses)
         self._too_old: set[str] = set()
         """The witnesses that know no ballots."""
+        # Since when a holder, a witness or a spare voter is lacking; infinite while it is not.
         self._unheld_since = self._unwitnessed_since = self._scarce_since = math.inf
         self._reunited_at = -math.inf
         """When enough voters for a quorum came back to life; infinite while too few are alive."""
@@ -104,6 +111,7 @@ class LeaseProblems:
         self._last_candidates = state.known.view.order or self._last_candidates
         # A follower has no candidate while its leader has no holder, which the leader reports.
         is_waiting = bool(self._facts.leader) and not state.known.view.order
+        # A job is handed over only between its runs, so the wait for a run's end is no outage.
         is_unheld = _lacks_holder(state) and not (self._facts.is_job and _is_handing_over(state))
         if is_waiting or not (is_unheld or self._is_held_by_stranger(state)):
             self._unheld_since = math.inf
@@ -126,9 +134,10 @@ class LeaseProblems:
         return outage_at if now < outage_at else math.inf
 
     def _unheard_until(self, now: float, state: LeaseState) -> float:
-        """Return until when the voters that have restored the quorum may not have been asked.
+        """Return until when no missing holder is reported, because a quorum has just come back.
 
-        A node that returns from a partition lacks only their votes to learn that one of them holds.
+        A node that returns from a partition gets half a term to ask the voters, one of which may
+        hold. While too few voters are alive, there is no such delay.
         """
         view = state.known.view
         terms = state.known.terms
@@ -202,6 +211,8 @@ class LeaseProblems:
         known = state.known
         view = state.known.view
         quorum = state.known.terms.quorum
+        # `population` is 0 unless the quorum is meant to be a majority. `is_involved` says that
+        # this node is a voter whose plugin runs.
         if self._facts.leader or not view.population or not state.is_involved():
             return None
         unwell = [
@@ -312,7 +323,9 @@ class LeaseProblems:
         for name in known.view.voters if state.is_involved() else ():
             if (heard := known.heard.get(name)) is None:
                 continue
-            # A standby asks too rarely: it would warn long after the table was added.
+            # A vote with the role STRANGER says that no started plugin there has the resource. Only
+            # the holder reports that: a standby asks so rarely that it would still warn long after
+            # the table was added.
             is_sure = state.phase is Phase.HOLDING and (heard.vote.uptime or 0.0) > PLUGINS_START
             remedy = "give all candidates the same table, and reload them"
             if differing := _differences(own, heard.vote.settings):
@@ -320,6 +333,7 @@ class LeaseProblems:
             elif heard.vote.role is Role.STRANGER and is_sure and name in known.view.order:
                 # Its vote does not tell a plugin that fails to start from one that is missing.
                 failed_start = f"see whether serfctl status on {name} shows a failed start"
+                # Without a table, the resource comes from a plugin's code.
                 if self._facts.has_table:
                     why = "has its tags, but lacks its table or has other `tags` in it"
                     remedy = f"{failed_start}; if not, {remedy}"
@@ -335,10 +349,13 @@ class LeaseProblems:
 
 def _lacks_holder(state: LeaseState) -> bool:
     """Whether, as far as this node can tell, no member holds the resource."""
+    # `is_closed`: the plugin has finished with the resource.
     if state.known.view.is_closed or state.holder:
         return False
-    if state.phase is Phase.IDLE:  # its voters know more, if there are any
+    # This node is no voter, and leaves the report to the voters, unless there is no candidate.
+    if state.phase is Phase.IDLE:
         return state.known.view.has_joined and not state.known.view.order
+    # A member of 0.2.0 may be running the resource without a lease.
     return not state.unleased_holder
 
 
