@@ -123,6 +123,7 @@ class Crashes:
                 continue
             before = self._records.get(identity)
             record: CrashRecord | None
+            # `is_docker_lost`: Docker has broken off the connection, so `running` is outdated.
             if identity in running and signs.is_docker_lost:
                 record = _without_docker(container, before, is_stopping=identity in stopping)
             elif identity in stopping:
@@ -142,8 +143,10 @@ class Crashes:
                 # The other members must remember the instance if the host does not return.
                 found[identity] = Crash("the container was stopped for the host's shutdown")
                 continue
+            # `unconfirmed`: Docker has answered no request since the stop signal. The stop may be
+            # part of Docker's own shutdown, so it is not recorded yet.
             if record.verdict == "over" and identity in signs.unconfirmed:
-                continue  # the stop may be part of Docker's own shutdown
+                continue
             if record != before:
                 self._records.renew(identity, record)
                 self._changed_at = now
@@ -198,11 +201,14 @@ class Crashes:
             return over
         if has_crashed:
             return last
+        # If Docker has seen this run end, it outlived Docker's absence, and its exit status
+        # decides.
         if last.verdict == "rebooted" and not signs.has_docker_seen_end(container):
             cause = last.cause or "it was not started after the host's reboot"
             return CrashRecord(last.began_at, "crashed", cause, last.stops_after)
         if run.status == "unknown":
             return CrashRecord(last.began_at, "crashed", "the engine does not say why")
+        # A process that a signal has ended gets the exit status 128 plus the number of that signal.
         is_clean = run.exit_code in (0, 128 + container.stop_signal)
         if is_clean and run.status != "restarting":
             return over
@@ -220,6 +226,8 @@ class Crashes:
         """Whether to wait for more evidence before a new verdict on an end is recorded."""
         if record in (None, before) or signs.was_stopped(container, 0.0):
             return False
+        # The details of the container may lag behind the list, and still say that it runs. While
+        # `is_recalling`, the engine has yet to return its past events, which may show a stop.
         if container.is_running or signs.is_recalling:
             return True
         return signs.is_podman and self._is_before(container.run.ended_at + PODMAN_DELAY, now)

@@ -9,6 +9,9 @@ A `Listing` is one answer. `ListingCache` keeps the listings within the limits o
 A *question* is the key under which a listing is cached, made from the request. A listing's *index*
 is its version, which a client sends back to wait for a change. A *remembered* member has failed
 before serfd's last restart, so that gossip no longer lists it.
+
+A *topic* is what a change is about, such as a service or one of the tables of Consul's API. The
+*catalog* says which services each member has.
 """
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
@@ -270,6 +273,8 @@ class Listings:
 
     def __init__(self, agent: Agent, *, fails_if_isolated: bool) -> None:
         self._agent = agent
+        # From `when_isolated = "fail"`: while this node distrusts its list of members, a request
+        # for a listing with `needs_trust` gets a 503.
         self._fails_if_isolated = fails_if_isolated
         self.watch = agent.watch(Selection(), self._follow, trusted=False)
         self._remembered = Remembered(agent, self._follow)
@@ -344,6 +349,7 @@ class Listings:
         """Outdate the parts of the members that have changed."""
         changes = self._changes()
         catalog = self._agent.catalog
+        # A new catalog, as after a reload, may give any member other services, so all is outdated.
         if catalog is not self._catalog:
             self._catalog = catalog
             self.watch.grouped(catalog.names_of)  # so that it grows with the cluster
@@ -353,6 +359,7 @@ class Listings:
         if not (changes and self._kept):
             return
         self._kept.drop_abandoned(self._agent.reactor.seconds())
+        # The changed members by service; a listing without a service takes all of them, under "".
         by_service = {"": list(changes)}
         listed = {listing.service for listing in self._kept.values()}
         for name, both in changes.items():

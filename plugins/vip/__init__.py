@@ -17,7 +17,7 @@ from serfd.hooks import Agent, Needs, OwnedThings, Struct, hookimpl
 from .address import AddressSettings, VirtualAddress
 
 ADDRESSES_MAX = 64
-"""Addresses of one table."""
+"""The most addresses in [plugins.vip]."""
 
 
 class Plugin:
@@ -70,7 +70,7 @@ class Plugin:
 
     @hookimpl
     def first_tags(self) -> Mapping[str, str]:
-        """Be unfit for what has `requires`, until its checks have passed."""
+        """Tag this node as unfit for each address with `requires`, until those checks pass."""
         return self._addresses.first_tags()
 
     @hookimpl

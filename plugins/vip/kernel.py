@@ -23,6 +23,7 @@ LABEL_SIZE_MAX = 16
 ROUTE_METRIC = 1 << 30
 """The metric of the route to an IPv4 address's subnet; any route of the machine's own is better."""
 
+# These are the C structures ifinfomsg, ifaddrmsg, rtmsg and ifa_cacheinfo, in this order.
 _LINK = struct.Struct("=BxHiLL")
 _ADDRESS = struct.Struct("=BBBBL")
 _ROUTE = struct.Struct("=BBxxBBBB4x")
@@ -90,23 +91,26 @@ def add(address: IPInterface, interface: str, lifetime: int, *, has_label: bool 
     """
     link = socket.if_nametoindex(interface)
     entries = [entry for entry in _entries(address) if entry.link == link]
-    own = [entry.address for entry in entries if entry.is_foreign]
-    if any(configured.ip == address.ip for configured in own):
+    foreign = [entry.address for entry in entries if entry.is_foreign]
+    if any(configured.ip == address.ip for configured in foreign):
         raise OSError(errno.EEXIST, "somebody else has configured the address")
+    # A preferred lifetime of 0 makes the address deprecated; `lifetime` is its valid one.
     attributes = {_IFA_CACHE_INFO: _CACHE_INFO.pack(0, lifetime, 0, 0)}
     if address.version == 6:
         attributes[_IFA_FLAGS] = _NUMBER.pack(_NO_DETECTION | _NO_ROUTE)
         _change(_NEW_ADDRESS, _CREATE | _REPLACE, address, link, attributes)
         return
-    if own and entries[0].address.ip == address.ip:
-        # The interface was configured anew, and its first address is the source of last resort.
+    if foreign and entries[0].address.ip == address.ip:
+        # The interface was configured anew, so the virtual address comes first, and the kernel may
+        # choose it as a source. Removing it and adding it again puts it behind the others.
         remove(address, interface)
     label = interface.encode() + LABEL
     if has_label and len(label) <= LABEL_SIZE_MAX:
         attributes[_IFA_LABEL] = label
     _change(_NEW_ADDRESS, _CREATE | _REPLACE, ip_interface(address.ip), link, attributes)
+    # A /32 brings no route to its subnet, so add one unless another address provides it.
     if address.network.prefixlen < 32 and not any(
-        address.ip in configured.network for configured in own
+        address.ip in configured.network for configured in foreign
     ):
         _add_route(address, link)
 
@@ -153,6 +157,8 @@ def _entries(like: IPInterface) -> list[_Entry]:
     for head, values in netlink_request(_GET_ADDRESSES, _ADDRESS.pack(_family(like), 0, 0, 0, 0)):
         _, prefix, flags, _, link = _ADDRESS.unpack(head)
         address = ip_interface((values.get(_IFA_LOCAL) or values[_IFA_ADDRESS], prefix))
+        # This plugin's addresses have its label, or else the flags and prefix that `add` gives
+        # them.
         is_virtual = values.get(_IFA_LABEL, b"").endswith(LABEL) or (
             flags & _DEPRECATED and (prefix == 32 if like.version == 4 else flags & _NO_DETECTION)
         )

@@ -296,6 +296,7 @@ class Connection:
                 notice()
                 limit = None if limit is None else limit - self._patience
         while True:
+            # Without a limit, still wake up now and then, so that Python can run signal handlers.
             self._socket.settimeout(SIGNAL_DELAY_MAX if limit is None else limit)
             try:
                 return self._receive_now()

@@ -114,6 +114,8 @@ def play(
         over_at = max(_end_of_faults(cluster), began_at + (faults[-1].at if faults else 0.0))
         agreed_bound = cluster.convergence_bound
         deadline = over_at + agreed_bound
+        # Each of the three is None, or describes what is not settled: nodes list members
+        # differently, a node has more to send or deliver, or a node lacks a user event.
         while fault_left := cluster.disagreement or cluster.unrest or traffic.undelivered:
             if cluster.now > deadline:
                 raise cluster.record.failure(f"{agreed_bound:.0f} s after the faults: {fault_left}")
@@ -122,6 +124,9 @@ def play(
         # The cluster must go on agreeing.
         cluster.run(2 * cluster.config.gossip.probe_interval)
         cluster.record.fail_on(cluster.disagreement)
+        # Each check returns None, or what is wrong. `endings`: a member that has ended is listed as
+        # left or failed, as it did. `reports`: the events of a node add up to its list of members.
+        # `revivals`: no ended member joins again, later than `grace` after its end was reported.
         for island in checks.find_islands(cluster.running):
             cluster.record.fail_on(checks.endings(island, cluster.ended()))
         coalesced = cluster.config.coalesce_period > 0
@@ -198,6 +203,7 @@ def _end(fault: Fault, config: Config) -> float:
 
 def _end_of_faults(cluster: Cluster) -> float:
     """Return when the last fault really ended; a permanent one counts with its beginning."""
+    # A *spell* is the time for which one fault lasted.
     spells = Truth(cluster.history).spells
     return max(
         (spell.since if spell.until == inf else spell.until for spell in spells), default=0.0
@@ -221,6 +227,7 @@ def _check_service(cluster: Cluster, traffic: Traffic, shares: Shares) -> None:
     assert asked is not None
     cluster.run_until(lambda: asked.finished_at, limit=checks.command_bound(cluster.config))
     alive = asked.process.node.status_counts()[Status.ALIVE]
+    # With packet loss, a query or its answer may be lost, so missing answers are no failure.
     is_promised = not cluster.network.loss
     promised = alive if is_promised else 0
     shares.count("members answer a query", judged=promised, cases=promised)

@@ -61,6 +61,7 @@ def decode_request(data: bytes) -> TransferRequest:
         raise WireError(f"a fetch of {len(data)} bytes, expected up to {BATCH_MAX} digests")
     digests = [data[at : at + DIGEST_SIZE] for at in range(0, len(data), DIGEST_SIZE)]
     middle = len(digests) // 2
+    # A request without the separator in its middle is from an older release, and has no bases.
     if len(digests) % 2 == 0 or digests[middle] != _SEPARATOR:
         return TransferRequest(dict.fromkeys(digests, NO_BASE), is_plain=True)
     bases = (digest[::-1] for digest in digests[middle + 1 :])
@@ -74,6 +75,7 @@ def encode_answer(request: TransferRequest, known: Mapping[bytes, bytes]) -> byt
     for digest, base in request.bases.items():
         if digest not in known or (entries and len(known[digest]) > room):
             continue
+        # An older release gets an *excerpt* of long definitions: only their first instances.
         data = excerpt_of(known[digest]) if request.is_plain else known[digest]
         room -= len(data)
         if request.is_plain or len(data) <= PLAIN_MAX:
@@ -100,12 +102,13 @@ def decode_answer(answer: bytes, bases: Mapping[bytes, bytes]) -> dict[bytes, by
         if room < 0:
             raise WireError(f"an answer to a fetch has more than {limit} bytes of definitions")
         data = b"".join(pieces)
-        if not is_excerpt(data):  # An older node has passed on all that it has.
+        # An older member may have only an excerpt to pass on, which is not what was asked for.
+        if not is_excerpt(data):
             found[digest_of(data)] = data
     return found
 
 
-@lru_cache(maxsize=4)  # After a change, all members ask for the same.
+@lru_cache(maxsize=4)  # After a change, all members ask for the same difference.
 def _difference(definitions: bytes, base: bytes | None) -> bytes:
     if base is None:
         return zlib.compress(msgpack.encode([definitions]))

@@ -133,10 +133,13 @@ class OnceJob:
             alone_after=job.alone_after,
         )
         self._lease = self.owners.lease(name, lambda: self._wake_in(0))
+        # A run may delay a handover for long, which must not be reported as a missing holder.
         note_job(self._lease)
-        # n1 begins an occurrence, its disk is full, and all members lose power. Only the files of
-        # the others keep the occurrence from running again.
+        # Every voter saves a higher watermark as soon as it hears of it. Say n1 begins an
+        # occurrence, its disk is full, and all members lose power. Only the files of the others
+        # keep the occurrence from running again.
         self._lease.mark_heard = lambda: self._wake_in(0)
+        # This accounts for the time in which a release without leases has run the job.
         self._old_holder = OldHolder(
             agent,
             name,
@@ -145,7 +148,7 @@ class OnceJob:
             raise_mark=self._raise_mark,
             skip_up_to=self._skip_up_to,
         )
-        if job.runs_by_itself:
+        if job.runs_by_itself:  # it has `every` or `cron`
             self._raise_mark(*self._read())
             self._wake_in(0)
 
@@ -200,7 +203,8 @@ class OnceJob:
             return due - now
         seconds = self._running_for()
         if seconds is not None:
-            # A run that only began late delays the next occurrence; one that is too long costs it.
+            # The previous run goes on. If it only began late, this occurrence waits for it. If it
+            # has taken longer than the schedule's interval, the due occurrences are skipped.
             if seconds >= job.next_time(due) - due:
                 self._skip(due, now, "it is still running")
             return 1.0
@@ -212,14 +216,16 @@ class OnceJob:
         elif (known := self._known_since(now)) is not None and due < known:
             self._skip(due, known, "a member that is away may have run it")
         elif has_lost_mark(lease) and due < (taken := self._taken_at(now)):
-            # n1 runs the job of 3:00. n2 takes over with a clock that is ahead, and its watermark
-            # replaces n1's. n3 was cut off at 3:00, takes over, and discards that watermark.
+            # A voter has discarded a watermark from the future, which had replaced the right one.
+            # The remaining watermark may be too low, so an occurrence from before this member took
+            # the lease may have run already.
             self._skip(due, taken, "a wrong clock has erased whether another member has run it")
         elif lease.is_announced_by_another(int(due)):
             # An earlier holder has announced it, and its watermark has not followed.
             self._skip(due, due, "another holder was about to run it, and may have")
         elif lease.announced != int(due):
-            # n1 gets its votes, is cut off, and begins. Its watermark never reaches n2.
+            # Announce first, and run only after a new confirmation. If this member is then cut off,
+            # its watermark never reaches the next holder, but the announcement does.
             self._times.asked_at = self._agent.reactor.seconds()
             lease.announce(int(due))
         else:
@@ -325,7 +331,9 @@ class OnceJob:
         # never starts on the strength of old votes.
         if times.asked_at is None or reactor_time > times.asked_at + self._wait(PUNCTUAL):
             times.asked_at = reactor_time
-            self._lease.withdraw_announcement()  # the voters may hear a holder that hears nothing
+            # The voters may hear this member although it does not hear them. Its announcement would
+            # then make the next holder skip an occurrence that has never begun.
+            self._lease.withdraw_announcement()
         is_confirmed = self._lease.is_confirmed(times.asked_at)
         if is_confirmed:
             times.unheard_since = None

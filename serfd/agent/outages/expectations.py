@@ -44,6 +44,8 @@ class Expectations:
 
     def __init__(self, outages: Outages, reactor: Any, report: Report, file: RecordsFile) -> None:
         self._outages = outages
+        # Stores each service's `Record`, which says whether it is down, so that a restart of serfd
+        # grants no new grace period.
         self._file = file
         self._configured: Mapping[str, int] = {}
         self._installed: BoundedMap[Retraction, str] = BoundedMap(INSTALLED_MAX)
@@ -100,8 +102,10 @@ class Expectations:
         records: Mapping[str, Record] = {}
         verdict = self._outages.verdict() if self._outages.expected else None
         if verdict is not None:
-            # Only a service without a broken instance needs this problem. Every member can see for
-            # itself that one with a critical instance is down.
+            # `vanished_services` are those that are down without a broken instance. Only they need
+            # this problem: every member can see for itself that one with a critical instance is
+            # down. A *pending* outage is too new for an alert. `shortages` are the problems of
+            # services that have fewer instances than expected.
             down = [
                 outage for outage in vanished_services(verdict.outages) if not outage.is_pending
             ]

@@ -6,6 +6,10 @@ stay. Meanwhile it *claims* its own, so that no other drain counts on them. It t
 have confirmed that, and waits `delay` seconds more. A drain of the whole node also hands over its
 *resources*, such as a virtual IP. A *return* waits for the checks, ends the maintenance, and
 likewise waits for the readers.
+
+The *target* is what is drained, and its `scope` says which kind: the whole node, a service or one
+instance. A *round* collects the answers of the peers about a service, or of the readers about an
+instance.
 """
 
 import logging
@@ -159,6 +163,8 @@ class DrainWait:
         storing = self._outcome_of(stored)
         # If the checks fail again before all readers have confirmed, both steps start over.
         while True:
+            # `obstacle` returns why readers would not use the target yet, such as a failing check
+            # or a health that is not announced. It raises if the maintenance has begun again.
             await self._await_checks(target.obstacle)
             if await self._await_readers(is_withdrawn=False, is_forced=False):
                 return await self._finish(storing, is_withdrawn=False)
@@ -319,6 +325,7 @@ class DrainWait:
         registry = self._registry
         self._recheck()
         while True:
+            # `fault` returns why the checks do not pass, or an empty string if they do.
             await self._await_checks(target.fault)
             until = self._now + seconds
             while self._now < until and not target.fault():
@@ -332,10 +339,12 @@ class DrainWait:
                 return
 
     def _recheck(self) -> None:
+        # `checked` lists the instances whose checks must pass before the target returns.
         for instance in self._target.checked():
             self._registry.recheck(instance)
 
     async def _await_checks(self, fault: Callable[[], str]) -> None:
+        # Wait until `fault` returns no reason, and have failing checks run early meanwhile.
         due = self._now + RECHECK_INTERVAL
         while why := fault():
             if self._now >= due:

@@ -25,6 +25,7 @@ class Ask(Struct, frozen=True, array_like=True):
     name: str = ""
     chosen_for: Annotated[float, Meta(ge=0, le=60)] = 0.0
     """For so many seconds, the member is to try and get the resource."""
+    # `LongTopic` fills in `serial` and `offset`, to fetch a long answer in parts.
     serial: int = 0
     """The same for all parts of one answer."""
     offset: Annotated[int, Meta(ge=0)] = 0
@@ -49,7 +50,7 @@ class Survey(NamedTuple):
 
 
 class ResourceQuestions:
-    """Sorts the members by how they have answered."""
+    """Asks and answers the question, and sorts the asked members by how they have answered."""
 
     def __init__(self, agent: Asker, reply: Callable[[Ask], list[Report]]) -> None:
         """`reply` returns the reports of this node."""
@@ -73,7 +74,7 @@ class ResourceQuestions:
                     result.silent.append(member)
                 case NoAnswer.TOO_OLD:
                     result.older.append(member)
-                case NoAnswer.ABSENT:
+                case NoAnswer.ABSENT:  # its serfd runs, but has no resources
                     result.reports[member] = ()
                 case reports:
                     result.reports[member] = reports

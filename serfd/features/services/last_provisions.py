@@ -44,7 +44,9 @@ class LastProvisions:
         if earlier:
             self._expiry.set(STOP_TIME_MAX)
         for plugin, instances in earlier.items():
+            # These count as provided by the plugin, until it provides its real ones.
             provisions.presume(plugin, instances)
+        # `keep` sets what the file holds for the next start.
         self._results.keep(earlier)
 
     def provided(self, plugin: str) -> None:
@@ -61,6 +63,7 @@ class LastProvisions:
     def stop(self) -> Deferred[str]:
         """Store the time of the stop, if there ever were instances; fires when that is done."""
         self._expiry.cancel()
+        # The result is the error of the write; empty on success.
         return self._results.stop() if self._is_used else succeed("")
 
     def _expire(self) -> None:

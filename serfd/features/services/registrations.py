@@ -44,6 +44,7 @@ class Registrations:
         """The instances of `defined`, in the form in which they are announced."""
         self._proposed = self.instances
         """The instances whose room was checked last, kept because they are usually taken next."""
+        # This one has no file; `resume` replaces it.
         self._last_provisions = LastProvisions(
             node, None, self.provisions, self._admit_provided, self._member_ip
         )
@@ -71,6 +72,8 @@ class Registrations:
         """Return the definitions of the tables [services.ID]. Raises ConfigError."""
         try:
             configured = Definitions.configured(tables)
+            # `beside` drops the registered instances and checks whose ids the configuration has
+            # taken. `together_with` merges, and raises if there are too many checks.
             self._check_room(self.registered.beside(configured).together_with(configured))
         except ValueError as error:
             raise ConfigError(str(error)) from None
@@ -97,6 +100,8 @@ class Registrations:
         self, instance: str, settings: ServiceSettings, *, keep_checks: bool, take_ids: bool
     ) -> None:
         """Add or replace an instance, as `Registry.register` describes."""
+        # `keep_checks`: its old checks that `settings` lacks stay. `take_ids`: a check may replace
+        # one with the same id on another registered instance.
         self._change(
             self.registered.with_instance(
                 instance, settings, keep_checks=keep_checks, take_ids=take_ids
@@ -111,7 +116,7 @@ class Registrations:
         self._change(self.registered._replace(instances=instances).beside(self._configured))
 
     def register_check(self, instance: str, check: ServiceCheck, *, take_ids: bool) -> None:
-        """Add or replace a check of an instance that exists, or of `NODE`."""
+        """Add or replace a check of an existing instance, or of the node if `instance` is empty."""
         self.provisions.refuse_change({instance}, ())
         validate_path(check.id, check, self.defined.instances.get(instance))
         self._change(self.registered.with_checks([(check.id, instance, check)], take_ids=take_ids))
@@ -174,6 +179,7 @@ class Registrations:
 
     def _check_room(self, wanted: Definitions) -> None:
         """Raise CommandError if the node could not announce these instances."""
+        # `passing` has the instances as they would be announced if all their checks passed.
         self._node.check_services([*self._instances_of(wanted).passing.values()])
 
     def _instances_of(self, wanted: Definitions) -> OwnInstances:

@@ -1,7 +1,7 @@
 """Lets a hook call `asyncio.run`, or run a loop of its own, while the plugins' loop is running.
 
 asyncio allows one running loop per thread and has no option for more, so its entry points are
-wrapped. They behave as before under any other loop.
+wrapped. They behave as before unless the running loop is a `Guest`, which is the plugins' loop.
 
 In `own.run_until_complete(asyncio.gather(a(), b()))`, `gather` has made its tasks on the loop that
 was running, which is the plugins'. Only the call shows that they are meant for the hook's own loop,
@@ -43,6 +43,7 @@ def _pausing(run: Callable[..., Any], take_over: Any = None) -> Callable[..., An
             return run(*args, **options)
         if take_over is not None and args[0] is not loop and not args[0].is_closed():
             take_over(loop, *args, **options)
+        # Let asyncio see no running loop and no current task, and restore both afterwards.
         outer = switch_to(None)
         try:
             return run(*args, **options)
@@ -64,6 +65,7 @@ def _take_awaited(guest: Guest, own: asyncio.AbstractEventLoop, future: Any) -> 
         if awaited in unstarted:
             move_task(awaited, guest, own)
             continue
+        # The result of `gather` moves once all its tasks have; those come earlier in this loop.
         children = _children(awaited)
         if children and all(child.get_loop() is own for child in children):
             move_future(awaited, own)
@@ -76,6 +78,7 @@ def _futures_in(value: object, depth: int) -> Iterator["asyncio.Future[Any]"]:
     """Yield the unfinished futures that a value refers to, each after those that it waits for."""
     parts: Iterable[object] = ()
     if isinstance(value, StockTask):
+        # The plugins' loop wraps a task's coroutine in `Steps`, which has the real one as `inner`.
         parts = [getattr(value.get_coro(), "inner", value.get_coro())]
     elif isinstance(value, asyncio.Future):
         parts = _children(value)

@@ -1,6 +1,6 @@
-"""The one table of which code belongs to which plugin, and the one walk of the stack.
+"""Records which modules belong to which plugin, so that a stack frame can be traced to its plugin.
 
-Each user of the table has its own rule for the frames that count, and these differ on purpose:
+The modules that use this table differ on purpose in which frames count for them:
 
 - `ordinary_logging` asks only about the direct caller. Otherwise a plugin's log level would also
   switch on its libraries, and some of those log URLs with tokens.
@@ -51,6 +51,7 @@ def of_module(module: str) -> PluginCode:
 
 def enter(module: str) -> PluginCode:
     """Return the entry for the caller to fill in. The table never keeps one for serfd itself."""
+    # First drop the entries that have become empty, because their plugins are gone.
     for unused in [name for name, code in _table.items() if code == _NO_PLUGIN]:
         del _table[unused]
     package = module.partition(".")[0]

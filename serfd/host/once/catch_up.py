@@ -74,10 +74,13 @@ class CatchUp:
 
     async def _ask(self) -> None:
         """Ask the members that have joined and a few random ones; repeat while doubts remain."""
+        # `peers.known` has the living members that are known to run this plugin with `once`.
         known = sorted(self._ledger.peers.known)
         members = self._unasked.union(self._agent.random.sample(known, min(len(known), TOLD_MAX)))
         self._unasked = set()
         self._rounds += 1
+        # This also gives the ledger the receipts in the answers. It returns the members that were
+        # silent, and the events that a newer one has superseded, which the logbook then marks.
         found = await self._poller.inquire(self._book.failed_user_events(), members)
         self._is_asking = False
         if self._has_stopped:

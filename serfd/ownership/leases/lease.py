@@ -7,6 +7,10 @@ and stops the resource, such as a `Holder`.
 
 The methods of `Lease` pass an input to the `Session`, which decides, and then let the `LeaseDriver`
 take a step. In each step the driver calls back, and the lease tells its users what has changed.
+
+A candidate is *unfit* while it cannot serve the resource, and has *given up* if its starts kept
+failing. A *witness* votes but never holds. A *follower* is a resource that runs wherever another,
+its *leader*, does. The *allowance* is the time that a holder has for stopping after its lease ends.
 """
 
 import math
@@ -105,6 +109,7 @@ class Lease:
 
         It is empty if there is no holder, or if this node is no voter.
         """
+        # `unleased_holder` is a member with serfd 0.2.0, which runs the resource without a lease.
         return self._state.holder or self._state.unleased_holder
 
     @property
@@ -368,7 +373,9 @@ class Lease:
         is_reserved = self.end_reservation is not None
         view = view._replace(departures=self._departures.times(), is_reserved=is_reserved)
         self._session.set_members(now, view)
+        # The first call subscribes `_ordered` to the daemon's orders; later ones do nothing.
         self._status.listing.open(self._driver.number, self._ordered)
+        # `is_involved`: this node is a voter, and the lease is not closed.
         is_voting = self._state.is_involved() and view.has_joined
         self.voting_since = min(self.voting_since, now) if is_voting else math.inf
         self._driver.enable()

@@ -126,7 +126,9 @@ class OwnedResource:
         # hook `stop`, in which a resource still waits for its followers.
         self._deadline = Timer(agent.reactor, self._update)
         self._waiting: list[Deferred[None]] = []
+        # With `repeat_gained`, while the resource is wanted: notices that a partition has healed.
         self._splits: Splits | None = None
+        # With `rank`: runs that program, and compares the candidates' results before a start.
         self._scores: Scores | None = None
         if settings.rank:
             self._scores = Scores(
@@ -137,9 +139,12 @@ class OwnedResource:
                 timeout=settings.rank_timeout,
                 decided=self._update,
             )
+        # With `wait_for_restart`: has the voters reserve the lease while this node restarts.
         self._restart: RestartWait | None = None
         if common.wait_for_restart:
             self._restart = RestartWait(agent, self._lease)
+        # Finds this node unfit for the resource if a check in `requires` fails, or if starting has
+        # kept failing for `give_up_after`.
         self._fitness = Fitness(
             agent, name, self._update, requires=common.requires, give_up_after=common.give_up_after
         )
