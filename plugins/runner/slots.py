@@ -31,7 +31,7 @@ class Slot:
         """
         self._job = job
         self.at_once = job.at_once
-        self._is_timed = True
+        self._is_timed = True  # until `drop_deadline`
         self._deadline = Timer.in_plugin(agent, self._overdue)
         self._before = set(before)
         self.unfinished = {*before, *after}
@@ -130,7 +130,7 @@ class Slots:
         del self._slots[run]
 
     def drop_reports(self, run: str) -> None:
-        """Forget who has finished a run, since a clock that is set back brings its id again."""
+        """Forget who has finished a run. If a clock is set back, a scheduled run's id recurs."""
         self._reports.pop(run, None)
 
     def report_of(self, run: str, node: str) -> bool | None:

@@ -45,7 +45,8 @@ class ViewWait:
         self._waiting.clear()
 
     def _is_completing(self) -> bool:
-        # A member that is alone is the only one that has heard the request.
+        # Waiting helps while this member is joining, recovering or fetching the list. A member that
+        # is alone need not wait: nobody else has heard the request, so it stops no others.
         agent = self._agent
         return may_act.is_completing(agent.trust) and len(agent.members(status=Status.ALIVE)) > 1
 

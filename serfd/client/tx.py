@@ -231,7 +231,7 @@ class _TlsReceiver(_Receiver):
         self._failure: SerfError | None = None
 
     def connectionMade(self) -> None:
-        self.dataReceived(b"")
+        self.dataReceived(b"")  # the first call begins the TLS handshake
         super().connectionMade()
 
     def dataReceived(self, data: bytes) -> None:

@@ -47,6 +47,7 @@ def hint(key: str, known: Collection[str]) -> str:
     if near == "enable_syslog" and key.lower().startswith("log"):
         return f". {NO_LOG_FILE} enable_syslog"
     is_port = near in ("bind", "advertise", "rpc_addr") and key.endswith("port")
+    # Only serfd's own settings have `retry_join`; a plugin's `bind` may take another form.
     form = ' It takes "HOST:PORT"' if is_port and "retry_join" in known else ""
     return f"; did you mean {near!r}?{form}" if near else ""
 

@@ -78,6 +78,7 @@ def status_of(
             {"name": member_name(member), "addr": address_text(member)} for member in failed
         ],
         "maintenance": maintenance_of(members, report),
+        # `Expected` has the number of instances that each service should have.
         "services": services_of(instances, report.get("Expected", {})),
     }
     status |= {key: value for key, value in serf.items() if key.startswith("fail_after")}
@@ -164,6 +165,8 @@ def status_rows(status: Mapping[str, Any], *, at_terminal: bool) -> list[tuple[s
         rows.insert(
             1, ("Version:", f"{escape_line(status['version'])}, since {_time(status['started'])}")
         )
+    # The setting `fail_after` has other members watch this one, to detect its failure faster.
+    # `fail_after_fallback` says why that is not in effect, and is empty if it is.
     if "fail_after" in status and not status.get("fail_after_fallback"):
         how = f"{status['fail_after']}, watched by {status.get('fail_after_watchers')}"
         rows.append(("Fail after:", escape_line(how)))

@@ -122,6 +122,8 @@ def _with_planned_absences(status: Mapping[str, Any]) -> dict[str, Any]:
 
 def _result_rows(status: Mapping[str, Any]) -> dict[str, list[tuple[str, str]]]:
     """Return a row for each problem that follows from another, by the name of that cause."""
+    # A problem's `due_to` is the id of its cause, as `problem_id` builds it. If the cause is an
+    # absent member, the id is `due_to_any([name])`. The key `cause` is the problem's own text.
     results: dict[str, list[tuple[str, str]]] = {}
     for problem in status["problems"]:
         if cause := problem.get("due_to"):
@@ -142,6 +144,7 @@ def _problem_rows(
         heading = "Error:" if problem["severity"] == "error" else "Warning:"
         if _is_lesser_outage(problem):
             heading = "Down:"
+        # `members` report the problem. `nodes` says where to apply the remedy, if that differs.
         where = " or ".join(problem["nodes"]) or (
             "each" if problem["members"][1:] else problem["members"][0]
         )
@@ -199,6 +202,7 @@ def _outage_rows(
         check = next(
             (name for name in outage["checks"] if (outage["member"], name) in checks), None
         )
+        # `since` is when the instance's member went missing, and None while that member runs.
         if outage["since"] is None and check is None:
             alike.setdefault(outage["service"], []).append(outage)
         # The results of this instance's outage move below the row that stands for the instance.

@@ -66,6 +66,7 @@ class TestPing(NamedTuple):
     way: Way
     to: Address
     name: str = ""
+    """The name of the node that is to answer; if empty, any node at that address does."""
     size: int = 0
     """If not 0, the bytes of the whole datagram."""
 
@@ -116,6 +117,7 @@ class Examiner:
         self._prober = prober
         self._exchanges = exchanges
         self._sender = sender
+        # The bytes that the label and encryption add to each packet.
         self._overhead = overhead
         self._listed = listed
         self._calls = Bucket(CALLS_RATE, CALLS_BURST)
@@ -124,6 +126,8 @@ class Examiner:
     def send(self, test_ping: TestPing, listener: Listener) -> None:
         """Send a ping once; a `Notify` calls `listener` with all that comes of it."""
         seq = self._awaited.open(listener, ROUND_TRIP_MAX)
+        # This ping names this node's advertised address, to which a member sends its ack. The ping
+        # for `Way.UDP` names no sender, so its ack goes to the source of the packet.
         ping = self._prober.ping_message(seq, test_ping.name)
         match test_ping.way:
             case Way.UDP:
@@ -145,6 +149,8 @@ class Examiner:
 
     def echo(self, ping: Ping, source: Address, packet_size: int) -> None:
         """Answer a padded ping with an ack of the same size, unless it came compressed."""
+        # Padding that is longer than its packet was compressed. Returning it would let a small
+        # packet cause a large answer.
         if len(ping.exam) < packet_size and self._prober.may_answer(source):
             ack = Ack(ping.seq, bytes(len(ping.exam) + _ACK_SHORTER))
             self._sender.send((encode(ack),), source)

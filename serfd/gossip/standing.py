@@ -1,10 +1,10 @@
 """This node's standing: how it relates to its cluster. All its changes are in this file.
 
 A node that starts goes through JOINING and MEETING to IN_TOUCH, and the first node of a cluster
-through FOUNDING. Losing the network leads to CUT_OFF, a suspend to BEHIND, and the next state that
-it asks for back to IN_TOUCH. A *state* is another node's list of members, from a push/pull.
-`serf/trust.py` derives from the standing whether the list of members is trusted (spec/membership
-3).
+through FOUNDING. Losing the network leads to CUT_OFF, and a suspend to BEHIND. From both, the node
+returns to IN_TOUCH when it merges a *state* that it has asked for: another node's list of members,
+from a push/pull. `serf/trust.py` derives from the standing whether the list of members is trusted
+(spec/membership 3).
 """
 
 from enum import Enum, auto

@@ -133,7 +133,8 @@ async def dial(reactor: Any, host: str, port: int) -> PlainStream:
         return await _connect(reactor, host, port)
     found = await resolve(reactor, host, default_port=port)
     untried = sorted(dict.fromkeys(address.host for address in found), key=lambda ip: ":" in ip)
-    # A queue cannot hold a `Failure`, so an attempt that fails puts its exception there.
+    # A queue cannot hold a `Failure`, so an attempt that fails puts its exception there. An outcome
+    # of None means that `ATTEMPT_DELAY` has passed without any.
     outcomes: DeferredQueue[PlainStream | Exception | None] = DeferredQueue()
     attempts: list[Deferred[None]] = []
     failures: dict[str, ConnectError] = {}

@@ -30,6 +30,8 @@ UNKNOWN_MAX = 1024
 """Lines of a later release that are kept through a compaction; of more, the latest ones."""
 
 _LINE_SHOWN_MAX = 200
+# Of serfd's own lines, `#found` cancels a `#lost`, and `#handled1` has a clock's name, a Lamport
+# time, and digests in base64.
 _INCARNATION = "#incarnation"
 _LOST = "#lost"
 _FOUND = "#found"
@@ -66,7 +68,8 @@ class Remembered(NamedTuple):
     warnings: list[str]
     """Log lines about invalid lines."""
     handled: Mapping[str, Sequence[bytes]] = {}
-    """Encoded digests, by `event-clock` and `query-clock`; none if the clock ran on without any."""
+    """Encoded digests, by `event-clock` and `query-clock`. A clock has no entry if its digests end
+    before its time, as after a run of Serf, which advances the clocks and writes no digests."""
     unknown: Sequence[str] = ()
     """The lines that a later release of serfd has written, and this one does not know."""
 

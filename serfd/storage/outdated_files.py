@@ -50,6 +50,7 @@ def set_aside_after_older_release(
     if start is None or start.release >= first_release:
         return False
     checked = path.with_name(f"{path.name}.checked")
+    # The line has the version of its format, and the id and the time of that start.
     content = f"1 {start.identity}\n".encode()
     try:
         if checked.read_bytes().startswith(content):

@@ -63,6 +63,8 @@ def _script(argv: Sequence[str]) -> tuple[int, str]:
     """
     match argv:
         case ["/bin/sh", "-c", line, *rest]:
+            # The plugin `script` may wrap a command line in shell code that runs `sh -c "$0"`. The
+            # real command line is then the next argument.
             at = 3 if rest and '-c "$0"' in line else 2
             found = _LEADING_PATH.match(argv[at])
             return at, found[1].strip("'") if found else ""

@@ -82,7 +82,7 @@ def encode_missing(missing: Iterable[MemberRow], left: Iterable[LeaveRow]) -> by
 
 def decode_missing(data: bytes) -> tuple[list[MemberRow], list[LeaveRow]]:
     """Return the valid rows that `encode_missing` has written. Raises WireError."""
-    if len(data) > 2 * SIZE_MAX + 64:
+    if len(data) > 2 * SIZE_MAX + 64:  # two full lists, and room for their keys and headers
         raise WireError(f"missing members: {len(data)} bytes, expected at most {2 * SIZE_MAX}")
     try:
         lists = _LISTS.decode(data)

@@ -1,7 +1,8 @@
 """Puts service definitions into the forms that members of older releases can read.
 
 A node's *definitions* are a MessagePack array with one *row* for each of its service instances. A
-row is an array too, whose items are its *columns*.
+row is an array too, whose items are its *columns*: id, name, port, address, tags, meta, weight and
+checks. An optional ninth column is a map of the fields that are newer than 0.5.0.
 """
 
 from bisect import bisect_right

@@ -7,6 +7,12 @@ index. With `has_remembered`, it includes the members that failed before serfd's
 tests/golden/consul.json has the answers of a real Consul that these are compared with.
 """
 
+# `Listing(encode, assemble)` takes a function that encodes one member's part, and one that joins
+# the parts, by default to a JSON list. `node` and `service` limit the members that it looks at.
+# `listings.answer(key, make, respond, is_known, seconds)` takes the listing from the cache or makes
+# it, waits up to `seconds` while `is_known(listing)` holds, and then calls `respond(listing)`.
+# `filter_of(call, example)` compiles the option `filter`, for entries with the example's fields.
+
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from hashlib import sha256
@@ -186,6 +192,8 @@ class Consul:
             {
                 "AggregatedStatus": Instance(me, service).health.replace("maint", "maintenance"),
                 "Service": values.instance(me, service),
+                # The first check, which is left out, is `serfHealth`: whether gossip reaches the
+                # node.
                 "Checks": values.node_checks(me)[1:] + values.service_checks(me, service),
             }
             for service in self._agent.catalog.services_of(me)
@@ -342,6 +350,7 @@ class Consul:
             return HttpAnswer(200, JSON, body, {**_HEADERS, "X-Consul-Index": str(listing.index)})
 
         return self._directory.listings.answer(
+            # The cache's key. `strip` gives the same key without options and with only `_COMMON`.
             (call.request.path, options.strip("[]")),
             partial(make, call),
             respond,
@@ -364,6 +373,8 @@ def _encoder(call: Call, entries: Callable[[Member], Iterable[Any]]) -> Callable
     meta = dict(pair.partition(":")[::2] for pair in call.options.get("node-meta", ())).items()
 
     def encode(member: Member) -> bytes:
+        # `LISTED` selects the alive and failed members. A part is a JSON list without its brackets,
+        # so that the parts of all members can be joined to one list.
         is_wanted = Catalog.LISTED(member) and meta <= member.tags.items()
         return json_of(list(entries(member)))[1:-1] if is_wanted else b""
 

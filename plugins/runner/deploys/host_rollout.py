@@ -10,10 +10,21 @@ The service is withdrawn from the start of DRAINING to the start of RETURNING, e
 are replaced meanwhile. If the rollout fails after the job's program has started, the service stays
 withdrawn, unless it has already returned, and still passes its checks or will be rolled back.
 
-It is n1's turn. n1 drains the service, runs the job, and returns the service when it is healthy.
+For example, n1 drains the service, runs the job, and returns the service when it is healthy.
 Only then does it report that it is done, which lets n2 begin. If n1 reported at the end of the
 job's program, n2 would go on to install a version that may never pass its checks.
 """
+
+# The settings of the job that decide things here:
+# - `drain` is the name of the service that the job deploys.
+# - `everywhere`: the job also runs on members without an instance, to install the service.
+# - `converge`: a member that differs from the last successful deploy catches up by itself.
+# - `stable_for`: the deploy fails if a finished member's instance turns critical or vanishes before
+#   the last member has served for so many seconds.
+#
+# The slot's `roster` names the members of the deploy, `unfinished` the others that are not through
+# yet, and `failed_on` the member that has stopped it, if any. `slot.check()` raises `Stopped` if
+# the deploy must not go on. An *answer* is this member's result for whoever asked for the run.
 
 from collections.abc import Callable, Coroutine, Sequence
 from math import inf
@@ -74,8 +85,9 @@ class HostRollout:
         self._withdrawal = withdrawals.new(run.id, run.name)
         self._left_before: Sequence[Withdrawal] = withdrawals.of(self._service)
         """The withdrawals of the service that earlier deploys have left on this member."""
-        # A member that serves nothing and needs the job goes first. Otherwise, after a failure on
-        # n2, the deploy that brings the fix could never drain n1, which has the only instance.
+        # On a member that serves nothing and needs the job, the rollout is a *repair*, and goes
+        # first. Otherwise, after a failure on n2, the deploy that brings the fix could never drain
+        # n1, which has the only instance.
         own = agent.catalog.instances([agent.me], self._service)
         needs_job = bool(self._left_before) or job.everywhere
         self._served_nothing = not any(instance.is_healthy for instance in own)
@@ -129,7 +141,8 @@ class HostRollout:
             await self._unless_aborted(self._wait_and_drain(is_blocked))
             self._enter(Step.RUNNING)
             self._take_over()
-            # This is noted before the job starts, since a job that fails may change the member too.
+            # Store that this member's installed version is about to change. That comes before the
+            # job starts, since a job that fails may change the member too.
             self._reporter.install(is_complete=False)
             self._say("running the job")
             if self._job.converge:  # after a crash, the member must know that the job has run
@@ -239,7 +252,9 @@ class HostRollout:
             slot.check()
         if self._is_watching:
             self._stability.watch(self.stop)
-            while self._stability.faults():  # either their news is late, or `stop` is called soon
+            # `faults` names the finished members whose instances look unhealthy from here. Either
+            # the news of their return is late, or `Stability` soon calls `stop`.
+            while self._stability.faults():
                 await agent.sleep(ASK_INTERVAL)
         self._say(f"draining {self._what()}")
         patient_until = agent.reactor.seconds() + RETURN_TIME
@@ -254,7 +269,8 @@ class HostRollout:
                 raise CommandError(f"not run: {job.drain} would have {fewer}")
             await agent.sleep(ASK_INTERVAL)
         slot.check()
-        # A later deploy may have succeeded during the waits. This job would replace its version.
+        # `newer` is a later deploy of the service that has succeeded, perhaps during the waits
+        # above. This job would replace its version with an older one.
         newer = self._reporter.newer if job.converge else None
         if newer:
             raise Stopped(f"{newer.title} is newer")
@@ -422,7 +438,8 @@ class HostRollout:
                 outcome["served_nothing"] = True  # so that serfctl can suggest -except
         self.run.answer(**outcome)
         self._say(text, is_drained=bool(withdrawn))
-        self._withdrawals.make_known()  # the record now has the reason
+        # Update this node's problems and tags, which can now quote the reason that `_say` stored.
+        self._withdrawals.make_known()
 
     def _record_failure(self, last: Step, text: str) -> dict[str, str]:
         """Note that the rollout has failed at the step `last`; return what its answer gains."""
@@ -436,7 +453,8 @@ class HostRollout:
         consequence = consequence_of(failure)
         if consequence is Consequence.NONE:
             return {}
-        # A rollback is mentioned only if the job has run somewhere: here, or on a finished member.
+        # `rollback` is the deploy to which the members go back by themselves, or None. It is
+        # mentioned only if the job has run somewhere: here, or on a finished member.
         has_changed = last not in BEFORE_THE_JOB or self._finished()
         rollback = self._reporter.rollback if has_changed else None
         cause = failure_text(
@@ -469,7 +487,9 @@ class HostRollout:
                 else:
                     withdrawals.release(current)
         elif self._has_returned and self._reporter.rollback:
-            pass  # if it is critical, it may recover like the members before it
+            # The service is back in use and will be rolled back. It is not withdrawn even if it is
+            # critical, so that it may recover like those of the members that finished earlier.
+            pass
         elif last is Step.RUNNING or current is not None or not self._passes_checks():
             # The service stays out, or goes out again: the job itself has failed (even if an
             # operator has ended the maintenance meanwhile), or the service has not returned yet, or
@@ -486,6 +506,7 @@ class HostRollout:
         return next(own, None)
 
     def _passes_checks(self) -> bool:
+        """Whether the service has instances here, and passes the checks that `undrain` awaits."""
         agent = self._agent
         instances = self._withdrawals.instances(self._service)
         if not instances or agent.me.tags.get("health") == "critical":

@@ -3,9 +3,9 @@
 To *catch up* is to run the job of the last successful deploy without being asked. On a member that
 serves nothing, that is a *repair*. `CatchUp` has one `Patience` for each service.
 
-Catching up has failed on n1, and then n2's instance turns critical for a moment. n2 gives the
-instance the job's `healthy_timeout` to recover before it runs the job too. Otherwise each such blip
-would take one more member out of use, with a job that is known to fail.
+Suppose that catching up has failed on n1, and then n2's instance turns critical for a moment. n2
+gives the instance the job's `healthy_timeout` to recover before it runs the job too. Otherwise each
+such blip would take one more member out of use, with a job that is known to fail.
 """
 
 from typing import Final
@@ -50,6 +50,7 @@ class Patience:
         A member that is out of use anyway risks nothing, so it goes before a critical one. Repeated
         attempts come last, in the order of their failures, so that none starves.
         """
+        # Members compare their tickets, so a failure's time is a date, which is far above 0 and 1.
         if self._has_failed:
             return self._ended_on
         return 1.0 if self.is_critical else 0.0

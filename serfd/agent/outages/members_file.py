@@ -49,6 +49,7 @@ class MembersFile:
         """Give the node what was stored. Call this before the node's driver starts."""
         self._agent = agent
         self._node = node
+        # The node's table of missing members, whose `version` changes with its content.
         self._missing = node.layer.missing
         self._watches = watches
         self._timer = Timer(agent.reactor, self._write)
@@ -59,8 +60,8 @@ class MembersFile:
         """Whether there is a file, or something to store. A node that was always alone has none."""
         self._is_due = False
         """Whether a write is scheduled because of a change, or the file has been stopped."""
-        # The cluster goes back to 0.5.0, retires n3, and is upgraded again. Nobody is left who
-        # remembers that leave, so the file would make n3 missing.
+        # A release before `FIRST_RELEASE` does not update the file. If one has run since the last
+        # write, a member may have left meanwhile, and the file would wrongly make it missing.
         set_aside_after_older_release(path, path.with_name(history.FILE), FIRST_RELEASE)
         if (stored := self._file.read(Stored)) is not None:
             elapsed = max(0.0, agent.wall_clock() - stored.written)
@@ -109,9 +110,10 @@ class MembersFile:
         self._file.save_soon()
 
     def _stored(self) -> Stored:
-        # `unattended` is set during a reboot, after which the node returns to this cluster.
-        # A node that has left for good may join another cluster, and misses nobody there.
         own = self._node.member(self._node.name)
+        # `Trust.LEFT` means that this node has left. If `unattended` is set, that is for a reboot,
+        # after which it returns to this cluster. A node that has left for good may join another
+        # cluster, so it does not store the present members, which it would miss there.
         stays = self._node.trust is not Trust.LEFT or (own is not None and own.unattended != "")
         memory = self._missing.memory(self._agent.reactor.seconds(), with_present=stays)
         return Stored(memory.present, memory.missing, memory.left, self._agent.wall_clock())
@@ -119,6 +121,8 @@ class MembersFile:
 
 def _gist(catalog: Catalog, member: Member) -> object:
     """Return the facts about a member on which its outages would depend if it went missing."""
+    # An update that changes none of these causes no write. `unattended` says whether a maintenance
+    # should end by itself, and `held_by` names the resources that the member holds.
     instances = [
         (service.id, service.name, service.port, service.address, service.health == "maint")
         for service in catalog.services_of(member)

@@ -47,7 +47,8 @@ def inventory(given: Parsed) -> str:
     with connect(given) as client:
         reply = client.answer(request)
         listed = request.read(reply)
-    # The agent lists no member that failed before its restart, but it remembers them.
+    # Members that failed before the agent's restart are not in its list, but under `Missing`.
+    # `render(f, x)` calls `f(x)`, and raises RpcError if the reply has an unexpected shape.
     groups, variables, left_out = render(
         lambda missing: inventory_of([*listed, *missing]), reply.get("Missing", ())
     )
@@ -79,6 +80,7 @@ def inventory_of(
         if not _is_host(name):
             left_out.append(f"member {shown(name)}: Ansible could misread its name")
             continue
+        # `address_text` marks an invalid address with a leading question mark.
         if address[:1] == "?":
             left_out.append(f"member {name}: its address is invalid")
             continue

@@ -1,8 +1,9 @@
 """`Provisions`: the instances that plugins provide, and which of them the node has room for.
 
-They mirror something else, such as the containers of a host, so after a restart their plugin
-provides them again. `LastProvisions` bridges the time until then. An instance is *admitted*, and so
-announced, if it is valid, its ids are free, and it fits; otherwise it is *refused*.
+These instances of services mirror something else, such as the containers of a host, so after a
+restart their plugin provides them again. Until then, `LastProvisions` passes the stored ones to
+`presume`. An instance is *admitted*, and so announced, if it is valid, its ids are free, and it
+fits; otherwise it is *refused*. `Definitions` hold instances and their checks, each by its id.
 """
 
 from bisect import bisect_left
@@ -66,6 +67,8 @@ class Provisions:
         self._refused: dict[_Key, str] = {}
         self.definitions = Definitions()
         """All that were admitted."""
+        # The registry fills this from its stored state, so that the maintenance of these instances
+        # is kept although nobody has provided them yet.
         self.awaited: dict[str, str] = {}
         """Instances that were in maintenance before a restart, each with its plugin, until that
         has provided its instances again."""
@@ -239,6 +242,7 @@ def _with_urls(provided: ProvidedInstance, definitions: Definitions) -> Provided
         for definition in definitions.checks.values()
         if has_only_path(definition.settings)
     ]
+    # `settings.http` is the path as the plugin gave it; `plan.check.http` is the full URL.
     urls = {definition.settings.http: definition.plan.check.http for definition in checks}
     if not urls:
         return provided

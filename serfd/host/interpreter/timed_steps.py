@@ -60,7 +60,9 @@ class Step:
         """Return the `took` seconds since this code began, less the time it waited for a CPU."""
         if self._off_cpu is None or self._reading is None:
             return took
-        # The thread may have waited for a CPU just before or after the run, which is not in `took`.
+        # `seconds_since` is how long the thread was kept from running since the reading. It may
+        # include waits just before or after the run, which are not in `took`, so `own` can be too
+        # low. The CPU time that the thread has used, `computed_since`, gives a lower bound.
         whole = took - self._excused
         own = whole - self._off_cpu.seconds_since(self._reading)
         at_least = self._own_before + self._off_cpu.computed_since(self._reading)
@@ -68,6 +70,7 @@ class Step:
 
     def excuse(self, now: float, *, own: float) -> None:
         """Settle that only `own` seconds of the time until `now` count as blocking."""
+        # The watchdog calls this when a step looks too slow, but only for lack of a CPU.
         self._excused = now - self.began - own
         self._own_before = own
         self.take_reading(now)

@@ -30,15 +30,17 @@ _IGNORED_FOLDER = re.compile(r"[_#].*|.*[.~].*|tests?|venv", re.S)
 
 
 class Refusal(NamedTuple):
-    """A dropped file that does not run as it is."""
+    """Why an entry of `drop_in_dir`, or the whole directory, is not loaded as it stands."""
 
     name: str
     """The plugin's name; that of the file or the directory if there is no plugin."""
     why: str
     is_running: bool = False
-    """Whether the plugin runs nevertheless: in its previous version, or without its first tags."""
+    """Whether the plugin runs nevertheless: in its previous version, or because only its hook
+    `first_tags` has failed."""
     unknown_keys: tuple[str, ...] = ()
-    """The keys for which its table is refused, if they have a value."""
+    """The keys of its table that the plugin does not take, except those with an empty value. The
+    daemon looks among them for a misplaced `encrypt_key`, `keyring_file` or `rpc_auth`."""
 
     @property
     def fault(self) -> str:
@@ -115,6 +117,7 @@ def files_without_table(config: Config, config_paths: Sequence[str]) -> Iterator
     names.
     """
     seen = {os.path.realpath(config.drop_in_dir)} if config.drop_in_dir else set()
+    # Serf's setting `event_handlers` enables the plugin `script` without a table.
     used = _files_in_use(config.plugins) | ({"script"} if config.event_handlers else set())
     beside_config = [os.path.join(config_path, "plugins.d") for config_path in config_paths]
     for text in (*config.plugin_dirs, *beside_config):
@@ -144,6 +147,7 @@ def plugins_in(folder: Path) -> list[str]:
 
 
 def _files_in_use(tables: Mapping[str, Mapping[str, Any]]) -> set[str]:
+    # A table runs the file that its key `plugin` names, by default the file of its own name.
     return {str(table.get("plugin", name)) for name, table in tables.items()}
 
 

@@ -81,7 +81,8 @@ class _Search:
     def _writers(self, path: str, status: os.stat_result, *, may_be_sticky: bool) -> str:
         """Judge a file by its owner and mode, and if those admit others, also by its mount."""
         why = self._by_mode(path, status, may_be_sticky=may_be_sticky)
-        # In a service of systemd, ProtectSystem= makes every mount read-only for the service alone.
+        # systemd sets INVOCATION_ID for its services. There, ProtectSystem= makes mounts read-only
+        # for the service alone, so a read-only mount says nothing about other users.
         if not why or "INVOCATION_ID" in os.environ:
             return why
         mount = self._mounts.of(Path(path))
@@ -93,6 +94,8 @@ class _Search:
             return f"{why}, or in a container, mount that volume read-only" if can_seal else why
         if not is_volume:  # perhaps a sandbox's view of a system that others can write
             return f"{why} where that file system is writable, such as in the image's build"
+        # The volume is read-only here, but the same file may also be mounted writable at another
+        # path. That counts unless a directory above that path keeps other users out.
         for other in self._mounts.writable_paths(Path(path), mount):
             if not any(map(self._keeps_others_out, reversed(other.parents))):
                 return self._by_mode(str(other), status, may_be_sticky=may_be_sticky)

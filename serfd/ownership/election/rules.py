@@ -33,6 +33,7 @@ class ElectionRules(NamedTuple):
     prefer: tuple[str, ...]
     witnesses: frozenset[str]
     alone_after: float
+    """Seconds after its start from which a node that has met nobody acts alone; 0: never."""
     is_majority: bool
     """Whether the quorum was given as `"majority of N"`, so that more voters deserve a warning."""
     is_ranked: bool = False
@@ -57,7 +58,8 @@ class ElectionRules(NamedTuple):
     def terms_for(self, start_max: float) -> Terms:
         """Return the terms for a resource whose start may take `start_max` seconds."""
         terms = self.terms
-        # Other releases compare hashes of `ascii(value)`, so each value must keep its type.
+        # Voters exchange a digest of these settings, to notice that theirs differ. Other releases
+        # hash `ascii(value)` too, so each value must keep its type.
         settings = {
             "tags": sorted(self.tags.items()),
             "quorum": (terms.quorum, terms.members),
@@ -79,11 +81,15 @@ def common_terms(
     quorum: int | str, lease: float, allowance: float, settle: float, *, is_sticky: bool
 ) -> Terms:
     """Return `ElectionRules.terms` for these arguments of `Owners`. Raises ValueError."""
+    # A candidate whose daemon has run for less than `settle` seconds lets the others bid first.
     if settle < 0:
         raise ValueError(f"settle is {settle:g}, expected 0 or more seconds")
     check_lease(lease, allowance)
     size = quorum_size(quorum)
     members = _voter_count(quorum)
+    # `allowance` is how long the resource may take to stop. `memory` is the longest that a voter
+    # keeps a holder's request: the lease, stretched by `MARGIN` for late timers, and the stop. The
+    # 0.0 stands for `start_max`, which `terms_for` fills in.
     memory = MARGIN * lease + allowance
     return Terms(size, lease, allowance, 0.0, memory, members, is_sticky, settle=settle)
 

@@ -3,6 +3,9 @@
 `Owners` picks one member for each *key*, the name of a resource, among the members that match its
 setting `tags`. *Witnesses* are named in the settings: they vote, but never own a key. `Candidates`
 reads the groups to choose each key's voters.
+
+Two tags concern ownership. A member sets `own-KEY` (the prefix `STICKY`) while it holds a key that
+stays with its holder, and `unfit-KEY` (the prefix `UNFIT`) while it cannot hold that key.
 """
 
 from collections.abc import Callable
@@ -52,6 +55,7 @@ class VoterIndex:
         """The candidates that have tags about ownership, with the names of those tags."""
         self._health: dict[str, str] = {}
         """The health of each ailing or warning member. A change affects what a holder reports."""
+        # With `trusted=False`, changes also arrive while this node does not trust its member list.
         self._watch = agent.watch(self._may_vote, lambda _: self.catch_up(), trusted=False)
 
     def close(self) -> None:

@@ -1,4 +1,8 @@
-"""`OwnedThings`: all resources of one plugin, which it releases and reloads together."""
+"""`OwnedThings`: all resources of one plugin, which it releases and reloads together.
+
+A *resource*, such as a floating IP, runs on the one member to which the voters grant its *lease*.
+Each resource has an `Owners`, which takes part in that election for this node.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Generic, Protocol, TypeVar
@@ -41,6 +45,7 @@ class OwnedThings(dict[str, T], Generic[S, T]):
         """Return tags that name the resources this node cannot serve yet; for hook `first_tags`."""
         tags: dict[str, str] = {}
         for thing in self.values():
+            # A node has limited room for tags, and `besides` names those that already take some.
             tags |= thing.owners.first_tags(besides=tags)
         return tags
 
@@ -62,20 +67,23 @@ class OwnedThings(dict[str, T], Generic[S, T]):
                 del self[name]
             for name in settings.keys() - self.keys():
                 self[name] = self._make(name, settings[name])
+            # `reserve` has returned a function that takes the new `Owners`. The reservation then
+            # lasts until they hold the lease or do not want it, or until it times out.
             for name, end in reserved.items():
                 end(self[name].owners)
 
 
 async def _release(things: Sequence[OwnedThing]) -> None:
-    # Begin all stops before waiting for any: a resource waits for its followers to stop.
+    # Begin all stops before waiting for any: a resource stops only after those that are tied to it
+    # by their setting `follows`.
     for thing in things:
         await thing.owners.release()
     try:
         for thing in things:
             await thing.settled()
     except CancelledError:
-        # serfd on n1 may now end while any of these stops still runs, not only the awaited one.
-        # The voters must keep n2 waiting for each of them (leases.md §4, Exclusion).
+        # The hook was cancelled, so serfd may end while any of these stops still runs. `abandon`
+        # makes other members wait until that stop has ended or timed out (leases.md §4, Exclusion).
         for thing in things:
             thing.owners.abandon()
         raise

@@ -5,6 +5,13 @@ program, and looks at the resource's systemd unit, if it has them. `OwnedResourc
 up.
 """
 
+# The states of a unit that matter here:
+# - RETRYING: a start has failed, and a later one may succeed.
+# - CANNOT_START: starts have gone on failing beyond a grace period.
+# - LONG_ATTEMPT: after CANNOT_START, one attempt has lasted since the previous look.
+# - CRASHING: it started well, but keeps crashing. FAILED: it has failed for good.
+# `state.is_retried` is true for the first three. The `Holder` runs the resource's starts and stops.
+
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Protocol, TypeAlias
@@ -66,7 +73,9 @@ class ReportedUnit:
 
     @property
     def state(self) -> UnitState:
-        """The state that has the effects which the functions' results ask for."""
+        """The `UnitState` that corresponds to the results of the two functions."""
+        # `name` is what `failed_unit` has last returned, so it is empty unless the unit has failed.
+        # `has_started` is False if its starts keep failing, and None while a retry may succeed.
         if (has_started := self._has_started()) is None:
             return UnitState.LONG_ATTEMPT if self.name else UnitState.RETRYING
         if has_started:
