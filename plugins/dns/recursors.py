@@ -49,6 +49,8 @@ class Recursors:
         now = self._reactor.seconds()
         while self._failed_until and next(iter(self._failed_until.values())) <= now:
             self._failed_until.popitem(last=False)
+        # A `LoopTest` asks a silent recursor for a random name. If that name arrives here, the
+        # recursor passes queries back to serfd; `recognizes` also records this finding.
         has_come_back = any(
             loop_test.recognizes(question.name) for loop_test in self._loop_tests.values()
         )
@@ -84,12 +86,14 @@ class Recursors:
 
     def _ended(self, lookup: Lookup) -> None:
         now = self._reactor.seconds()
+        # `lookup.failures` has the reason for each recursor that was asked in vain, and
+        # `lookup.reply` is None if all were.
         silent = [recursor for recursor, why in lookup.failures.items() if why == SILENT]
         if silent and lookup.reply is None:
             self._failed_until[lookup.question] = now + LOOKUP_TIME_MAX
         for recursor in silent:
             self._demoted_until[recursor] = now + DEMOTION_TIME
-            self._loop_tests[recursor].suspect(lookup.question)
+            self._loop_tests[recursor].suspect(lookup.question)  # may start a test for a loop
         self._note_outcome(lookup)
         self._answer(lookup)
 

@@ -31,6 +31,7 @@ class Report(Struct, frozen=True, forbid_unknown_fields=True):
 
 def answer_request(request: HttpRequest, checks: NodeChecks) -> HttpAnswer | None:
     """Answer `GET /v1/health`, `GET /v1/health/NAME` and `PUT /v1/health/NAME`."""
+    # The first three parts are "", "v1" and "health". A check's name may contain slashes.
     _, _, _, *names = request.path.split("/")
     if not any(names):
         if request.method not in _READING:
@@ -40,7 +41,7 @@ def answer_request(request: HttpRequest, checks: NodeChecks) -> HttpAnswer | Non
     name = "/".join(names)
     result = checks.result(name)
     if result is None:
-        return None
+        return None  # no check has this name
     if request.method == "PUT":
         if not result.has_ttl:
             return problem(409, f"the check {name!r} has no ttl, so serfd runs it itself")

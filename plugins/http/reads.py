@@ -68,6 +68,8 @@ class Reads:
         """Return a summary of this node and its cluster."""
         agent = self._agent
         counts = agent.status_counts()
+        # Missing members have failed, or are expected back from a reboot. Take those that the
+        # member list does not show as failed, because they have left or serfd has restarted.
         gone = [
             member
             for member in agent.missing_members()
@@ -80,6 +82,7 @@ class Reads:
                 status=agent.me.status.text,
                 isolated=agent.is_isolated,
                 encrypted=agent.stats()["serf"]["encrypted"] == "true",
+                # `if status` leaves out the status `none`.
                 members={status.text: counts[status] for status in Status if status},
                 last_event=self._log.last_id,
                 plugins=[PluginState(plugin.name, plugin.state) for plugin in agent.plugins()],
@@ -148,11 +151,13 @@ class Reads:
 
     def services(self, call: Call) -> Response:
         """Return instances, immediately or when they differ from the client's list."""
-        name = "".join(call.values)
+        name = "".join(call.values)  # the service in the path; empty for all services
         index = call.option("index")
         wants_all = call.option("healthy", "0") in ("0", "false")
 
         def encode(member: Member) -> bytes:
+            # `[1:-1]` strips the brackets, since the listing joins all members' parts into one
+            # list.
             found = self._agent.catalog.instances(filter(Catalog.LISTED, [member]), name)
             return json_of(
                 [instance_json(instance) for instance in found if wants_all or instance.is_healthy]
@@ -164,6 +169,9 @@ class Reads:
 
         listings = self._directory.listings
         wait = call.option("wait", "0s")
+        # `answer` takes the key of the cached listing, a function that makes it, one that turns it
+        # into the response, a test of whether the client has it already, and how long to wait while
+        # it does.
         if "since" not in call.options:
             return listings.answer(
                 (name, wants_all),
@@ -174,6 +182,8 @@ class Reads:
             )
         if index:
             raise Refused(400, "index and since exclude each other")
+        # With `since`, the client gets only the members that have changed after that version. The
+        # body of a `ChangeListing` is just its current version.
         since = call.option("since")
         return listings.answer(
             (name, wants_all, "since"),
@@ -199,6 +209,8 @@ class Reads:
         number = int(port or 0) or None
 
         def encode(member: Member) -> bytes:
+            # `as_served` shows a critical member as a warning if it is the last resort for the
+            # service, so that it remains a target.
             if has_service and wanted(self._agent.catalog.as_served(member, service)):
                 found = self._agent.catalog.instances([member], service)
                 return json_of(prometheus_instances(found))[1:-1]
@@ -279,7 +291,7 @@ class Reads:
 def _changed_instances(since: str, listing: Listing) -> HttpAnswer:
     """Return the instances of the members that have changed, or else of all."""
     assert isinstance(listing, ChangeListing)
-    nodes = listing.changed_since(since)
+    nodes = listing.changed_since(since)  # None if that version is unknown or too old
     parts = listing.parts
     names = sorted(parts) if nodes is None else filter(parts.__contains__, nodes)
     body = b'{"index":"%s","nodes":%s,"instances":%s}\n' % (

@@ -1,4 +1,10 @@
-"""`Programs`: starts the program of a run, and keeps its result."""
+"""`Programs`: starts the program of a run, and keeps its result.
+
+A *job* is a configured program, and a *run* is one execution of it on this member. A job that
+`runs_by_itself` has a schedule. One with `drain` is a deploy, which takes that service out of
+rotation while it runs. `Outcomes` stores each job's last success, its failure and its run under
+way; `KeptRuns` stores the output of ended runs.
+"""
 
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -42,8 +48,11 @@ class Programs:
         """Set it to a function that is to be called when a program from before this start of the
         plugin has ended."""
         for name in jobs:
-            # serfd reads a pid file only once, and without a thread: now, not when the job is due.
+            # The result is not needed. The first call reads the pid file, which blocks, so it is
+            # made now rather than when the job is due.
             self.has_program(name)
+            # A run was under way when the plugin last ended. `LostRun` needs no reference: it waits
+            # for the program's end, and then calls `ended`.
             if outcomes[name].running:
                 LostRun(
                     agent,
@@ -56,7 +65,8 @@ class Programs:
 
     def has_program(self, name: str) -> bool:
         """Whether the program of the job with this name runs, even one from before a restart."""
-        # Rollbacks and deploys wait for a program with `drain`, so no later run would end it.
+        # With `adopt`, serfd ends a program from before its restart at that program's timeout.
+        # A job with `drain` needs this: deploys and rollbacks wait, so no later run would end it.
         adopt = bool(self._jobs[name].drain)
         pid_file = str(job_file(self._agent, name, "pid"))
         return self._agent.running_for(pid_file, adopt=adopt) is not None
@@ -66,7 +76,9 @@ class Programs:
         log = self._agent.logger
         name = run.name
         log.info("Running job %r (%s)", name, run.id)
-        if not self.has_program(name):  # or this run is refused, and the other is still awaited
+        # While an earlier program runs, this run will be refused. The stored run must then remain
+        # the earlier one, whose end is still awaited.
+        if not self.has_program(name):
             self._outcomes.began(name, run.id, run.date)
         run.state = RunState.RUNNING
         try:
@@ -110,6 +122,7 @@ class Programs:
                 id=run.id, job=run.name, exit=None, seconds=0.0, stdout="", stderr=str(error)
             )
         stderr = _text(result.stderr)
+        # If systemd has refused the program something, `status_text` includes the remedy.
         if result.status and permission_hint(result.stderr):
             stderr += f"serfd: {result.status_text}\n"
         if result.timed_out:
@@ -117,7 +130,8 @@ class Programs:
         return EndedRun(
             id=run.id,
             job=run.name,
-            # A program may end well when it is told to end, but it has not finished its work.
+            # A program may exit with 0 when it is ended at its timeout, but it has not finished its
+            # work. That counts as death by SIGTERM (-15).
             exit=result.status or (-15 if result.timed_out else 0),
             seconds=round(result.seconds, 3),
             stdout=_text(result.stdout),
@@ -132,6 +146,8 @@ class Programs:
         job = self._jobs[name]
         outcome = self._outcomes[name]
         self.earlier_ended()
+        # Only a scheduled run that is no deploy counts as the success or failure of its job, and
+        # only if no later run has succeeded. Of any other, just a lost result is recorded.
         is_latest = outcome.succeeded_at <= date
         if not (job.runs_by_itself and not job.drain and is_latest):
             if ended is None and not job.drain:  # an interrupted deploy has its own entry

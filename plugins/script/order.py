@@ -1,6 +1,7 @@
 """`MemberOrder`: says which runs must wait for earlier runs about the same member.
 
-Each handler has its own queue. Suppose that `add.sh` runs for joins and `remove.sh` for leaves:
+A *run* is one script for one event. Each handler has its own queue of runs, and the queues work
+side by side. Suppose that `add.sh` runs for joins and `remove.sh` for leaves:
 
 1. n2 leaves, and a slow `remove.sh` begins for it. `MemberOrder.add` notes that run.
 2. n2 and n3 join in one event. If `add.sh` began for both now, it would end first, and `remove.sh`
@@ -29,12 +30,14 @@ class MemberOrder:
 
     def __init__(self) -> None:
         self._latest: dict[str, dict[tuple[str, str], tuple[Run, Set[str]]]] = {}
-        """By member, queue and event: the latest run that is not over, and its event's queues."""
+        """By member, and then by queue and kind of event: the latest run that is not over, and the
+        queues of all runs for the same event."""
 
     def split(self, named: Iterable[tuple[str, T]], runs: Sequence[Run]) -> list[list[T]]:
         """Group an event's parts by the runs that they wait for, so that none delays another.
 
-        `named` has each part with the name of its member, and `runs` are all of the event's runs.
+        A part is a member or a change of a service. `named` has each with the name of its member,
+        and `runs` are all of the event's runs.
         """
         queues = {run.queue for run in runs}
         groups: dict[frozenset[Run], list[T]] = {}
@@ -44,11 +47,13 @@ class MemberOrder:
         return list(groups.values())
 
     def add(self, run: Run, names: Sequence[str], queues: Set[str]) -> None:
-        """Let a run about these members wait for earlier ones, as its `before` does.
+        """Record a run about these members, and let it wait for the earlier runs about them.
 
         `queues` are those of all the event's runs.
         """
         key = run.queue, run.event
+        # `run.after` lists the runs of earlier events that must end first. `run.before` is the
+        # previous script of the same event, whose list this run inherits.
         earlier = dict.fromkeys(run.before.after if isinstance(run.before, Run) else ())
         for name in dict.fromkeys(names):
             earlier |= dict.fromkeys(self._awaited(name, run, queues))
@@ -69,9 +74,11 @@ class MemberOrder:
         """Yield the runs about a member that a new run could overtake, and must not."""
         for other, its_queues in self._latest.get(name, {}).values():
             if other.queue == run.queue:
+                # A queue keeps its own order, except that it lets later runs pass one that still
+                # waits for a run in its `after`.
                 if other._may_be_passed:
                     yield other
             elif run.event in ONLY_BY_NAME or other.event in ONLY_BY_NAME:
-                continue
+                continue  # these are the events about services, which keep no order across queues
             elif other.queue not in queues and run.queue not in its_queues:
-                yield other
+                yield other  # neither of the two handlers gets both events

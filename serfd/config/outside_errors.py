@@ -4,6 +4,9 @@ These values *from outside* (each an `OutsideText`) come from variables and file
 secrets. The checks of serfd, of libraries and of plugins quote a value in many ways: whole,
 shortened, escaped, or one entry of it. So this module relies on no particular message. It takes an
 error apart at its quotes and ellipses, and hides each piece that occurs in a value.
+
+An `OutsideText` is a string with the `keys` that lead to its setting, such as `("plugins",
+"webhook", "url")`, and the `source` that names it, such as `serfd.toml [from_env]`.
 """
 
 import re
@@ -42,11 +45,13 @@ def hide_outside_values(error: ConfigError, *tables: object) -> bool:
     if not texts:
         return False
     message = str(error)
+    # Find the settings to blame: those whose value the error quotes, or else those that it names.
     suspects = [text for text in texts if _is_within(text, error)]
     quoted = [text for text in suspects if without_values(message, [text], tables) != message]
     blamed = quoted or [text for text in suspects if _is_named(text, message)]
-    if not blamed and HIDDEN in message:  # `redacted` has been here before
+    if not blamed and HIDDEN in message:  # a value was hidden earlier, and may be any of them
         blamed = suspects
+    # Booleans, ports and `IP:PORT` from variables are no secrets, and stay visible.
     secrets = [text for text in texts if text.may_be_secret]
     message = without_values(message, secrets, tables)
     lines = dict.fromkeys(with_line(text.source, ".".join(text.keys)) for text in blamed)
@@ -83,6 +88,7 @@ def without_values(message: str, values: Iterable[OutsideText], tables: object =
     The keys and the ordinary values of `tables` stay, even if one of the values contains them.
     """
     public = {text for text in texts_in(tables) if not isinstance(text, OutsideText)}
+    # A check may quote a value as it is, escaped, or converted to a number.
     forms = []
     for value in values:
         public.update(value.keys)
@@ -99,9 +105,11 @@ def without_values(message: str, values: Iterable[OutsideText], tables: object =
 
     def shown_word(found: re.Match[str]) -> str:
         word = found[0]
+        # A short word may occur in a value by chance, so it is hidden only after ", not ".
         is_value = len(word) >= LENGTH_MIN or found.string.endswith(", not ", 0, found.start())
         return HIDDEN if is_value and word not in public and _occurs(word, known) else word
 
+    # Hide the whole values first, and then the pieces that remain of shortened or split ones.
     for form in sorted(forms, key=len, reverse=True):
         if len(form) >= LENGTH_MIN and form not in public:
             message = message.replace(form, HIDDEN)
@@ -113,6 +121,7 @@ def _is_within(text: OutsideText, error: ConfigError) -> bool:
     if not (isinstance(error, InvalidTable) and error.key):
         return True
     place = re.sub(r"\[\d+\]", "", error.key)
+    # `error.key` is relative to the plugin's table, so "plugins" and the plugin's name are skipped.
     return f"{'.'.join(text.keys[2:])}.".startswith(f"{place}.")
 
 

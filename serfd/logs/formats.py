@@ -133,6 +133,7 @@ def _cut(escaped: str, text: str) -> str:
     if len(data) <= LINE_SIZE_MAX and len(text) <= LINE_SIZE_MAX:
         return escaped
     note = f"... (cut, {len(text)} characters in all)"
+    # The 10 bytes leave room for the level, such as `[DEBUG] `.
     return data[: LINE_SIZE_MAX - STAMP_SIZE - 10 - len(note)].decode(errors="ignore") + note
 
 

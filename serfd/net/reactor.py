@@ -122,6 +122,7 @@ class MonotonicReactor(EPollReactor):
                 self.doIteration(delay if self.running else 0)
             except BaseException:  # noqa: BLE001 - as in Twisted
                 log.err(None, "Unexpected error in main loop")
+        # Without shortcuts, Twisted's own loop does all the work; otherwise it returns at once.
         super().mainLoop()
 
     def timeout(self) -> float | None:
@@ -200,6 +201,7 @@ def install() -> MonotonicReactor:
     """Install the process's reactor. Call this before `twisted.internet.reactor` is imported."""
     reactor = MonotonicReactor()
     installReactor(reactor)
+    # A forked process must not keep the reactor's sockets or serfd's handlers.
     separate_forks(reactor)
     return reactor
 

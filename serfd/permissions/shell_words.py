@@ -1,4 +1,7 @@
-"""Finds the programs that a line for the shell runs, also behind `flock`, `env` and the like."""
+"""Finds the programs that a line for the shell runs, also behind `flock`, `env` and the like.
+
+Nothing is expanded or run: this only approximates the shell's syntax.
+"""
 
 import os
 import re
@@ -6,6 +9,7 @@ import shlex
 from collections.abc import Mapping, Sequence
 from itertools import groupby
 
+# Words that may precede a program: keywords of the shell, and assignments such as `LANG=C`.
 _BEFORE_PROGRAM = re.compile(r"if|then|elif|else|while|until|do|[!{]|\w+=.*", re.DOTALL)
 _WRAPPERS: Mapping[str, tuple[int, tuple[str, ...]]] = {
     "command": (0, ()),
@@ -36,12 +40,13 @@ def split_line(line: str) -> tuple[list[list[str]], list[str]]:
     written = []
     rest = iter(words)
     for word in rest:
+        # A redirection is left out with its target. `>&` names a descriptor, and so no file.
         if re.fullmatch("&?[<>]+&?", word):
             target = next(rest, "")
             if word.endswith(">") and target:
                 written.append(target)
             if kept and kept[-1].isdigit():
-                kept.pop()
+                kept.pop()  # the descriptor in `2>file`
         else:
             kept.append(word)
     groups = groupby(kept, lambda word: not word.strip(";&|()\n"))

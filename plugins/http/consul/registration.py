@@ -1,4 +1,8 @@
-"""The paths of Consul's agent by which programs register services and checks."""
+"""The paths of Consul's agent by which programs register services and checks.
+
+They also report a check's status, switch maintenance on and off, and list this node's checks. An
+*instance* is the id of one service on this node; the empty id stands for the node itself.
+"""
 
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
@@ -65,6 +69,8 @@ class ConsulRegistration:
 
     def _register(self, call: Call) -> Awaitable[None]:
         instance, table = service_table(_fields(call))
+        # `?replace-existing-checks` without a value means true. With `take_ids`, a check replaces
+        # another instance's check that has the same id.
         keep = call.option("replace-existing-checks", "false").lower() not in ("", "true")
         return self._registry.register(instance, table, keep_checks=keep, take_ids=True)
 
@@ -82,7 +88,9 @@ class ConsulRegistration:
         if enable is None:
             raise Refused(400, f"enable is {call.option('enable')!r}, expected true or false")
         instance = id_of(call) if call.values else ""
-        self._registry.check_exists(instance)  # Consul takes no service's name here
+        # This raises for anything but an instance's id or the node. `set_maintenance` would also
+        # accept a service's name, which Consul does not.
+        self._registry.check_exists(instance)
         return self._registry.set_maintenance(instance, enable=enable, reason=call.option("reason"))
 
     def _report(self, status: str, call: Call) -> None:
@@ -113,6 +121,7 @@ class ConsulRegistration:
                 "ModifyIndex": 0,
             }
 
+        # The dummy entry only shows the parser of `?filter=` which fields an entry has.
         matches = filter_of(call, entry(_maintenance("", "")))
         withdrawn = [
             _maintenance(*withdrawal) for withdrawal in self._registry.maintenance().items()

@@ -36,20 +36,23 @@ class OlderReleases:
         `intact` is infinite for a member with 0.2.0. `is_idle` says that it has nothing to post.
         """
         now = self._agent.reactor.seconds()
-        age = now - entry.arrived
+        age = now - entry.arrived  # seconds since the event reached this node
         # Of 0.2.0, one only knows that it has posted or given up after `hook_timeout`.
         busy_for = SPREAD if math.isfinite(intact) else min(self._agent.hook_timeout, TAKEOVER)
+        # The reporter cannot have seen the events from before its join either.
         intact = min(intact, now - self._joined.get(reporter, -math.inf))
         is_end = entry.event in ("member-failed", "member-leave")
         if intact < age + (TAKEOVER if is_end else SETTLED):
             return PostAnswer(PostState.UNKNOWN)
         if not is_idle or age < busy_for:
             return PostAnswer(PostState.POSTING)
+        # Both values are milliseconds ago: the guess is that it posted the event on arrival.
         return PostAnswer(PostState.DONE, arrived=round(age * 1000), posted=round(age * 1000))
 
     def _happened(self, event: object) -> None:
         if isinstance(event, MemberEvent) and event.name != "member-update":
             for member in event.members:
                 self._joined.pop(member.name, None)
+                # `since` is None for a member that was there before this node met the cluster.
                 if event.name == "member-join" and member.since is not None:
                     self._joined[member.name] = self._agent.reactor.seconds()

@@ -42,9 +42,11 @@ class Backlog:
         }
         fewest = min((self.refusals(notice).number for notice in news), default=0)
         least_refused = [notice for notice in news if self.refusals(notice).number == fewest]
+        # Such a format needs a post for each problem.
         if self._format.is_per_problem:
             return least_refused[:1]
         # Only messages for people are split. A program gets all the news in each post.
+        # `rank` puts beginnings before ends, and outages before lesser problems.
         if not self._format.is_for_people:
             return sorted(news, key=lambda notice: notice.rank)
         least_refused.sort(key=lambda notice: notice.rank)

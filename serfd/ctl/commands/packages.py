@@ -56,6 +56,7 @@ def change_packages(action: str, packages: Sequence[str]) -> str:
         )
     root = Path(installation.ADDED_PACKAGES)
     try:
+        # `change.old` is the active generation, and `change.new` the one that is being built.
         with changing(root, Pip(root)) as change:
             if action == "install":
                 change.install(packages)
@@ -68,7 +69,9 @@ def change_packages(action: str, packages: Sequence[str]) -> str:
                 change.activate(change.new)
                 return f"{report}The added packages fit this serfd from its next start on.\n"
             fault = _activate_unless_worse(change)
+            # A reload can load additional packages, but replacing or removing one needs a restart.
             is_code_replaced = not change.new.has_all_of(change.old)
+            # The tables that the operator must add to use the newly installed plugins.
             tables = [f"[plugins.{name}]" for name in change.new.plugins() - change.old.plugins()]
     except CommandFailure as error:
         raise CommandFailure(f"{error}\nNothing was changed") from None
@@ -133,7 +136,8 @@ def _check() -> _Checked:
     output = done.stdout.rstrip()
     if done.returncode != EXIT_DROP_INS:
         return _Checked(not done.returncode, set(), output)
-    # Python exits with the same status after a traceback.
+    # This status means that serfd would start, but without some drop-ins. Python exits with the
+    # same status after a traceback, so it counts only if the output lists the drop-ins.
     _, is_listed, names = output.rpartition(DropInsRefused.HEADING)
     return _Checked(bool(is_listed), set(names.partition("\n")[0].split(", ")), output)
 

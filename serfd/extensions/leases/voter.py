@@ -55,12 +55,13 @@ class _Request(NamedTuple):
     is_question: bool = False
     """Whether the ballot only asked about the lease, and neither made a request nor ended one. If
     so, `until` is the time at which the ballot arrived."""
+    # Until this time, a move has chosen the member as the next holder.
     chosen_until: float = -math.inf
     is_refused: bool = False
     """Whether this voter refused the request because another member's came first. Other voters may
     still honour the request, for an unknown time."""
     arrived_at: float = -math.inf
-    announced: int = 0
+    announced: int = 0  # the watermark of work that the session has begun, or is about to
     restart_wait: float = 0.0
     """Seconds for which the member asks to be waited for while its daemon restarts."""
 
@@ -112,9 +113,9 @@ class _Entry(Struct):
     """The last ballot of each of this node's own sessions for the lease, by session number. There
     are two while a reload replaces the lease."""
     mark: int = 0
-    mark_since: int = 0
+    mark_since: int = 0  # the watermark says nothing about work before this point
     discarded: _Discarded | None = None
-    knows_holder: bool = False
+    knows_holder: bool = False  # whether any member has ever been seen to hold the lease
     given_back_at: float = -math.inf
     """When this node gave the lease back; minus infinity if somebody has held it since."""
     renewal: _Renewal | None = None

@@ -49,9 +49,11 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
         """The owner of the callback that is running."""
         self._due: list[_Callback] = []
         self._next_run: IDelayedCall | None = None
+        # The reactor's call for each of asyncio's timer handles, by the handle's `id`.
         self._timers: dict[int, IDelayedCall] = {}
         self._afterwards: list[Callable[[], object]] = []
         """The functions that `after_step` has been given during the running callback."""
+        # The stock loop behind `run_until_complete`, once that has been used.
         self._blocking: asyncio.AbstractEventLoop | None = None
         self._is_eager = False
         """Whether `at_once` is collecting callbacks, so that they need no timer of the reactor."""
@@ -94,12 +96,15 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
             return context
         owner = self._find_owner()
         if owner is not None:
-            with suppress(RuntimeError):  # it is in use; the watchdog still finds what blocks
+            # A context that is entered cannot be changed, and so gets no owner. The watchdog still
+            # finds the plugin if it blocks.
+            with suppress(RuntimeError):
                 owner.take_over(context)
         return context
 
     def unstarted_tasks(self) -> "list[asyncio.Task[Any]]":
         """Return the tasks that the running call has made, and whose first step is still due."""
+        # `nested_loops` uses this and `withdraw` to move such tasks to a hook's own loop.
         unstarted: list[asyncio.Task[Any]] = []
         for callback in self._due:
             if callback.context.get(OWNER) is not self._owner:
@@ -132,8 +137,10 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
     def call_soon(  # type: ignore[override]
         self, callback: Any, *args: Any, context: Context | None = None
     ) -> asyncio.Handle:
+        # `nested_loops` may have moved a future to a loop that a hook runs itself. The future's
+        # callbacks, which get it as their first argument, must then run on that loop.
         own = moved_to(args[0]) if args else None
-        if own is not None:  # a callback of that future
+        if own is not None:
             return own.call_soon(callback, *args, context=context)
         due = self._callback(callback, args, context)
         self._schedule(due)
@@ -191,11 +198,11 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
         self._schedule(_Callback(handle, handle._callback, handle._args, handle._context))
 
     def _make_self_pipe(self) -> None:
-        """Do without: threads wake the reactor."""
+        """Make no pipe for wake-ups from other threads, since those wake the reactor instead."""
 
     _close_self_pipe = _make_self_pipe
 
-    # What a simulated reactor cannot do.
+    # What a simulated reactor cannot do, so that tests have to replace it.
 
     def _from_thread(self, function: Callable[[], None]) -> None:
         self._reactor.callFromThread(function)
@@ -231,6 +238,7 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
     def _timer_due(self, callback: _Callback) -> None:
         del self._timers[id(callback.handle)]
         owner = callback.context.get(OWNER)
+        # The timers of a plugin that has stopped for good are dropped.
         if owner is None or not owner.tasks.has_stopped:
             self._schedule(callback)
 
@@ -267,6 +275,8 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
         self.call_soon_threadsafe(lambda: self.create_task(generator.aclose()))
 
 
+# Importing this module patches asyncio: a hook may call `asyncio.run` although this loop is
+# running, and `asyncio.Task` becomes the task that can await Deferreds.
 nested_loops.allow_inside_guest()
 patches.replace(asyncio, "Task", lambda stock: Task)
 patches.replace(asyncio.tasks, "Task", lambda stock: Task)
@@ -292,6 +302,7 @@ class _Sockets(selectors.EpollSelector):
 
 
 def _log_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    # A call that nothing can resume any more has been reported when it timed out.
+    # A task without an exception is asyncio's warning that a pending task was destroyed. It is not
+    # logged, because the hook call behind it was reported when it timed out.
     if "task" not in context or "exception" in context:
         log.warning("%s", context["message"], exc_info=context.get("exception"))
