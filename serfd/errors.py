@@ -101,8 +101,8 @@ class ConfigError(SerfdError):
 class InvalidTable(ConfigError):
     """A plugin's table is invalid.
 
-    The arguments are the message and the `key`. Unlike attributes, arguments arrive from a plugin's
-    own process.
+    The arguments are the message and the `key`. The key is no attribute, because only `args`
+    survive when the error is passed from a plugin's own process to the daemon.
     """
 
     @property

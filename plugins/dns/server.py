@@ -44,7 +44,8 @@ class Server(Factory):
     ) -> None:
         """Clients on this machine may ask anything, and those in `allowed` for serfd's names.
 
-        Recursors are asked for those that are in `recursive` too.
+        Queries for other names go to upstream servers, the *recursors*, but only for clients on
+        this machine, and for allowed clients that are also in `recursive`.
         """
         self._agent = agent
         self._allowed = allowed
@@ -73,6 +74,7 @@ class Server(Factory):
             request = read(query)
             # Shorter than any query, so that it is useless for amplification attacks.
             answer = refuse(query, request.flags, Code.REFUSED) if request else b""
+        # The answer is a Deferred if a recursor is asked, and empty if nothing is to be sent.
         if not isinstance(answer, bytes):
             _ = answer.addCallback(self._udp.send, source)
         elif answer:

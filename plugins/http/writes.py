@@ -128,6 +128,7 @@ class Writes:
     async def force_leave(self, call: Call) -> HttpAnswer:
         """Remove a member that has failed."""
         (name,) = call.values
+        # A member that is only remembered as missing can be removed too, so it is not looked up.
         if all(member.name != name for member in self._agent.missing_members()):
             name = member_named(self._agent, name).name
         await self._agent.force_leave(name, prune=call.body(ForceLeaveBody).prune)
@@ -171,6 +172,7 @@ class Writes:
             acks=query.acks,
         )
         try:
+            # Wait one turn of the reactor, so that a query that cannot be sent has its error.
             await self._agent.sleep(0)
             if answers.error is not None:  # an error instead of an empty stream
                 raise answers.error

@@ -1,7 +1,9 @@
 """`Dispatcher`: begins the runs of requests and timers, one of each job at a time.
 
-A job with `drain` goes to `deploys/rolling.py`. Any other goes to `programs.py`: at once, or with
-`at_once` in this member's turn.
+A *job* is a configured program, and a *run* is one execution of it. If the job's setting `drain`
+names a service, the run is a rolling deploy of that service, and goes to `deploys/rolling.py`. Any
+other run goes to `programs.py`. It starts immediately, unless the job's `at_once` limits how many
+members may run it at the same time; then this member waits for its *turn*, in the order of names.
 """
 
 from collections.abc import Callable
@@ -84,13 +86,18 @@ class Dispatcher:
         """Run a job with `at_once` in this member's turn, and wait for the members after it."""
         agent = self._agent
         members = agent.members(status=Status.ALIVE, tags=run.job.tags)
+        # The slot is this member's place in the line. Its `verdict` fires with "" when the turn has
+        # come, or else with the reason not to run. `why_no_turns` gives a reason too if this member
+        # cannot trust its list of members.
         slot = self._slots.take(run.id, run.job, [member.name for member in members])
         try:
             if why := await slot.verdict or may_act.why_no_turns(situation_of(agent)):
                 agent.logger.warning("Job %r (%s) is not run: %s", run.name, run.id, why)
             outcome = {"skipped": why} if why else await self._programs.carry_out(run)
             run.answer(**outcome)
-            if not slot.is_overdue:  # otherwise the others give up too, without a report
+            # Overdue means that no member has reported for longer than the job may take. Then the
+            # others give up too, and need no report.
+            if not slot.is_overdue:
                 self.report_end(run, ok=outcome.get("exit") == 0)
             # Renew the timeout, and keep the run open until the others have finished. A second run
             # would otherwise begin here while they are at the first, and exceed `at_once`.

@@ -42,16 +42,21 @@ class Waiter:
         Cancelling leaves a running script alone, because it may be restarting serfd.
         """
         try:
+            # A script may still run from before a restart or reload, or from a cancelled hook.
             is_left_running = self._pid_file and self._agent.running_for(self._pid_file) is not None
             if self._queues.holds_up_event() or is_left_running:
                 raise RetryLater(LOOK_AGAIN)
+            # `event` is the event's number in the plugin's queue, the mailbox. `is_repeated` says
+            # that an attempt at it may have begun before, even before a restart.
             event, is_repeated = script_link_of(self._agent).begin_attempt()
             keys = {run: _keys(event, run, runs[:index]) for index, run in enumerate(runs)}
             progress = (self._progress or await self._receipts.load()) if is_repeated else None
+            # Progress that shares no key with these runs is that of another event.
             if not progress or all(map(progress.begun.keys().isdisjoint, keys.values())):
                 progress = Progress()
             self._progress = progress
             for run in runs:
+                # All runs of the event collect the output of failed scripts in one list.
                 run.failed_outputs = runs[0].failed_outputs
                 await self._complete(run, keys[run], progress)
             if errors := [run.error for run in runs if not run.has_succeeded]:
@@ -65,10 +70,12 @@ class Waiter:
 
     async def _complete(self, run: Run, keys: list[str], progress: Progress) -> None:
         """Run a script for the parts of the event for which it has not succeeded yet."""
+        # This tells the code that runs the script that a failure of it fails the hook.
         run.is_awaited = True
         run.keep_parts([key not in progress.succeeded for key in keys])
         keys = [key for key in keys if key not in progress.succeeded]
         retries = options_of(self._agent).event_retries
+        # `why_given_up` is empty for a part that may run again, so `max` finds any reason not to.
         if why := max((progress.why_given_up(key, retries) for key in keys), default=""):
             self._invoker.failed(run, why)
             script_link_of(self._agent).forgo_retries()
@@ -79,13 +86,15 @@ class Waiter:
         was_stopping = self._is_stopping
 
         def note_outcome(*, has_succeeded: bool) -> None:
-            # A script may fail just because serfd stops, as when the host reboots.
+            # If serfd began to stop during the script, that may be why it has failed, as when the
+            # host reboots. Such a run counts as cut off, and not as a failure.
             if has_succeeded or self._is_stopping == was_stopping:
                 progress.end(has_succeeded=has_succeeded)
 
         progress.begin(keys)
         await self._receipts.store(progress)
         run.pid_file = self._pid_file
+        # With this path, the script's success is noted on disk even if serfd has ended by then.
         run.receipts = self._receipts.path
         run.ended = Deferred()
         run.when_over.append(note_outcome)

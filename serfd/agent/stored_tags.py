@@ -50,7 +50,10 @@ class StoredTags:
     def update(
         self, tags: Mapping[str, str], delete: Sequence[str], *, store_first: bool
     ) -> Deferred[None]:
-        """See `RunningNode.update_tags`."""
+        """Delete and set tags; fires when that is gossiped and stored.
+
+        Without `store_first`, any change is gossiped first. See `RunningNode.update_tags`.
+        """
         if not self._has_file:
             return self._announce(tags, delete)
         change: _Change = {**dict.fromkeys(delete), **tags}

@@ -14,6 +14,8 @@ if TYPE_CHECKING:
 
         name: str
         summary: str
+        # The usage text: forms separated by `|`, with fixed words in lower case and placeholders in
+        # upper case.
         arguments: str
         options: tuple[Option, ...]
 

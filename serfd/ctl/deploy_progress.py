@@ -43,6 +43,7 @@ class Deploy:
         self._total: int | None = None
         self._steps: dict[str, int] = {}
         """The sequence number of each member's latest event, since gossip may reorder them."""
+        # The participants whose part is over, according to an event or to their answer.
         self._ended: set[str] = set()
         self._gone: set[str] = set()
         """The participants that have failed or left before they ended their part."""
@@ -53,9 +54,9 @@ class Deploy:
         self._unhealthy: dict[str, str] = {}
         """What is wrong with the instances of members that had finished, by the members' names."""
         self._service = ""
-        """Empty if the first member runs a serfd before 0.7.0."""
+        """The service being deployed; empty if the first member runs a serfd before 0.7.0."""
         self._rollback = ""
-        """To what the members go back by themselves, such as `version 1.2`; or empty."""
+        """The target of an automatic rollback, such as `version 1.2`; empty if there is none."""
         self._busy = ""
         """The service of another deploy, because of which a member has refused this one."""
 
@@ -70,7 +71,7 @@ class Deploy:
         return sealed(body.encode(errors="replace"), self._secret)
 
     def members(self, *, otherwise: set[str]) -> set[str]:
-        """Return the members whose results are expected."""
+        """Return the members whose results are expected: `otherwise` until the deploy is known."""
         return self._members if self.is_known else otherwise
 
     def is_over(self, finished: Container[str]) -> bool:
@@ -139,6 +140,7 @@ class Deploy:
         progress = json.loads(opened(text.encode(), self._secret))
         if progress["id"] != self._id:
             return []
+        # This event names some of the participants; a long list takes several such events.
         if "total" in progress:
             self._members.update(map(str, progress.get("members", ())))
             self._total = int(progress["total"])
@@ -146,6 +148,7 @@ class Deploy:
             return []
         name = str(progress["node"])
         state = str(progress.get("state", "working"))
+        # A member numbers its own events. One without a number was sent for it by another member.
         step = int(progress.get("step", 0))
         if name in self._ended or (state == "working" and step <= self._steps.get(name, 0)):
             return []

@@ -39,11 +39,14 @@ class RefusedDropIns:
 
     def loaded(self, plugins: Sequence[LoadedPlugin], refusals: Sequence[Refusal]) -> None:
         """Take the outcome of the start or of a reload in place of the previous one."""
+        # A failure of `first_tags` stays listed only if the reload has kept that plugin object.
         instances = {id(plugin.plugin) for plugin in plugins}
         self._of_tags = [pair for pair in self._of_tags if id(pair[0].plugin) in instances]
         self._of_loading = refusals
         names = {refused.name for refused in refusals if PLUGIN_NAME.fullmatch(refused.name)}
-        if FOLDER in names:  # the whole directory is refused, and may still have its former files
+        # `FOLDER` is the name of a refusal of the whole directory. Its files are then unknown, so
+        # the drop-ins that were there before are presumed to be there still.
+        if FOLDER in names:
             names |= self._dropped | self.unloaded
         self._dropped = {plugin.name for plugin in plugins if plugin.found.is_drop_in}
         self.unloaded = names - {plugin.name for plugin in plugins}

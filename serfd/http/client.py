@@ -96,7 +96,8 @@ class HttpPost:
         connection = self._connection
         host = {"Host": str(Address(connection.host, connection.port))}
         headers = merged(host, self._headers, headers)
-        # The status decides: a receiver that has accepted a post must not get it again.
+        # Only the status counts, so the body is not awaited: if reading it failed, a receiver that
+        # has accepted the post would get it again.
         exchange = Exchange("POST", self._path, headers, body, body_max=0)
         try:
             connection.connect()
@@ -130,7 +131,10 @@ class HttpPost:
 
 
 class _Socket:
-    """A `Connection` whose addresses share the time, so that a silent one does not use it up."""
+    """A `Connection` that tries each address of the host in turn.
+
+    Each gets a share of the timeout, at least a quarter, so that a silent one does not use it up.
+    """
 
     def __init__(self, url: Url, tls: "SSLContext | None", timeout: float) -> None:
         self.host = url.host

@@ -20,7 +20,7 @@ class SharedBodies:
 
     @property
     def size(self) -> int:
-        """Their bytes."""
+        """The total bytes of the different bodies."""
         return sum(map(len, self._copies))
 
     def hold(self, client: Hashable, body: bytes) -> bytes:
@@ -40,6 +40,6 @@ class SharedBodies:
                 del self._copies[copy]
 
     def share(self, client: Hashable) -> float:
-        """Return a client's part of `size`."""
+        """Return a client's part of `size`. The server cuts off the clients that cost the most."""
         copy = self._of_clients.get(client)
         return 0 if copy is None else len(copy) / self._copies[copy][1]

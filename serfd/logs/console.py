@@ -19,6 +19,7 @@ class Console(LeanHandler, logging.StreamHandler[TextIO]):
         """With `held`, nothing is written until `show_held`."""
         super().__init__(stream)
         self._as_json = as_json
+        # An unbuffered stream, as with `python -u`, needs no flush after each line.
         self._is_buffered = not (
             isinstance(stream, TextIOWrapper)
             and stream.write_through

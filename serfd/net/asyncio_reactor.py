@@ -34,8 +34,10 @@ class AsyncioReactor(AsyncioSelectorReactor):
         """Do nothing: threads wake the loop themselves."""
 
     def _onTimer(self) -> None:
-        # uvloop runs due timers, and what these schedule, before it reads sockets again. Then the
-        # one turn that an `Alarm` waits after a stall would bring no packets.
+        # After a stall, the node's timer (`Alarm`) waits one more turn of the reactor, so that the
+        # packets that have arrived meanwhile are read before timeouts fire. uvloop runs due timers,
+        # and the timers that these set, before it reads sockets again. So the reactor's timers run
+        # from `call_soon`, or that extra turn would read no packets.
         self._loop.call_soon(super()._onTimer)
 
     def close(self) -> None:

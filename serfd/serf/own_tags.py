@@ -2,8 +2,8 @@
 
 Besides the users' tags, the metadata has these parts, each only if it fits: a *mark*, which says
 that maintenance should end by itself; the *signs*, a hidden tag about problems; a full digest of
-the node's services; and a *trailer* after the tags, which says to which services it routes
-requests.
+the node's services; and a *trailer* after the tags, which says which services the node *reads*,
+that is, routes requests to, so that their drains wait for it.
 """
 
 from collections.abc import Mapping, Sequence
@@ -18,6 +18,8 @@ from serfd.wire.maintenance_marks import MARK_SIZE, with_mark
 from serfd.wire.serf_messages import READS_NOTHING, encode_tags
 from serfd.wire.service_messages import READS_WHOLE, with_full_digest
 
+# `unfit-`: this node cannot hold a resource now. `STICKY`: it holds one that has the setting
+# `sticky`. `health-`: a check does not pass.
 _DISPLACEABLE = (
     ("unfit-", ("1", "drained")),
     (STICKY, ("1",)),
@@ -75,6 +77,8 @@ class OwnTags:
 
     def replace(self, tags: Mapping[str, str]) -> None:
         """Replace all of this node's tags. Raises CommandError if too long or named as a secret."""
+        # Each optional part is added only if the result still fits: first the mark, then the signs,
+        # the full digest and the trailer.
         meta = self._encode(tags)
         longer = with_mark(meta, self._mark)
         if len(longer) <= META_SIZE_MAX:
@@ -85,12 +89,15 @@ class OwnTags:
             if len(longer) <= META_SIZE_MAX:
                 meta = longer
         full = with_full_digest(meta, self._full_digest) if self._full_digest else meta
+        # The digest must leave room for a short trailer, which says "reads all services".
         fits = len(full) + len(READS_ALL + READS_WHOLE) <= META_SIZE_MAX
         self.hides_later_fields = bool(self._full_digest) and not fits
         self.meta = meta = full if fits else meta
         if encode_tags({}, protocol=self._protocol):  # protocol 2 has only a role
             room = META_SIZE_MAX - len(meta)
             if trailer := next((ending for ending in self._trailers if len(ending) <= room), b""):
+                # `READS_WHOLE` is a last byte, which says that this node accepts service
+                # definitions of any length. It is cut off if only the trailer fits.
                 self.meta += (trailer + READS_WHOLE)[:room]
         self.tags = dict(tags)
 

@@ -156,6 +156,7 @@ class Process:
         """The members it suspected after its last input."""
         self.score_max = 0
         """The worst health score it ever had."""
+        # The incarnation as last seen, by which the simulator notices that the node raises it.
         self.incarnation = self.machine.local.incarnation
 
     @property

@@ -78,6 +78,7 @@ class Timeline:
             if what == STARTS:
                 self._learns_until[who] = time + GAP
             elif what == MET:
+                # The cluster has formed. Until now the default was infinity, which hid all joins.
                 self._learns_until = defaultdict(float)
             self.lines.append((time, " ".join(filter(None, (who, what, about)))))
             return
@@ -93,6 +94,7 @@ class Timeline:
         self._open[what, about] = Episode(happening, time, [who], why)
 
     def _excuse(self, accusation: Happening) -> str:
+        # A spell is a period in which a fault was in force. It still excuses for a while after it.
         spell = self._truth.excuse(accusation.who, accusation.about, accusation.time)
         if spell is None:
             return ""

@@ -22,6 +22,7 @@ class Heartbeat(NamedTuple):
 
     fail_after_ms: int
     """0: expect no heartbeats, or no more."""
+    # Whether the receiver shall answer with an `Offer`.
     wants_offer: bool
     second: str = ""
     third: str = ""
@@ -61,6 +62,8 @@ class Silence(NamedTuple):
 
 WatchMessage: TypeAlias = Heartbeat | Offer | Inquiry | Silence
 
+# A form's first argument is its type byte, which must also be its index here. `repeats` marks
+# messages that arrive many times unchanged, so that their decoding is cached.
 _FORMS: tuple[Form[Any], ...] = (
     Form(
         0,
@@ -115,4 +118,5 @@ def unknown_parts(data: bytes) -> tuple[str, ...]:
     label = form.kind.__name__.lower()
     found, _ = unpack_head(data[1:], label)
     names = (key.decode(errors="replace") for key in found if key not in form.keys)
+    # A problem names `NAMED_MAX` of them; one more shows that there are others.
     return tuple(f"{label}/{cut(name, 40)} is ignored" for name in islice(names, NAMED_MAX + 1))

@@ -1,6 +1,8 @@
 """`Stability`: watches the instances that a deploy has finished, for a job with `stable_for`.
 
-The member whose turn it is does the watching, and the last one goes on for `stable_for`.
+In a deploy, the members install a new version of a service in turn. The member whose turn it is
+watches those before it, and the last one goes on watching for `stable_for`. A member *serves* while
+clients may use one of its instances (`is_healthy`), if only as a last resort.
 
 Version 2 passes its checks on n1, and crashes there a minute later, during n2's turn. n2 sees that
 n1's instance is critical, and stops the deploy. Otherwise every member would get a version that
@@ -74,7 +76,8 @@ class Stability:
         for name in self._finished():
             self._since.setdefault(name, now)
         for name, fault in faults.items():
-            # The report of a member's end may overtake the news of its instances.
+            # A member's report that it has finished may arrive before the gossip that its instances
+            # are back. So one that has not been seen to serve yet gets `RETURN_TIME` for that.
             if name in self._served or now - self._since[name] >= RETURN_TIME:
                 self._failed(self._text(name, fault))
                 return
@@ -97,7 +100,8 @@ class Stability:
         if healthy := {instance.key for instance in instances if instance.is_healthy}:
             self._drained.discard(name)
             self._never_served -= healthy
-            # The container of an earlier version that crashed says nothing about this one.
+            # Ignore an instance whose program has ended (`has_ended`) and that has not been healthy
+            # since the deploy began: a crashed container of an earlier version is no new fault.
             old = self._never_served
             instances = [
                 instance

@@ -59,6 +59,7 @@ class Recap:
         if is_wave:
             now = self._context.time.now
             self._due_by = min(self._due_by, now + WAIT_MAX)
+            # This moves the timer if it is set already, so each failure postpones the recap.
             self._context.timers.call_at(min(now + QUIET, self._due_by), self._due)
 
     def _due(self) -> None:

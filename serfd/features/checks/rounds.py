@@ -2,9 +2,10 @@
 
 A node has one `Rounds` for the checks of its services, and one for each plugin that checks the
 whole node. serfd runs most checks itself. For a check with a `ttl`, a program sends *reports*
-instead, and the check becomes critical when they stop. Each result is a `Finding`. A check's
-`Verdict` has its status, which may change only after several findings that agree. A
-check's subject, an instance or the node, is *withdrawn* while it is in maintenance.
+instead, and the check becomes critical when they stop. With an infinite `ttl`, the caller sets the
+status by `decide`. Each result is a `Finding`. A check's `Verdict` has its status (`health`, None
+before the first result), which may change only after several findings that agree. A check's
+subject, an instance or the node, is *withdrawn* while it is in maintenance.
 """
 
 import json
@@ -48,6 +49,7 @@ class Rounds:
         """
         self._agent = agent
         self._changed = changed
+        # Spreads the starts out: `first` and `next` each reserve a free moment, and return it.
         self._pace = Pace(agent.random, rate)
         # Shared, because each has a copy of all certificate authorities: more than 1 MB.
         self._contexts: TlsContexts = {}
@@ -213,10 +215,12 @@ class Rounds:
             text = _described(name, finding)
             log("%s", text)
             self._agent.record("check", text)
+        # A greater status is a worse one. `Flapping` counts how often the check has become worse.
         if before is not None and verdict.status > before and not self.is_in_maintenance(name):
             if name not in self._flapping:
                 self._flapping[name] = Flapping(self._agent, name)
             self._flapping[name].fell(finding.note)
+        # The problem follows the latest finding, so it waits until the status agrees with that.
         if verdict.health is finding.health:
             self._list_problem(name)
         self._changed(name)

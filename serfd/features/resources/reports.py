@@ -50,14 +50,15 @@ class Report(Struct, frozen=True, array_like=True):
     """Why its program fails, or else why nobody holds."""
     quorum: int = 0
     voters: tuple[str, ...] = ()
+    # The voters that answer this member.
     answering: tuple[str, ...] = ()
     witnesses: tuple[str, ...] = ()
     hindrance: str = ""
     """Why the resource cannot be moved to the member."""
     is_moved: bool = False
-    """Whether the member holds because it was chosen."""
+    """Whether the member holds because an operator has moved the resource to it."""
     returns_to: str = ""
-    """The member that would replace the holder if that had not been chosen."""
+    """The member that would take the resource from the holder, were it not for that move."""
     kept_because: str = ""
     """Why the member holds although it is drained."""
     leader: str = ""
@@ -151,8 +152,8 @@ def by_resource(reports: Mapping[str, Iterable[Report]]) -> list[Reports]:
 def conclude(reports: Reports, date: float) -> Resource:
     """Return what the reports about one resource say; `date` is now, in seconds since 1970."""
     running = [name for state in _STATES for name in reports if reports[name].state == state]
-    # These name a holder that runs an older release or is out of reach. A member that says itself
-    # that it has let go knows better than a voter that has not heard of it yet.
+    # Hearsay names a holder that has sent no report, because it runs an older release or is out of
+    # reach. What others say about a member that has reported is ignored, since it may be outdated.
     hearsay = [
         report for report in reports.values() if report.holder and report.holder not in reports
     ]
@@ -183,6 +184,7 @@ def conclude(reports: Reports, date: float) -> Resource:
 
 def _problem(reports: Reports, best: Report, others: Sequence[str]) -> str:
     """Join the problem in `best` with a note on each of `others`, which may also be running it."""
+    # If `best` is the report of one of `others`, the loop below adds its problem.
     is_listed = any(reports[name] is best for name in others)
     problems = [best.problem] if best.problem and not is_listed else []
     for name in others:

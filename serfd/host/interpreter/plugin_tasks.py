@@ -52,11 +52,13 @@ class PluginTasks:
         self._failed = failed
         self._created: dict[AnyTask, None] = {}
         """The unfinished tasks that the plugin itself has created."""
+        # Set by `HookCaller` when the plugin stops for good; the loop then drops its timers.
         self.has_stopped = False
 
     def start(self, awaitable: Awaitable[T], call: HookCall) -> "Deferred[T]":
         """Like `Deferred.fromCoroutine`, but the coroutine may also use asyncio."""
         context = copy_context()
+        # Whatever the coroutine creates or schedules then belongs to this plugin and this call.
         self.owner(call).take_over(context)
         return _StartedTask(awaitable, self._loop, context).result
 
@@ -72,8 +74,11 @@ class PluginTasks:
         task.add_done_callback(partial(self._task_ended, call, creator))
 
     def cancel(self, limit: float) -> "Deferred[None]":
-        """Cancel the tasks that the plugin has created; fires when they have ended, or in time."""
-        # A task that has moved to a hook's own loop is that loop's to end.
+        """Cancel the tasks that the plugin has created.
+
+        Fires when they have ended, or after `limit` seconds, but at most `CLEANUP_TIME`.
+        """
+        # A task that now runs on a loop of a hook's own is left alone: that loop must end it.
         own = [task for task in self._created if task.get_loop() is self._loop]
         tasks = [task for task in own if task.cancel()]
         if not tasks:

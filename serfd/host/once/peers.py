@@ -3,7 +3,8 @@
 Before n1 handles an event, it asks n2 whether that has handled it. If n2 is silent, packets may be
 lost, so n1 repeats the question. If n2 stays silent, its hook may be blocking it with this very
 event, so n1 waits, and passes it over only after `SILENCES_MAX` questions. When n1 stops, it leaves
-its waiting events to its *heirs*: the members that have the plugin, and have not declined.
+its waiting events to its *heirs*: the members that have the plugin, and have not declined. A *poll*
+is one round of such questions to the other members.
 """
 
 from collections import Counter
@@ -12,7 +13,8 @@ from collections.abc import Set
 SILENCES_MAX = 15
 """A silent member may be blocked by its hook. It is passed over after this many questions."""
 REPEATS_MAX = 2
-"""A poll repeats its question after this many silences of a member in a row, and after no more."""
+"""How many silences of a member in a row are taken for lost packets: after each, the poll repeats
+its question at once."""
 
 
 class Peers:
@@ -23,6 +25,7 @@ class Peers:
         """The living members that have turned out to have the plugin with `once`."""
         self._declining: set[str] = set()
         """Those of them that were last heard to stop, or to lack the event that this node has."""
+        # By member, the questions that it has left unanswered since its last answer.
         self._silences: Counter[str] = Counter()
         self._may_be_cut_off = False
         """Whether a question has gone unanswered, and no member has answered one since."""
@@ -54,7 +57,8 @@ class Peers:
             self._declining.discard(member)
 
     def is_asked_again(self, member: str) -> bool:
-        """Count a silence that may be lost packets; return False, and count none, if it lasts."""
+        """Return whether the poll should repeat its question to a silent member at once."""
+        # After False, the caller goes on to `is_awaited`, which counts this silence instead.
         if self._silences[member] >= REPEATS_MAX:
             return False
         self._silences[member] += 1

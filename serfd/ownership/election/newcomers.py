@@ -42,9 +42,11 @@ class Newcomers:
         """Forget the members that have settled, and return when each of the others joined."""
         settle = self._terms.settle
         self._joined = {name: at for name, at in self._joined.items() if now < at + settle}
-        # Without a quorum, a node owns its part as soon as it is there: two owners are better than
-        # none. With one, it waits until the others rely on it: none is better than two. If n1 took
-        # a key without a lease at its start, n2 would own that key too until n1 has settled.
+        # `terms.quorum` is the number of votes that a holder needs. If it is 0, two owners are
+        # better than none, so this node counts itself as settled from its start. Otherwise no owner
+        # is better than two, so it is a newcomer to itself for as long as it is one to the others.
+        # If n1 took a key that has no lease at its start, n2, which does not count n1 yet, would
+        # own that key too until n1 has settled.
         if self._terms.quorum and self._agent.uptime < settle:
             return {**self._joined, self._agent.name: now - self._agent.uptime}
         return self._joined
@@ -59,6 +61,8 @@ class Newcomers:
 
     def note_trust(self) -> None:
         """Record whether this node still waits to meet its cluster."""
+        # `Candidates` calls this whenever the node's trust in its member list changes.
+        # `awaits_others` holds while there are nodes to join, and none has been met yet.
         if self._agent.awaits_others:
             self._awaits_others = True
         else:
@@ -72,8 +76,9 @@ class Newcomers:
                 self._joined.pop(member.name, None)
             elif member.name != self._agent.name:
                 self._meet()
-                # Those whom this node meets at its start were there before it. With a quorum it
-                # does not rely on them even so, because they may not rely on it.
+                # Members that appear within `MEETING` were there before this node, and so count as
+                # settled. If a quorum is needed, they are newcomers all the same, because this
+                # node may be one to them.
                 if self._terms.quorum or now >= self._met_at + MEETING:
                     self._joined[member.name] = now
 

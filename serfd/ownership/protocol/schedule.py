@@ -2,7 +2,8 @@
 
 A *ballot* requests a lease from the voters, ends that request, or only asks who has one. A
 *standby* waits while another member holds, and only now and then asks all voters, in a *survey*. A
-*term* is how long a lease lasts without a renewal, and a *step* is a small fraction of it.
+*term* is how long a lease lasts without a renewal, and a *step* is a small fraction of it. A
+*session* is one start of the plugin. In a *round*, only the votes on its own ballots count.
 
 Say n1 has stopped the resource and ends its request, but that ballot is lost on the way to n3. n1
 repeats it until n3 confirms it, or until the request has expired. Otherwise n3 would keep the
@@ -27,7 +28,8 @@ class Schedule:
         self.requested: dict[str, float] = {}
         """The other voters that may keep a request of this session, and until when."""
         self.patience = 0.0
-        """An input: for how long to wait for votes, if that is longer than usual."""
+        """Seconds to wait for votes before a ballot is repeated. `LeaseState` sets it; it is 0
+        unless CPU is short."""
         self._surveyed_at = -math.inf
         """When a ballot last went to all voters."""
         self._surveyed: tuple[str, ...] = ()
@@ -49,15 +51,20 @@ class Schedule:
 
     def note_vote(self, vote: Vote) -> None:
         """A vote on a ballot of this round that requests nothing confirms the end of a request."""
+        # A duration of 0 requests nothing. `first` is the number of the round's first ballot.
         if not vote.ballot.duration and vote.ballot.number >= self._known.first:
             self.requested.pop(vote.voter, None)
 
     def address(self, phase: Phase, duration: float) -> list[str]:
-        """Return the other members that get a new ballot, and record that they have it."""
+        """Return the other members that get a new ballot, and record that they have it.
+
+        `duration` is the seconds for which the ballot requests the lease.
+        """
         known = self._known
         now = self._known.now
         voters = self._known.view.voters
-        # A standby's other ballots go only to its own voter, which hears the holder anyway.
+        # Between surveys, a standby asks only the voter on its own node, which hears the holder
+        # anyway. An idle member is no voter of the resource, or has stopped, and asks nobody.
         if phase is Phase.STANDBY:
             asks_all = now >= self.surveys_at or voters != self._surveyed
         else:
@@ -89,6 +96,7 @@ class Schedule:
             return self.surveys_at
         if phase is Phase.IDLE and not self.requested:
             return math.inf
+        # `since` is when the round began, and `sent_at` when the last ballot was sent.
         is_slow = known.sent_at > known.since + terms.term
         return self._after(SLOW_STEPS * terms.step if is_slow else terms.step, phase)
 
@@ -98,7 +106,8 @@ class Schedule:
         `patience` may prolong it, but not so far that a request or the votes so far would expire.
         """
         term = self._known.terms.term
-        # A looking member has no request to renew, but begins its round anew after a term without a
-        # ballot (`LeaseState.has_overslept`). All others keep at least the pace of renewals.
+        # A *looking* member only asks whether the lease is free. It has no request to renew, but
+        # begins its round anew after a term without a ballot (`LeaseState.has_overslept`). All
+        # others keep at least the pace of renewals, which is `RENEWALS` ballots per term.
         longest = term - term / RENEWALS if phase is Phase.LOOKING else term / RENEWALS
         return self._known.sent_at + max(pause, min(self.patience, longest))
