@@ -63,6 +63,8 @@ class Follower:
         self.containers: Mapping[str, Container] | None = None
         """The latest details of the running containers, by id; None until the engine first
         answers."""
+        # `ended` keeps the details of containers that have exited. Its set `urgent` has the ids
+        # that the next comparison must read, and `backlog` those that are read when idle.
         self.ended = Ended()
         self.signs = StopSigns()
         """The engine's events that tell a deliberate stop from a crash."""
@@ -82,6 +84,7 @@ class Follower:
         self._awaited: dict[str, int] = {}
         """The containers that have started according to an event, by id. Each value counts the
         engine's lists that have lacked the container since."""
+        # `_signals` has the signals sent to each container; `_polls` paces the polls of Podman.
         self._signals = Signals()
         self._polls = Polls()
         self._looks: dict[str, list[float]] = {}
@@ -92,6 +95,7 @@ class Follower:
         """When to ask again for the details of the containers in `_unreadable`."""
         self._compare_at = inf
         self._comparisons = Bucket(COMPARISONS_MAX, _BURST)
+        # `_task` runs `_stay_connected`. When idle, it waits for `_pause`, which `_wake` fires.
         self._task: Deferred[None] = succeed(None)
         self._pause: Deferred[bool] = succeed(result=False)
 
@@ -164,19 +168,23 @@ class Follower:
 
     async def _follow_events(self, engine: Engine, interval: float) -> None:
         """Keep the containers up to date with the engine, until it ends its stream of events."""
+        # This gets one entry when the stream ends: its Failure, or None.
         ended: list[Failure | None] = []
 
         def end(outcome: Failure | None) -> None:
             ended.append(outcome)
-            # At once: behind systemd's socket, the engine's next start answers a waiting request.
+            # Note the loss now, and not only when the loop's request fails. With systemd's socket
+            # activation, that request may wait and be answered by the restarted engine.
             if not (outcome and outcome.check(CancelledError)):
                 self.signs.note_lost_connection()
                 self._changed()
             self._wake()
 
-        # Without waiting for the streams: some versions of Podman begin them only with an event.
+        # The streams are not awaited, because some versions of Podman begin them only with an
+        # event.
         events = Deferred.fromCoroutine(engine.events("container", self._happened)).addBoth(end)
-        # A stream of its own, which may be refused: then the next comparison must do.
+        # Network events have their own stream. If the engine refuses it, the next comparison finds
+        # those changes.
         networks = Deferred.fromCoroutine(engine.events("network", self._happened))
         _ = networks.addErrback(lambda failure: failure.trap(EngineError, CancelledError))
         recall: Deferred[None] = succeed(None)
@@ -185,18 +193,24 @@ class Follower:
             self.signs.is_podman = engine.is_podman
             recall = Deferred.fromCoroutine(self._recall_stops(engine))
             _ = recall.addErrback(lambda failure: failure.trap(CancelledError))
+            # Events may have been missed, so all details are read again.
             self.ended.urgent.update(self.ended.containers)
             self._stale = {*self._listed}
             self._looks.clear()
             self._compare_at = self._survey_at = self._now
             pause_after_comparison = LAG
+            # Each pass does the most urgent thing that is due: a comparison, a look, a poll, a
+            # survey, one ended container of the backlog, or else a wait.
             while not ended:
                 if self._compare_at <= self._now and self._comparisons.take(self._now):
                     self._compare_at = self._now + pause_after_comparison
                     pause_after_comparison = interval
                     awaited, self._awaited = self._awaited, {}
+                    # These containers have got a stop signal, which may be part of Docker's own
+                    # shutdown. If the engine still answers this comparison, it was not.
                     signalled = {*self.signs.unconfirmed}
                     await self._compare(engine)
+                    # Compare again when a container no longer counts as stopping.
                     self._compare_at = min(
                         self._compare_at, self._retry_at, *self.stopping().values()
                     )
@@ -256,6 +270,7 @@ class Follower:
         """Note an engine's event, and plan the comparison or look that it calls for."""
         action, container, signal, _ = event
         self.signs.note(event)
+        # With Podman, a second `cleanup` shows that the container was stopped and did not crash.
         if action == "cleanup" and container in self.ended.containers:
             self._changed()
         if action == "kill" and signal:
@@ -396,6 +411,8 @@ class Follower:
         self._unreadable = {
             identity: why for identity, why in self._unreadable.items() if identity in listed
         }
+        # Read the details of the containers that are changed or new, and, when their pause is over,
+        # of the unreadable ones.
         self._stale |= changed | (listed.keys() - found.keys() - self._unreadable.keys())
         if self._retry_at <= self._now:
             self._stale.update(self._unreadable)
@@ -416,12 +433,13 @@ class Follower:
                 found[container] = details
         self.ended.urgent.difference_update(listed)
         self.ended.keep_only_ended(found)
-        if self.containers is not None and self.ended.urgent:  # those that run need not wait
+        # Publish the running containers before the ended ones are read, which may take long.
+        if self.containers is not None and self.ended.urgent:
             self.containers = found
             self._changed()
         for container in sorted(self.ended.urgent):
             await self._read_ended(engine, container)
         self.containers = found
-        engine.keep_networks(found.values())
+        engine.keep_networks(found.values())  # drops what it has cached of other networks
         if not self._unreadable:
             self._retry_at = inf

@@ -73,20 +73,25 @@ class Zone:
 
     def __init__(self, agent: Agent, alive: Watch, rules: Rules) -> None:
         self._agent = agent
+        # `alive.grouped(f)` maps each key that `f` yields for a living member to those members, by
+        # name. The watch keeps that index up to date for later calls with the same `f`.
         self._alive = alive
         self._rules = rules
         self._has_logged_name = False
         self.examined = 0
         """How many hosts were looked at; a measure of the work done."""
         self.used: set[str | None] = set()
-        """The nodes and services that were looked up; None stands for all members."""
+        """The nodes and services that were looked up, on which the cached answers depend. None
+        stands for all members. The owner of that cache clears the set along with it."""
         self._catalog = agent.catalog
 
     def has_changed(self) -> bool:
         """Whether anything in `used` has changed since the last call."""
         before, self._catalog = self._catalog, self._agent.catalog
+        # Build the two usual indexes now, so that they grow with the cluster, not within a lookup.
         for keys_of in (_other_names, self._catalog.names_of):
-            self._alive.grouped(keys_of)  # so that the usual indexes grow with the cluster
+            self._alive.grouped(keys_of)
+        # Each change is a member before and after, with None where it was not among the living.
         changed = [member for both in self._alive.changes().values() for member in both if member]
         return before is not self._catalog or any(
             self.used & {None, member.name, *_other_names(member), *before.names_of(member)}
@@ -97,6 +102,7 @@ class Zone:
         """Return the hosts behind a name."""
         found = self._find([label.decode("utf-8", "surrogateescape").lower() for label in labels])
         self.examined += len(found or ())
+        # None and an empty group stay as they are. Hosts without a valid address are dropped.
         return found and ([host for host in found if host.kind] or None)
 
     def at(self, address: str) -> Group:
@@ -114,6 +120,7 @@ class Zone:
             return host.address
         if not host.is_elsewhere:
             name = host.member.name.lower()
+            # The lower-case name must lead back to this member, not to one that differs in case.
             if self.fits(name, "node") and (
                 name == host.member.name or self._member(name) == host.member
             ):
@@ -181,6 +188,8 @@ class Zone:
         """Return the healthy instances of a service; with `tag`, only those that have it."""
         catalog = self._agent.catalog
         self.used.add(name)
+        # `as_served` shows a critical member with a mere warning if it is the service's last
+        # resort.
         members = self._alive.grouped(catalog.names_of).get(name, {}).values()
         found = [
             Host(member, service)
@@ -190,6 +199,7 @@ class Zone:
             if service.is_healthy
         ]
         if not tag:
+            # A service that a configured rule names exists even without a healthy instance.
             return found or (() if name in catalog.named else None)
         tags = [
             (host, own_tag.lower())
@@ -211,6 +221,8 @@ class Zone:
         """Return the members with these tags: role=web for `web.role`, and none for `role`."""
         self.used.add(None)
         index = self._alive.grouped(self._tags_of)
+        # `index` has the members by (TAG,) and by (TAG, VALUE). An odd number of labels ends in a
+        # TAG alone, and such a name has only names below it.
         backwards = labels[::-1]
         found = [index.get(tuple(backwards[at : at + 2]), {}) for at in range(0, len(labels), 2)]
         if len(found) > TAGS_MAX or not all(found):
@@ -263,6 +275,7 @@ def _parse(address: str) -> tuple[Kind | None, bytes]:
 
 def reverse_address(labels: Name) -> str:
     """`7.0.0.10.in-addr.arpa` → `0a000007`, `….ip6.arpa` likewise; empty for any other name."""
+    # The added empty label lets short names unpack, and makes the counts 32 + 1 and 4 + 1.
     *digits, kind, _ = (b"", *labels)
     joined = b".".join(reversed(digits)).decode("latin-1")
     if kind == b"ip6" and len(digits) == 33:

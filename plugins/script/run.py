@@ -24,6 +24,8 @@ class FailedOutput(NamedTuple):
     text: str
 
 
+# `QueuedRun` adds `queue`, `is_over`, and `before`, the run of the same event that must end first.
+# The queues use `is_ready` and `_may_be_passed` to choose the next run, and call `_end`.
 @dataclass(eq=False, slots=True, kw_only=True)
 class Run(QueuedRun):
     """A script to run for an event. Its queue is the handler, or a directory in `handlers_dir`."""
@@ -38,6 +40,7 @@ class Run(QueuedRun):
     """Fires when the script has ended and sent any answer; set only if a hook waits for that."""
     is_awaited: bool = False
     """Whether the hook of the event fails if the script does."""
+    # If set, the file that keeps the script from running twice at once.
     pid_file: str = ""
     receipts: Path | None = None
     """The file in which the script's success is noted, even if serfd has ended by then."""
@@ -75,6 +78,8 @@ class Run(QueuedRun):
     @property
     def parts(self) -> list[bytes]:
         """The input's line for each member or instance; a payload is a single part."""
+        # A hook that waits for its scripts records for which parts each has succeeded. When the
+        # event is repeated, it drops those with `keep_parts`.
         is_payload = isinstance(self.what, UserEvent | Query)
         return [self.input] if is_payload else self.input.split(b"\n")[:-1]
 

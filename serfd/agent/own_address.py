@@ -75,6 +75,8 @@ def advertised_address(
     `only_check`: settings that leave the choice to serfd are valid even on a machine that has no
     private address, such as one that builds an image. Then this warns, and returns loopback.
     """
+    # The address is that of `advertise`, or else that of `bind`, or if both are wildcards the
+    # host's private one. The port 0 stands for none so far, and becomes the bound port below.
     own = _configured("advertise", config.advertise, 0)
     if unmap_host(own.host) not in _WILDCARDS:
         if own.suits is None and not split_service(config.advertise, key="advertise")[1]:
@@ -102,8 +104,9 @@ def advertised_address(
 
 
 def as_gossiped(config: Config, bound: OwnAddress, advertised: str) -> bytes:
-    """Return the advertised address in the bytes of real agents (spec/gossip 13.1)."""
+    """Return the advertised address packed as HashiCorp's Serf would (spec/gossip 13.1)."""
     packed = ip_address(advertised).packed
+    # Serf sends an IPv4 address in 16 bytes if it has chosen it for a bind to 0.0.0.0.
     is_mapped = bound.host == ANYWHERE and not config.advertise and len(packed) == 4
     return map_ipv4(packed) if is_mapped else packed
 

@@ -102,8 +102,10 @@ class Change:
         requested = self.old.requested()
         with TemporaryDirectory() as fetched:
             given = dict(self._fetch(source, Path(fetched)) for source in sources)
+            # `pip.own` has the versions of the packages that come with serfd. A script for an
+            # earlier release may still ask for one of them. That is accepted if the present version
+            # satisfies the request (`pip.has`), unless the package is serfd itself.
             for name in given.keys() & self._pip.own.keys():
-                # A script that was written for an earlier release may name a library of this one.
                 if installation.is_own_name(name) or not self._pip.has(given[name]["source"]):
                     version = self._pip.own[name]
                     raise CommandFailure(f"serfd already has {name} {version}, which must stay")

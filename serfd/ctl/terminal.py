@@ -94,6 +94,7 @@ def table(rows: Sequence[tuple[str, ...]], *, coloured: bool, width: int | None 
     text = "".join([line[:width] + "\n" for line in columns(rows).splitlines()])
     if not coloured:
         return text
+    # The status begins after the first two columns, each followed by two spaces.
     start = sum(max(len(row[column]) for row in rows) + 2 for column in (0, 1))
     heading, *lines = text.splitlines()
     shown = [f"{_BOLD}{heading}{_PLAIN}"]

@@ -80,7 +80,7 @@ async def fetch(
     """Return the response; `tls` is called only for `https://`. Cancel to limit the time.
 
     `without_body` is for a caller that can do without the body. A faulty body then counts as empty,
-    and if the caller cancels while the body is being read, the function gets the response's head.
+    and if the caller cancels during the body, `without_body` is called with the response's head.
 
     A body beyond `BODY_MAX` does not delay the response. Its rest is read in the background until
     the time `discard_until` on the reactor's clock, so that the server logs no broken pipe.

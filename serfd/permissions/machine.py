@@ -87,6 +87,7 @@ class Machine:
             return False
         needed = stat.S_IROTH | (stat.S_IXOTH if stat.S_ISDIR(status.st_mode) else 0)
         may_be_in_group = status.st_gid != 0 or 0 in os.getgrouplist(self.user, account.pw_gid)
+        # The shift puts the group's permission bits where those for all others are.
         granted = status.st_mode | (status.st_mode >> 3 if may_be_in_group else 0)
         return granted & needed != needed
 
@@ -123,6 +124,8 @@ class Machine:
         for folder in _UNIT_DIRS:
             with suppress(OSError):
                 name = os.path.basename(os.readlink(self.at(f"{folder}/{unit}")))
+                # An alias is a link to a unit of the same type, other than a template
+                # (`x@.service`).
                 if os.path.splitext(name)[1] == os.path.splitext(unit)[1] and "@." not in name:
                     return name
         return unit

@@ -36,11 +36,14 @@ class Lookups:
         """
         held_back = self._held_back.get(path)
         if held_back is not None:
+            # Wait until the disk answers, and then begin again. Cancelling leaves the list.
             held_back.append(Deferred(held_back.remove))
             return held_back[-1].addCallback(lambda _: self.run(path, look))
         work = self._in_thread(look)
+        # `eagerly` blocks for a moment, so a quick lookup has its result already.
         if work.called:
             return work
+        # The deadline calls `_note` when watched work has taken 5 s, and when all such has ended.
         deadline = self._deadlines.get(path) or DiskDeadline(self._clock, partial(self._note, path))
         self._deadlines.renew(path, deadline)
         result: Deferred[T] = Deferred()  # cancelling it must not end the watch over the thread

@@ -31,6 +31,7 @@ class Aftermath:
         """`catch_ups` has the `CatchUp` of each service, by its name in lower case."""
         self._agent = agent
         self._outcomes = outcomes
+        # This map is by the job's name. `job.drain` names the service that a job deploys.
         self._catch_ups = {
             name: catch_ups[job.drain.lower()] for name, job in jobs.items() if job.converge
         }

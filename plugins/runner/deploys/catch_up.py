@@ -81,6 +81,7 @@ class CatchUp:
         self._agent = agent
         self._service = service
         self._deployer = deployer
+        # `job.drain` names the service that a job deploys.
         self._jobs = {name: job for name, job in jobs.items() if job.drain.lower() == service}
         self._store = store
         self._exchange = exchange
@@ -151,6 +152,8 @@ class CatchUp:
     @property
     def holds_others_up(self) -> bool:
         """Whether members with serfd 0.6.0 that come after this one must not catch up now."""
+        # With any other course, this member lacks the version and is set to catch up by itself,
+        # even if it is stopped by a brake or has given up.
         return self._course not in (Course.NOTHING, Course.TELL)
 
     async def have_all_converged(self) -> bool:
@@ -158,6 +161,7 @@ class CatchUp:
         target = self._target()
         if not (target.record and target.job and self._peers):
             return False
+        # `unfinished` names the members whose part in a deploy has not ended.
         is_running = any(record.unfinished for record in self._store.of(self._service))
         if is_running or self.standing(target.record.id) is not DeployStanding.CURRENT:
             return False
@@ -176,6 +180,8 @@ class CatchUp:
         agent = self._agent
         store = self._store
         service = self._service
+        # These are all members that the service's deploys were meant for: `parts` has an entry for
+        # each that took part, and `left_out` names those that were down or excepted.
         members = {
             name for record in store.of(service) for name in (*record.parts, *record.left_out)
         }
@@ -223,6 +229,9 @@ class CatchUp:
             retrying = [name for name, job in self._jobs.items() if job.converge_retry]
             self._withdrawals.end_failed(service, retrying)
         self._facts_then = facts
+        # The courses: NOTHING is to be done; TELL an operator, who alone can act; GIVE_UP after a
+        # failed attempt; STOP for a brake; WAIT; SERVE on, because `healthy_min` needs this member;
+        # BEGIN an attempt. The last three are *pending*: the member will run the job.
         self._course = decided = course(facts)
         if decided is Course.SERVE and target.job:
             self._obstacle = f"fewer than {target.job.healthy_min} other instances are healthy"
@@ -324,6 +333,7 @@ class CatchUp:
         """Whether this member should have the wanted version."""
         job = target.job
         store = self._store
+        # `has_missed` means that this member has run neither that deploy nor a newer one.
         if job and job.stable_for and target.record and not store.has_missed(target.record):
             # The failed deploy that has changed this member may have left it without an instance.
             is_changed = store.installed(self._service).id not in ("", target.record.id)

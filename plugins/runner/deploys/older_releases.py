@@ -84,6 +84,7 @@ async def too_old_for_exceptions(
     """
     asked = {name: request(agent, name, KNOWS_EXCEPTIONS, job) for name in members}
     answers = {name: await answer for name, answer in asked.items()}
+    # Members that do not know the question are polled, to leave out those without the job.
     unable = [
         name for name, answer in answers.items() if answer in (NoAnswer.ABSENT, NoAnswer.TOO_OLD)
     ]
@@ -97,8 +98,11 @@ def adopt_older_parts(store: DeployStore, service: str, me: str) -> None:
     Those releases store no records, so only the other members' records name these deploys.
     """
     for record in store.of(service)[::-1]:
+        # The entry tells how far this member has got; `is_older`, that it kept no record of that.
         entry = record.parts.get(me, EXPECTED)
         if entry.is_older and entry.step is Step.DONE:
+            # With a higher `count`, the new entry prevails when members merge their records.
             store.note(record.id, me, replace(entry, count=entry.count + 1, is_older=False))
+            # Install it unless this member has that deploy, or a newer one, on record.
             if store.has_missed(record):
                 store.install(record.id, is_complete=True)

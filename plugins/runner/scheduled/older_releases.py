@@ -46,18 +46,24 @@ class OldHolder:
     def review(self, now: float) -> None:
         """Mark as dealt with the runs that were due meanwhile; `now` is in seconds since 1970."""
         lease = self._lease
+        # This is the last period in which such a member had the job: from `since` to its last
+        # answer, `until`. It is None if there was none, or if it has been dealt with.
         unleased = self._lease.unleased
         if unleased is None:
             return
         member = unleased.member
         since, until = (self._date_of(at, now) for at in (unleased.since, unleased.until))
+        # The first review of a period reports the runs that were missed before it.
         if unleased.since != self._since:
             self._since = unleased.since
             self._agent.logger.info(
                 "Job %r is left to %s, which knows no leases", self._name, member
             )
             self._skip_up_to(since, f"{member} runs an older release, which makes up nothing")
+        # If this is the job's first watermark, it says nothing about the time before `since`.
         self._raise_mark(until, int(since))
+        # The period is over. The member may have started runs just after its last answer, so those
+        # are skipped and not made up.
         if lease.holder != member:
             self._skip_up_to(min(now, until + PUNCTUAL), f"{member} may have run it")
             lease.unleased = None

@@ -84,6 +84,8 @@ class FailureAlerts(Alerts):
         self._post = post
         self._file = StateFile(self._path(), self._stored, agent.in_thread, agent.reactor)
         self._file.problem.connect(agent.report_problem)
+        # After a restart the alerts come from the file. `is_outdated` sets that aside if a release
+        # before 0.4, which does not maintain it, has run since it was written.
         if kept is not None:
             self._raised = _parse(kept)
         elif not is_outdated(self._path(), first_release=(0, 4)):
@@ -151,6 +153,7 @@ class FailureAlerts(Alerts):
     # Repetitions.
 
     def _arrived(self, event: object) -> None:
+        """Update `_failed` and `_ends` from any event, and repeat soon if it affects an alert."""
         if not isinstance(event, MemberEvent):
             return
         for member in event.members:
@@ -184,6 +187,7 @@ class FailureAlerts(Alerts):
             # back, has left or is gone for good. In any other case this node has not heard of the
             # member since its restart, so it neither repeats the alert nor resolves it.
             if member is not None and member.status is Status.FAILED and self._is_watched(member):
+                # `firing` also replaces the entry in `_raised`, with a new expiry.
                 alerts.append(self.firing(member, member.since or now, now + self._timeout))
                 self._raised[name].is_listed = True
             elif now >= alert.expires:

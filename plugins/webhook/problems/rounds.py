@@ -97,12 +97,14 @@ class Rounds:
         """After a pause of this process, when its own problems have had the time to end."""
         self._gathered: dict[str, float] = {}
         """By key, when each notice that waits to be posted was first found."""
+        # This node has told a reporter that it reaches the receiver, and may be asked to take over.
         duty.on_offer(partial(self._timer.set_within, GATHER_TIME))
         agent.follow_outages(self.changed)
         agent.on_trust_change(lambda _: self.changed())
         if findings.wants_problems:
             agent.follow_problems(self.changed)
-            agent.follow(lambda _: None if agent.trust else self.changed())  # it has no outages
+            # A node that distrusts its view has no list of outages, so any event starts a round.
+            agent.follow(lambda _: None if agent.trust else self.changed())
         if findings.wants_drained_members:  # their failures do not change the list of outages
             agent.follow(lambda event: self.changed() if isinstance(event, MemberEvent) else None)
 
@@ -138,6 +140,7 @@ class Rounds:
         is_troubled = self._is_troubled()
         is_survey_due = now >= self._survey_at
         if is_survey_due:
+            # `spacing` is extra seconds that keep a large cluster from flooding one member.
             self._survey_at = now + ROUND_INTERVAL + duty.spacing
         # This is infinite without surveys, so that only `changed` brings the next idle round.
         until_survey: float = self._survey_at - now
@@ -196,6 +199,7 @@ class Rounds:
         look, changes = await self._compare()
         if wait := self._time_to_gather(changes):
             return wait
+        # `news` must be posted; `quiet` are changes that only go into the log.
         has_changes = bool(changes.news or changes.quiet)
         if has_changes or self._notifier.must_repeat(look):
             wait = await self._test_contact()
@@ -230,7 +234,8 @@ class Rounds:
                 self._poster.report_unreachable()
                 await self._duty.yield_if_cut_off()
             return RETRY_INTERVAL
-        await self._poster.review_problem(is_standing_by=False)  # it is no news any more
+        # The receiver is reachable, so end the problem "does not accept posts" rather than post it.
+        await self._poster.review_problem(is_standing_by=False)
         await agent.sleep(min(RETURN_TIME, agent.hook_timeout / 4))
         self._may_be_cut_off = False
         # The changes were found before the wait, so begin a new round if this node trusts its view
@@ -302,6 +307,7 @@ class Rounds:
         news = changes.news
         begun = [notice.key for notice in news if notice.ended is None]
         self._gathered = {key: self._gathered.get(key, now) for key in begun}
+        # A notice that `is_direct` is of a kind that must be told without delay.
         if not begun or any(notice.is_direct for notice in news):
             return 0.0
         times = self._gathered.values()

@@ -137,6 +137,7 @@ class Presence:
             self._attended.add(name)
         if down := set() if new is None else _left_down(new):
             self._left_down[name] = down
+        # `key[1]` is the name of the instance's service in lower case.
         services = {instance.key[1] for instance in (*before, *after)} & self._services.keys()
         for service in services:
             had = [instance for instance in before if instance.key[1] == service]

@@ -28,11 +28,11 @@ class MaintenanceOrder(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Who gives the order."""
     keep: int = 0
     """With `wait`, and without `force`: how many other healthy instances of a service must stay."""
-    force: bool = False
-    until_restart: bool = False
-    timeout: float = 0.0
-    delay: float = 0.0
-    until_gone: bool = False
+    force: bool = False  # ignore `keep`, and do not wait for those that keep a last instance
+    until_restart: bool = False  # end maintenance when serfd has restarted and the checks pass
+    timeout: float = 0.0  # seconds to wait, without `delay`
+    delay: float = 0.0  # seconds to wait after the change is applied, for requests in flight
+    until_gone: bool = False  # end maintenance when the instance goes or is replaced
 
 
 class Ask(Struct, frozen=True, array_like=True):

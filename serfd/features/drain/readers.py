@@ -253,7 +253,9 @@ class Readers:
 
     def _progress(self, request: _Request) -> Progress:
         """Have the affected plugins apply a drain or return; return the slowest one's progress."""
+        # Each answer repeats the request's id, `wait`, and its incarnation.
         progress = partial(Progress, request.apply.wait, request.apply.incarnation)
+        # Of the values of `Trust`, only TRUSTED is true.
         trust = self._node.trust
         # A confirmation is final, so a repeated question gets the same answer.
         if request.told is not None and request.told.outcome is Outcome.APPLIED:
@@ -320,6 +322,7 @@ class Readers:
         """Whether this node's view of `member` already shows the change that `apply` is about."""
         # The health alone would not do. n1 is drained, returned and drained again; lb has heard
         # only of the first drain, confirms, and then lists n1 once more.
+        # `apply.incarnation` is the member's first incarnation whose metadata has the change.
         if self._node.incarnation(member.name) < apply.incarnation:
             return False
         # For a return, this node must be able to list the instances, so it needs their definitions.

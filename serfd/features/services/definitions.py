@@ -1,4 +1,8 @@
-"""`Definitions`: instances of this node with their checks, as one validated value."""
+"""`Definitions`: instances of this node with their checks, as one validated value.
+
+An *instance* is one service that this node offers. A check's *plan* is its validated settings, with
+the defaults for its interval, timeout and thresholds filled in.
+"""
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
@@ -114,6 +118,7 @@ class Definitions(NamedTuple):
         """
         instances = {k: v for k, v in self.instances.items() if k not in configured.instances}
         replaced = self.instances.keys() - instances.keys()
+        # These may keep their checks: the node, and each instance that was not replaced.
         checked = {NODE, *instances, *configured.instances} - replaced
         return self._replace(
             instances=instances,
@@ -137,6 +142,8 @@ class Definitions(NamedTuple):
         _limit_checks(len(checks))
         if plans := [definition.plan for definition in checks.values()]:
             try:
+                # This is a static method, called on a plan so that `CheckPlan` need not be
+                # imported.
                 plans[0].limit_rate(plans, RATE_MAX)
             except ValueError as error:
                 raise CommandError(str(error)) from None
@@ -177,7 +184,9 @@ class Definitions(NamedTuple):
             checks[check] = DefinedCheck(instance, settings, plan)
 
     def _plan(self, instance: str, check: ServiceCheck, *, needs_extras: bool) -> "CheckPlan":
-        # Only now: with the HTTP client, checks add 0.15 MiB and a tenth to the time of a start.
+        """Validate a check of `instance`, and return its plan. Raises ValueError."""
+        # The import is late because checks, with their HTTP client, take 0.15 MiB and make serfd's
+        # start a tenth slower.
         from serfd.features.checks.plan import CheckPlan
 
         given = check
@@ -194,6 +203,8 @@ class Definitions(NamedTuple):
         plan = CheckPlan.of(
             check, interval=10.0, timeout=5.0, failures=3, successes=1, needs_extras=needs_extras
         )
+        # Remove the made-up origin again. `CheckPlan.of` has cut the timeout to the interval, but a
+        # timeout that the check sets itself is kept in full.
         return plan._replace(check=given, timeout=check.timeout or plan.timeout)
 
 

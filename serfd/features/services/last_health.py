@@ -68,6 +68,7 @@ class LastResults(Generic[T]):
         clock."""
         stored_type: Any = _Stored
         self._earlier = self._trusted(path, self._file.read(stored_type[result_type]))
+        # What a later release has written, and this one cannot read, expires with the results.
         self._file.expire_unknown(self.expires_at - node.reactor.seconds())
         self._current: Mapping[str, T] | None = None if self._earlier else {}
         """The results to store for serfd's next run; None while the file has those of its previous
@@ -87,6 +88,7 @@ class LastResults(Generic[T]):
         """Write the file a last time, with the time of serfd's stop; fires when it is written."""
         self._is_stopped = True
         self._renewal.cancel()
+        # Stopping first turns off retries, so the `save` below is the last attempt.
         _ = self._file.stop()
         return self._file.save()
 

@@ -1,4 +1,9 @@
-"""`NodeChecks`: the checks of the whole node that one plugin declares, and the registry runs."""
+"""`NodeChecks`: the checks of the whole node that one plugin declares, and the registry runs.
+
+The *registry* keeps this node's services and their health. A plugin calls `first_tags` before the
+node joins, then `start`, and `run` with its checks. `Rounds` runs those, and keeps a *verdict* for
+each. `_announce` passes the worst one to `NodeHealth`, which sets the tag `health`.
+"""
 
 import os
 from collections.abc import Callable, Mapping
@@ -51,6 +56,8 @@ class NodeChecks:
         announced: Callable[[], None],
     ) -> None:
         """`folder` is the plugin's `state_dir`, which need not exist."""
+        # `owner` gives the checks their reactor, log and metrics. `last_health` carries the status
+        # over a restart of serfd. `announced` tells the registry of each new set of results.
         self._last_health = last_health
         self._announced = announced
         self._is_awaited = False
@@ -91,16 +98,20 @@ class NodeChecks:
         _ = self.stop()
         self._failed = failed
         self._is_complete = False
+        # The file stores what programs have reported for the checks that have a `ttl`.
         file = None if self._folder is None else self._folder / "reports.json"
         self._rounds = self._owner.rounds(
             lambda _: self._announcement.request(), rate=rate, file=file
         )
+        # During maintenance, a failing check counts neither as flapping nor as an outage.
         self._rounds.is_in_maintenance = lambda _: self._health.is_in_maintenance
         self._rounds.is_outage = lambda _: not self._health.is_in_maintenance
+        # Bring the stored maintenance in line with the tag health=maint, which somebody may have
+        # set or deleted by hand.
         self._maintenance.follow_tag(remember=True)
         old_file = self._old_maintenance_file()
         if old_file is not None:
-            self._maintenance.take_over(old_file)
+            self._maintenance.take_over(old_file)  # deletes it when maintenance ends
         return self.stop
 
     def run(self, plans: "Mapping[str, CheckPlan]", *, hold: float, tag_each: bool) -> None:
@@ -206,6 +217,7 @@ class NodeChecks:
 
     def _announce(self) -> None:
         verdicts = self._running.verdicts
+        # A verdict's `health` is None until its check has a result. A greater `Health` is worse.
         known = {
             name: verdict.health for name, verdict in verdicts.items() if verdict.health is not None
         }

@@ -169,6 +169,8 @@ def as_json(
     withdrawals, services, is_drained, since = maintenance
     whole = _StoredWithdrawals(_WITHDRAWALS_VERSION, withdrawals, services)
     covered = WithdrawalSet(withdrawals, services).by_instance()
+    # `covered` has the foremost withdrawal of each instance, whose reason is all that older
+    # releases read. One that `is_lasting` stays until somebody ends it.
     has_whole = withdrawals or unknown.has("withdrawals")
     stored = _Stored(
         instances={},
@@ -236,6 +238,7 @@ def _instances_of(stored: _Stored, state: Any, unknown: Unknowns) -> dict[str, S
         except ValueError as error:
             unknown.leave_out(("instances", key), state["instances"][key], str(error))
     for key, fields in stored.fields.items():
+        # These fields are left out because their instance is.
         if unescaped(key) not in instances:
             unknown.leave_out(("fields", key), fields, "so is its instance")
     return instances
@@ -297,7 +300,8 @@ def _whole_withdrawals(value: Any, unknown: Unknowns) -> _StoredWithdrawals:
             found = unknown.read(value, _StoredWithdrawals, at=["withdrawals"], identity=identity)
             return msgspec.convert(unescaped(msgspec.to_builtins(found)), _StoredWithdrawals)
         except ValueError as error:
-            # Under its own key, it would outvote the changes that this release makes from now on.
+            # The value is kept under another key. Written back as `withdrawals`, it would override
+            # the changes that this release makes from now on.
             unknown.leave_out(["unreadable_withdrawals"], value, str(error))
     return _StoredWithdrawals(_WITHDRAWALS_VERSION, (), {})
 
@@ -312,10 +316,13 @@ def _lasting(reason: str) -> Withdrawal:
 
 
 def _temporary(reason: str) -> Withdrawal:
+    """Rebuild a withdrawal that ends after a restart; its author marks it as such."""
     return Withdrawal(author="shutdown", reason=reason)
 
 
 def _stored_instance(settings: ServiceSettings) -> ServiceSettings:
+    """Return an instance in the form that 0.3.0 reads; `_instance_of` converts it back."""
+    # `warning_weight` is packed into `meta`. Later fields are reset here, and stored in `fields`.
     meta = pack_warning_weight(settings.meta, settings.warning_weight)
     name, tags, meta = escaped((settings.name, settings.tags, meta))
     later = later_defaults(ServiceSettings)

@@ -94,6 +94,7 @@ class ChildProcess:
             self._files = ours.pop_all()
         self._ports.settimeout(0)
         self._up, self._down = (_Channel(reactor, end, self) for end in (up, down))
+        # The bridge carries out the child's calls on `root`, and encodes the daemon's messages.
         self.bridge = Bridge(root, self._send)
         self._messages = self.bridge.codec.unpacker()
         reactor.addReader(self._up)

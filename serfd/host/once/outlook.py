@@ -42,10 +42,11 @@ class Outlook:
                 continue
             for member in event.members:
                 age = max(0.0, date - (member.since or 0.0))
-                # Date a stored change back to when it happened, since questions give its age.
+                # change's age when it asks the other members about it.
                 self._sightings.add(event.kind, member, now - age)
         for member in self._agent.members():
             if member.status in _LIVING:
+                # `found` records the member's state without making it an event to handle.
                 self._sightings.found(member, now)
 
     def others(self) -> set[str]:
@@ -75,7 +76,8 @@ class Outlook:
             self._members_changed_at = self._now()
         elif not self._has_started():
             event = self._without_own_update(event)
-        trust = self._agent.trust  # that of a node that has left does not show isolation
+        # Once this node has left, its trust is LEFT even if it is isolated, so assume that it is.
+        trust = self._agent.trust
         is_cut_off = may_act.may_be_cut_off(trust) or trust is Trust.LEFT
         news = self._sightings.saw(event, self._now(), may_be_cut_off=is_cut_off)
         return _members_of(event, news)
@@ -90,7 +92,10 @@ class Outlook:
         # stored events. So it waits until it sees a member, unless it would handle none of them.
         if self._stored and (has_lasted or self.others() or not any(map(claims, self._stored))):
             self._stored = []
-        if self._agent.trust is Trust.LEFT:  # it could never take back a false report
+        # A node that has left could never take back a false report, so time does not end its doubt.
+        # `open_items` are those that the poll, a round of questions, has not found handled. One is
+        # doubtful if it is a failure that this node saw while it may have been cut off.
+        if self._agent.trust is Trust.LEFT:
             return any(item.is_doubtful for item in poll.open_items)
         if has_lasted:
             return False

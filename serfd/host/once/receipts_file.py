@@ -30,11 +30,11 @@ FOLDER = "once.d"
 class Row(Struct, frozen=True, gc=False):
     """One receipt, with the fields of its `Item`."""
 
-    digest: bytes
-    ltime: int | None
-    name: bytes | None
-    call: Annotated[int, Meta(ge=0, le=NUMBER_MAX)] | None
-    caller: bytes
+    digest: bytes  # the hash that identifies the event
+    ltime: int | None  # its Lamport time
+    name: bytes | None  # the hash of its name, if a newer event of that name may supersede it
+    call: Annotated[int, Meta(ge=0, le=NUMBER_MAX)] | None  # the number of the hook's call for it
+    caller: bytes  # the name of the member that has made that call
 
 
 class Stored(Struct, frozen=True):
@@ -59,7 +59,7 @@ class ReceiptsFile:
         """Give the ledger what an earlier daemon has stored."""
         self._ledger = ledger
         intake = agent.event_intake
-        self._has_receipts = intake.outlasts_restart
+        self._has_receipts = intake.outlasts_restart  # whether the node has a snapshot
         path = None if state_dir is None else state_dir / FOLDER / f"{plugin}.json"
         self._file = StateFile(path, self._stored, agent.in_thread, agent.reactor)
         self._file.problem.connect(agent.report_problem)
