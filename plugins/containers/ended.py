@@ -56,11 +56,13 @@ class Ended:
         self.urgent.discard(identity)
         self.backlog.discard(identity)
         known = self.containers.get(identity)
+        # It has left the list, so its old status `running` is wrong, but the true one is unknown.
         if known and known.is_running:
             self.containers[identity] = known._replace(run=known.run._replace(status="unknown"))
 
     def surveyed(self, identities: Collection[str]) -> None:
-        """Take the ids of all that do not run, which makes up for lost events."""
+        """Take the engine's periodic list of ended containers, which makes up for lost events."""
+        # Read those that are new since the last survey, and again all whose details are kept.
         self.backlog |= {*identities}.difference(self._surveyed) | self.containers.keys()
         self._surveyed = frozenset(identities)
 

@@ -35,6 +35,8 @@ class Ports:
     def __init__(self, container: Container, running: Mapping[str, Container], node: str) -> None:
         """`node` is this node's IP address; `running` finds a container that shares its network."""
         self._node = node
+        # With the network mode `container:ID`, the addresses and published ports are those of that
+        # other container, the `owner`.
         kind, _, other = container.network.partition(":")
         owner = running.get(other, container) if kind == "container" else container
         self._is_on_host = owner.network == "host"
@@ -67,6 +69,7 @@ class Ports:
 
     def inner(self, port: str) -> str:
         """Return the port that is published as `port`, unless the container has `port` itself."""
+        # For a container that publishes its port 80 as the host's 8080, "8080" gives "80".
         number, _, protocol = port.partition("/")
         suffix = f"/{protocol or 'tcp'}"
         if number + suffix in (*self._exposed, *self._published):
@@ -79,6 +82,8 @@ class Ports:
 
     def endpoint(self, label: str, port: str, *, address: str = "") -> Endpoint:
         """Return where a port is reached; with an `address`, it need not be published."""
+        # `port` is the container's own port, and `label` names its source in errors. `address` is
+        # the one at which the instance is announced; empty means this node's. Raises LabelError.
         number, protocol = _parsed(label, port)
         for transport in [protocol] if protocol else ["tcp", "udp", "sctp"]:
             if bindings := self._published.get(f"{number}/{transport}"):
@@ -112,7 +117,8 @@ class Ports:
             if self._is_other_family(binding):
                 return f"at {ip}, but this node's address is {self._node}"
             return ""
-        # A bridge that has the node's own address in its subnet is the LAN.
+        # `gateway_of` is the subnet of the engine's bridge whose gateway is `ip`, if any. Only this
+        # host reaches such an address, unless the node's own is in that subnet: then it is the LAN.
         is_private = _is_loopback(ip) or (
             bool(binding.gateway_of) and not _is_within(self._node, binding.gateway_of)
         )
@@ -133,6 +139,7 @@ class Ports:
 
 
 def _parsed(label: str, port: str) -> tuple[int, str]:
+    # An empty `label` marks a port from the engine, whose range is not checked.
     found = _PORT.fullmatch(port)
     if found is None or (label and int(found[1]) > 65_535):
         raise LabelError(f"{label} is {port[:40]!r}, expected a port like '80' or '53/udp'")

@@ -136,6 +136,7 @@ class Plugin:
                     )
             if self.datacenter and not _LABEL.fullmatch(self.datacenter):
                 raise ValueError(f"datacenter is {self.datacenter!r}, expected a word like 'dc1'")
+            # This `Selection` and those below are built only to raise ValueError for bad input.
             Selection(exclude=self.exclude)
             if not 0 <= self.ttl <= TTL_MAX or self.ttl % 1:
                 raise ValueError(f"ttl is {self.ttl:g} s, expected whole seconds, at most a day")
@@ -145,6 +146,8 @@ class Plugin:
     def __init__(self, agent: Agent, settings: Settings) -> None:
         self._agent = agent
         self._settings = settings
+        # The rules tell serfd which services the members' tags imply: `usual` takes the name from
+        # `service_tag`, and each table in `services` adds a rule with a fixed name.
         usual = rules(settings).tagged
         tables = [
             usual._replace(
@@ -156,10 +159,12 @@ class Plugin:
             for name, table in settings.services.items()
         ]
         agent.service_rules = (usual, *tables)
+        # A drain, which takes an instance or a member out of use, calls `_apply` and waits for it.
         agent.add_reader(self._apply)
 
     async def _apply(self, change: MaintenanceChange) -> None:
         """Let a drain wait until no client has an older answer."""
+        # From now on, answers show the members as they are after the change.
         self._responder.renew()
         if ttl := self._settings.ttl:
             change.explain(f"clients may cache its answers for {ttl:g} s")
@@ -214,6 +219,7 @@ def rules(settings: Plugin.Settings) -> Rules:
             weight_tag=settings.weight_tag,
         ),
         is_in_services=Selection(exclude=settings.exclude),
+        # Encoded, a domain is longer than its text by the first label's length and a final zero.
         domain_size=2 + max(map(len, (settings.domain, *settings.aliases))),
     )
 

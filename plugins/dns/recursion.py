@@ -25,11 +25,14 @@ class Recursion:
     def is_needed(self, request: Request, found: Found) -> bool:
         """Whether to ask a recursor, although serfd itself has `found` something."""
         is_desired = bool(request.flags & Flag.RECURSION_DESIRED)
+        # serfd refuses a name that it does not serve. For one that it serves, `unfinished` is its
+        # chain of aliases if that ends at an outside name, and otherwise None.
         if found.code != Code.REFUSED:
             return is_desired and found.unfinished is not None
         if request.class_ != IN or request.kind in _NOT_FORWARDED:
             return False
-        # A resolver that takes serfd for the authority of a network asks without that flag.
+        # Reverse lookups are forwarded even without that flag, because a resolver that takes serfd
+        # for the authority of a network does not set it.
         return is_desired or request.name[-2:] in ((b"in-addr", b"arpa"), (b"ip6", b"arpa"))
 
     def resolve(self, request: Request, found: Found) -> "Deferred[Found | Reply]":
@@ -44,11 +47,13 @@ class Recursion:
 
     def _forwarded(self, reply: Reply | None, request: Request) -> Found | Reply:
         """Return the reply as it is, unless its aliases lead to a name that serfd must resolve."""
+        # `reply` is None if no recursor has given a usable answer.
         if reply is None:
             return SERVFAIL
         if request.kind in ADDRESSES:
             aliases = self._followed(reply, Aliases.at(request.name))
             if self._records.is_own(aliases.target):
+                # The chain ends in serfd's domain, but the name in the question is not serfd's.
                 return self._records.follow(aliases, request.kind)._replace(is_own=False)
         return reply
 
@@ -60,6 +65,7 @@ class Recursion:
         if aliases.is_too_long or self._records.is_own(aliases.target):
             return self._records.follow(aliases, kind)
         addresses = reply.addresses(aliases.target, kind).items()
+        # `owner` is the encoded name at which the chain ends.
         answers = [record(aliases.owner, kind, ttl, address) for address, ttl in addresses]
         return Found(Code(reply.code), Section.of(answers), aliases=aliases.records)
 

@@ -70,6 +70,7 @@ class Directory:
     def members(self, call: Call) -> Response:
         """Return the selected members, immediately or when they differ from the client's list."""
         wanted, page = (selection(call), _page(call)) if call.options else (_ALL, Page())
+        # Only steady fields are cached. `_encode` builds any other page anew for each request.
         fields = page.fields if page.is_steady else ()
 
         def respond(listing: Listing) -> HttpAnswer:
@@ -77,6 +78,9 @@ class Directory:
             tag = {"ETag": f'"{version}"'} if page.is_steady else {}
             return not_modified_or(call.request, HttpAnswer(200, JSON, body, {**CURRENT, **tag}))
 
+        # The arguments of `answer` are the key of the cached listing, a function that builds it,
+        # one that responds with it, one that says whether the client already has this page, and the
+        # seconds to wait while it has.
         index = call.option("index")
         return self.listings.answer(
             (wanted, fields),
@@ -189,7 +193,9 @@ def _listing(wanted: Selection = _ALL, fields: tuple[str, ...] = ()) -> Listing:
     def encode(member: Member) -> bytes:
         return json_of(_only(fields, member_json(member))) if wanted(member) else b""
 
-    # The whole list is this node's own view, which operators need most when it is cut off.
+    # `encode` returns no bytes for a member that is not selected. With `needs_trust`, the request
+    # fails while this node distrusts its view, unless `when_isolated` allows an answer. The whole
+    # list is always served, because operators need it most when the node is cut off.
     return Listing(encode, needs_trust=wanted != _ALL)
 
 

@@ -184,6 +184,7 @@ class Problem(Struct):
     """What the client or the operator can do about it."""
 
 
+# A base class with the fields of `Service` that older releases lack.
 _LaterFields: Any = later_fields(Service)
 
 

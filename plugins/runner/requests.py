@@ -7,6 +7,10 @@ lease of a job with `once` must be here. `dispatcher.py` then gets the run.
 The *view* is the member's list of members. *Exceptions* are the members that `serfctl run -except`
 leaves out. The *lease* makes one member, the owner, the only one to run a job. The `gate` checks
 signatures, and stores ids so that no request can be replayed.
+
+A job's `drain` is the name of a service. If it is set, the run is a *deploy*: each member in turn
+takes its instances of that service out of use, runs the job, and puts them back. The *roster* lists
+the members that take part.
 """
 
 from collections.abc import Mapping, Sequence
@@ -107,6 +111,7 @@ class Requests:
         """
         request, excepted = self._gate.unwrap(payload)
         start, job, is_signed = self._checked(request, excepted)
+        # Called only to refuse invalid arguments before the request is sent.
         job.argv(start.args)
         if not is_signed:  # a new id tells this request from the same one an hour later
             start = structs.replace(start, id=token_hex(8))
@@ -147,6 +152,7 @@ class Requests:
                 # announced even if the first member refuses.
                 self._view_wait.call(partial(self._deploys.announce, identity, job, excepted))
             argv = job.argv(start.args)
+            # `stored` fires with an empty string when the id is on disk, or else with an error.
             stored = self._gate.admit(start) if is_signed else succeed("")
         except NotHere as error:
             reply({"skipped": str(error)})
@@ -168,6 +174,7 @@ class Requests:
         """
         start, is_signed = self._gate.open(payload, Start)
         job = self._jobs.get(start.job)
+        # A job with `unsigned` may be started without a signature.
         if not is_signed and not (job and job.unsigned):
             raise Refused("it is not signed")
         if job is None:
@@ -186,7 +193,8 @@ class Requests:
         elif run.request.excepted:
             self._view_wait.call(partial(self._check_exceptions, run, deadline))
         elif run.job.drain or run.job.at_once:
-            # Members take turns by their lists of members, so this one's must be complete first.
+            # `at_once` limits how many members run the job at a time. Members take turns by their
+            # lists of members, so this one's must be complete first.
             self._view_wait.call(partial(self._begin_if_here, run, deadline))
         else:
             self._begin_if_here(run, deadline)
@@ -223,6 +231,7 @@ class Requests:
             self._skip(run, "it is left out with -except")
         elif not Selection(tags=run.job.tags)(agent.me):
             if once is None:
+                # An earlier failure of the job here no longer counts as a problem.
                 self._outcomes.resolve(name, "is no longer for this node")
             self._skip(run, "this member's tags do not match")
         # If the job is running here, the dispatcher answers that it is, whoever is to own it.

@@ -39,6 +39,8 @@ class ScriptQueues(RunQueues[Run]):
         """The running scripts that have outlasted both `hook_timeout` and their time limit."""
         self._counted = 0
         """The number of waiting runs that the host knows of."""
+        # Whether `holds_up_event` has made an event wait for a script that still runs. That happens
+        # only with `wait` or `once`, where the plugin handles one event at a time.
         self._has_postponed_event = False
 
     def holds_up_event(self) -> bool:
@@ -54,6 +56,7 @@ class ScriptQueues(RunQueues[Run]):
             self._overdue.append(run)
             self._review_backlog(dropped=0)
 
+        # A `limit` of 0 means that the script has none.
         limit = self._invoker.time_limit(run)
         patience = max(self._agent.hook_timeout, limit + KILL_TIME if limit else 0)
         cancel = self._agent.later(patience, note_overdue)
@@ -63,8 +66,9 @@ class ScriptQueues(RunQueues[Run]):
             cancel()
 
     def _ended(self, run: Run) -> None:
-        # The hook goes on only when the run has left its queue, or the next event would wait.
         super()._ended(run)
+        # `run.ended` is the Deferred that a hook waits for, if any does. It fires only now that the
+        # run has left its queue; otherwise the next event would find it there, and wait.
         if run.ended is not None and not run.ended.called:  # it is cancelled with its hook
             run.ended.callback(None)
 
@@ -81,6 +85,9 @@ class ScriptQueues(RunQueues[Run]):
     def _holds_up_others(self, run: Run) -> bool:
         """Whether a waiting run or a postponed event is blocked by this overdue run."""
         in_queue = sum(overdue.queue == run.queue for overdue in self._overdue)
+        # A waiting run is blocked if overdue runs take all slots, or all those of its queue, or if
+        # it must follow this run: `before` is the previous script for the same event, and `after`
+        # has the runs for earlier changes of the same members.
         return self._has_postponed_event or any(
             len(self._overdue) >= self.limits.running
             or (other.queue == run.queue and in_queue >= self.limits.running_per_queue)
@@ -93,5 +100,6 @@ class ScriptQueues(RunQueues[Run]):
         seconds = self._agent.hook_timeout
         cause = f"script '{shown}' has run for over {seconds:g} s, and other runs wait behind it"
         remedy = f"if it hangs, end its process, and set timeout in [plugins.{self._agent.plugin}]"
+        # A script without a time limit may be slow by design, so its kind raises no alert.
         kind = "script" if self._invoker.time_limit(run) else SCRIPT_BACKLOG
         return NodeProblem(kind, cause, remedy, subject=f"queue of {shown}")

@@ -96,6 +96,8 @@ class OutputQueue:
             keeps_up = self._is_empty()
             self._is_dropping = False
             self._add(data)
+            # While the reader keeps up, wait briefly for the thread, so that the bytes are normally
+            # out when this returns.
             if keeps_up:
                 self._patience.wait(lambda limit: self._changed.wait_for(self._is_empty, limit))
 
@@ -243,6 +245,8 @@ def install() -> None:
 
 def divert(writer_for: Callable[[int], Callable[[bytes], object]]) -> None:
     """After `install`, replace each queue with its descriptor's writer. A fork writes by itself."""
+    # A plugin's own process calls this, to hand its output to the daemon if nobody reads it. The
+    # daemon then calls `take_over`.
     for queue in set(_queues.values()):
         queue.write = writer_for(queue._descriptor)
 

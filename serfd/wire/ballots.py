@@ -7,6 +7,10 @@ member that a quorum grants is the *holder*. A *candidate* is a voter that may h
 A ballot travels in an extra field of a ping, and the vote in its ack. Both are arrays, and a reader
 ignores elements beyond those that it knows, so a later release may only append optional fields.
 A *bundle* is a ballot that carries further ones, and is answered by a list of votes.
+
+A voter keeps a request until it expires or a later ballot ends it. For a scheduled job, the voters
+also keep a *watermark* (`mark`): the time up to which all its occurrences are dealt with. The next
+holder reads it, so that it runs none of them again.
 """
 
 import math
@@ -97,12 +101,12 @@ class Ballot(Struct, frozen=True):
     """A higher watermark is wrong, and is discarded."""
     is_holding: bool = False
     mark_since: int = 0
-    """The watermark says nothing about earlier work: a holder that knew none began there."""
+    """From when the watermark is complete; it says nothing about work that was due earlier."""
     chosen_for: float = 0.0
     """Seconds for which the member ranks first, because the resource is moved to it."""
     ended: tuple[Ended, ...] = ()
-    """What other members have sent, for voters that seem to have missed it; and the ballots with
-    which this member's earlier sessions would have ended their requests."""
+    """Requests that the voter should end: those of other members whose last ballot it seems to
+    have missed, and those of this member's earlier sessions."""
     waits_for: bytes = b""
     """A member whose request stands with the sender's own voter, which has not heard from it for
     long. Other voters may know that the request has ended."""
@@ -166,8 +170,8 @@ class Vote(Struct, frozen=True):
     is_unfit: bool = False
     """Whether the voter is an unfit candidate whose tags have no room to say so."""
     has_lost_mark: bool = False
-    """Whether the voter has just discarded a watermark from a wrong clock. That one had replaced a
-    right one, which may have been higher than `mark`."""
+    """Whether `mark` may be too low: a clock that was ahead had overwritten the right watermark,
+    and the voter has recently discarded that wrong value."""
     local: LocalNews = NO_NEWS
     """Empty unless the voter is on this node."""
 
@@ -289,15 +293,17 @@ def encode_vote(vote: Vote) -> bytes:
 def decode_vote(voter: str, ballot: Ballot, payload: bytes) -> Vote:
     """Return the vote in an ack. Raises WireError.
 
-    Serf and serfd up to 0.2.0 send an ordinary ack, which tells them from a member that is cut off.
+    Serf and serfd up to 0.2.0 send an ordinary ack. It becomes an empty vote, which shows at least
+    that the member can be reached.
     """
     if not payload.startswith(_VERSION[:1]):
-        return Vote(voter, ballot, memory=math.inf)  # it has nothing to forget
+        return Vote(voter, ballot, memory=math.inf)  # it keeps no requests, so has lost none
     wire = _decode(payload, _VOTE)
     role = None
     memory = wire.uptime  # 0.3.0 remembers nothing across a restart
     if wire.role is not None:
-        # A role that a later release adds asks nothing of this node.
+        # An unfit candidate is sent as VOTER; see `encode_vote`. An unknown role, from a later
+        # release, is read as CANDIDATE, which asks nothing of this node.
         role = Role.CANDIDATE if wire.is_unfit else _ROLES.get(wire.role, Role.CANDIDATE)
         memory = wire.memory
     return Vote(

@@ -3,6 +3,9 @@
 To *catch up* is to run the job of the last successful deploy without being asked, which the job
 setting `converge` allows. A *withdrawn* service is kept out of use on this member.
 
+A member *serves* while it has a healthy instance of the service. The job's `healthy_min` is the
+number of healthy instances that must stay in use while a member installs.
+
 n3 starts with its service withdrawn, and learns that it has missed version 2. It keeps the service
 withdrawn while it catches up, provided that enough others serve. If they do not, it returns the
 service: otherwise the cluster might have no instance in use although n3's old one works.
@@ -23,9 +26,9 @@ class Facts:
     is_target: bool
     """A deploy of the service would include it."""
     is_informed: bool
-    """It may act on its view, and has asked the others for their records."""
+    """It may act on its list of members, and has asked the others for their records of deploys."""
     has_waited: bool
-    """`HOLD_TIME` has passed since its start."""
+    """Its wait to become informed after its start, `HOLD_TIME`, is over."""
     has_tried: bool
     """It has run that deploy's job by itself before."""
     is_attempting: bool
@@ -33,15 +36,16 @@ class Facts:
     others_serve: bool
     """Other members have `healthy_min` healthy instances, and at least one."""
     is_braked: bool
-    """Catching up has failed on another member, and this one serves, or may yet recover."""
+    """Catching up has failed on another member, so this one must not risk it: its instance works,
+    or is critical but still has time to recover."""
     serves_minimum: bool
     """It has a healthy instance, and the job has a `healthy_min`."""
     is_free: bool
     """No deploy or program is under way here, and no attempt has just failed."""
     is_returned: bool = False
-    """An operator has ended the maintenance that its failed attempt had left."""
+    """Its failed attempt had left the service withdrawn, and an operator has put that back."""
     retries: bool = False
-    """The job has `converge_retry`."""
+    """The job has `converge_retry`, so a failed attempt is repeated."""
 
 
 class Course(Enum):

@@ -76,6 +76,7 @@ class OutageRules:
         """The number of healthy instances of each service that has any."""
         self._critical: dict[str, dict[tuple[str, str, str], _Critical]] = {}
         """By member, its critical instances under their keys."""
+        # Counts the instances of the expected services, and keeps their gaps.
         self._presence = Presence()
         self._records: dict[str, Record] = {}
         self._resumed: set[str] = set()
@@ -99,6 +100,8 @@ class OutageRules:
         self._presence.begin(expected)
         for name in (records.keys() & set(expected)) - self._records.keys():
             self._records[name] = record = records[name]
+            # `lost` has, by member, how many instances it had before it lost one that no longer
+            # counts as present.
             self._presence.restore(name, record.gaps, record.lost)
             # `last` names the members that had the last healthy instances. If each has a gap, the
             # instances had vanished before the restart, and the time limits of those gaps go on.
@@ -190,6 +193,7 @@ class OutageRules:
             was_short = self._records[name].is_short
             count = expected.counts[name]
             record = self._judged(name, census, broken, expected, now)
+            # `down_at` is when a service that does not serve begins to count as down, or None.
             deadlines += (census.valid_until, expected.due_at, record.down_at or -inf)
             if record.is_down:
                 services[name] = _of_service(name, is_pending=False) if broken else vanished(name)
@@ -321,6 +325,7 @@ def _time_to_return(member: Member, return_timeout: float) -> float:
     That is `return_timeout` for a reboot (`unattended`) that is not overdue yet, unlimited if a
     person has begun the maintenance, and otherwise minus infinity.
     """
+    # Minus infinity makes the member count as down at once.
     if health_in(member.tags) != "maint" or member.unattended == "overdue":
         return -inf
     return return_timeout if member.unattended else inf

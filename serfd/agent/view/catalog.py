@@ -25,6 +25,7 @@ class ServiceRule(NamedTuple):
 
     name: str = ""
     """The service of the members with `tags`; empty: the value of a member's `name_tag`."""
+    # For a rule with a `name`: the tags that a member must have, each with a pattern for its value.
     tags: tuple[tuple[str, str], ...] = ()
     name_tag: str = "role"
     port: int = 0
@@ -36,6 +37,7 @@ class ServiceRule(NamedTuple):
         """Return the instances on a member with these tags."""
         ports = [self.port] if self.port else ports_in(tags.get(self.port_tag, "")) or [0]
         weight = tags.get(self.weight_tag, "")
+        # The member's other tags become those of the instance, as `key=value`.
         used = (self.name_tag, self.port_tag, "health", SERVICES_TAG)
         words = tuple(f"{k}={value}" if value else k for k, value in tags.items() if k not in used)
         return [
@@ -44,6 +46,7 @@ class ServiceRule(NamedTuple):
                 name=name,
                 port=port,
                 tags=words,
+                # A weight has the same range as a port, and may also be 0.
                 weight=int(weight) if weight == "0" or is_port(weight) else 1,
             )
             for port in ports
@@ -161,6 +164,7 @@ class _Rules:
         return names.copy()
 
     def implied(self, member: Member) -> Sequence[Service]:
+        # `derived` caches the result in the tags, for as long as it gets an equal function.
         return derived(member.tags, self._implied_by)
 
     def _imply(self, tags: Mapping[str, str]) -> tuple[Service, ...]:

@@ -13,6 +13,7 @@ _EVERYBODY = "every user of this host can"
 
 def open_access(config: Config) -> Iterator[NodeProblem]:
     """Yield a warning for each way in which any local user can change the member."""
+    # `rpc_anonymous` is the right that every user of this host has over RPC.
     if _reaches_rpc(config):
         if config.rpc_anonymous != "admin":
             if config.rpc_anonymous in ("register", "write"):
@@ -62,6 +63,7 @@ def _is_open_for_writing(table: Mapping[str, Any]) -> bool:
         return False
     from serfd.config.outside_types import typed  # which a daemon without plugins is spared
 
+    # `typed` converts a value that is still text because it came from a variable or a file.
     listen = typed(table.get("listen"), list[str])
     has_only_sockets = isinstance(listen, list) and all(
         str(address).startswith("unix:") for address in listen

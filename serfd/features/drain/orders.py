@@ -112,6 +112,9 @@ class Orders:
     ) -> Deferred[DrainState]:
         drains = self._agent.drains
         registry = self._agent.registry
+        # `enable` begins maintenance, and its absence ends it. With `wait`, the order is a drain or
+        # an undrain, which lasts until load balancers and other readers have followed the change.
+        # An empty `instance` means the whole node.
         if order.wait and order.enable:
             return drains.drain(
                 order.instance,
@@ -133,6 +136,8 @@ class Orders:
                 delay=order.delay,
                 progress=progress,
             )
+        # Without `wait`, the order is done once it is stored. `kept` has a sentence for each
+        # resource, such as a floating IP, that stays on this node because only a drain moves it.
         kept: list[str] = []
         if order.enable:
             kept = [] if order.instance else self._agent.resources.kept_in_maintenance()

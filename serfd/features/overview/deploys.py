@@ -44,6 +44,7 @@ class DeploySurvey:
 
     def report(self, deploys: ServiceDeploys) -> Callable[[], None]:
         """Answer with these deploys and this node's version, until the result is called."""
+        # The object is the report's key, and calling it removes that key.
         retraction = Retraction(self._reported)
         self._reported[retraction] = deploys
         return retraction
@@ -70,8 +71,10 @@ class DeploySurvey:
                 reports.setdefault(reported.service, {})[member] = reported
         silent = {name for name, answer in answers.items() if answer is NoAnswer.SILENT}
         services = []
+        # The members that some deploy was meant for, but that have not reported on its service.
         unknown = set[str]()
         for service, by_member in sorted(reports.items()):
+            # Each member is believed only about its own version.
             versions = {
                 k: report.versions[k] for k, report in by_member.items() if k in report.versions
             }
@@ -88,6 +91,7 @@ class DeploySurvey:
 
         If that member does not answer, add it to `silent`, and return only the newest deploy.
         """
+        # A report lists its deploys with the newest first.
         known = {name: report.deploys[0] for name, report in reports.items() if report.deploys}
         if not known:
             return []

@@ -144,6 +144,8 @@ class Checks:
             self._rounds.run(
                 {check: definition.plan for check, definition in self._defined.items()}
             )
+            # A plugin may give the status of an instance that it provides. That status appears as a
+            # check which never runs, and whose result is set here.
             for check, finding in self._registrations.provisions.findings().items():
                 self._rounds.decide(check, finding)
 
@@ -274,6 +276,7 @@ class Checks:
         if instance != NODE and instance not in self._registrations.defined.instances:
             return "its plugin has not provided it yet"
         for plugin, checks in self._of_plugins.items() if instance == NODE else ():
+            # `is_awaited`: the plugin is loaded, but has yet to declare its checks.
             if checks.is_awaited:
                 return f"plugin {plugin} has not started its checks"
         for rounds, check in self._checks_of([instance]):
@@ -367,6 +370,8 @@ class Checks:
             self._last_health = LastHealth(self._node, self._path(last_health.FILE))
         return self._last_health
 
+    # `take` returns the status that was stored before a restart. A check with a `ttl` does not
+    # inherit it, because its last report is stored.
     def _before_first_result(self, check: str, defined: DefinedCheck) -> _BeforeResult:
         earlier = self._opened_last_health().take(check)
         others = self._instances.checks.get(defined.instance, ())
@@ -418,6 +423,7 @@ class Checks:
         # instance, it counts as passing meanwhile, so that nothing which depends on it stops.
         return True if self._before_result[check].has_joined_passing else None
 
+    # Whether somebody has put the check's instance or the node into maintenance.
     def _is_withdrawn(self, check: str) -> bool:
         authors = self._maintenance.authors
         return bool(authors(self._defined[check].instance) or authors(NODE))
@@ -442,6 +448,7 @@ class Checks:
         """Whether a command warns, so that each of its results may change `silent_warning`."""
         return bool(self._defined[check].settings.command) and self._status(check) is Health.WARNING
 
+    # Keeps a timer for each critical check with `deregister_after`, and cancels all others.
     def _plan_removals(self) -> None:
         due: set[tuple[str, float]] = {
             (check, definition.settings.deregister_after)

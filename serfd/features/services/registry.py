@@ -78,9 +78,12 @@ class Registry:
         self._first_review = Timer(node.reactor, self._publish)
         """Is set at serfd's start until plugins have declared their checks. While it is set, no
         stored maintenance ends on the grounds that all checks pass."""
+        # Ends the wait for the plugins that have called `expect_instances`.
         self._providers_wait = Timer(node.reactor, self._expect_no_providers)
         self._is_past_start = False
+        # The cached JSON of the state file, and the parts of it that this release cannot read.
         self._converted = services_file.Converted()
+        # This one stores nothing; `start` replaces it.
         self._file = StateFile(None, dict, node.in_thread, node.reactor)
         self._published: Sequence[Service] = []
         self._published_withdrawals: Sequence[Withdrawal] = []
@@ -163,6 +166,8 @@ class Registry:
 
     def maintenance(self) -> Mapping[str, str]:
         """Return the reason for each instance in maintenance; the node's id is empty."""
+        # `awaited` has the instances that were in maintenance before a restart, and that their
+        # plugins have not provided again yet.
         known = {NODE, *self._all.instances, *self._registrations.provisions.awaited}
         return {k: reason for k, reason in self._maintenance.current().items() if k in known}
 
@@ -280,6 +285,8 @@ class Registry:
 
     def recheck(self, instance: str) -> None:
         """Run the checks of an instance or of the whole node now; earlier results do not count."""
+        # `deciding` returns the ids whose checks must pass before `instance` can come back. For the
+        # node, these include the instances that have not exited and do not stay in maintenance.
         self._checks.recheck(self._returns.deciding(instance))
 
     def hurry_checks(self, instance: str) -> None:
@@ -414,6 +421,7 @@ class Registry:
         if self._returns.expected_providers:
             self._providers_wait.set(PROVIDERS_WAIT)
         self.prepare(tables)()
+        # `since` and `dates` say when each withdrawal for a reboot or a deploy began.
         if stored is not None and stored[1].since != self._limit.dates():
             self._file.save_soon()  # an earlier release has stored no dates
         _ = node.subscribe(self._happened)
@@ -470,6 +478,7 @@ class Registry:
     def _tell_of_checks(self) -> None:
         self._check_listeners.call()
 
+    # A withdrawal that only waits for checks may be able to end now; `_publish` decides that.
     def _review_ending(self) -> None:
         if self._maintenance.ending():
             self._announcement.request()
@@ -481,6 +490,7 @@ class Registry:
     def _remove(self, instance: str) -> None:
         _ = self.deregister(instance).addErrback(_logged_already)
 
+    # `Maintenance` calls this when somebody has set or deleted the tag health=maint directly.
     def _changed_by_hand(self) -> None:
         self._announcement.request()
         self._file.save_soon()
@@ -538,5 +548,6 @@ class Registry:
                 self._file.save_soon()
 
 
+# Swallows the error of a failed write, which the state file has reported itself.
 def _logged_already(failure: Any) -> None:
     failure.trap(CommandError)

@@ -95,6 +95,7 @@ class Subscriptions:
         def poll(caller: Caller) -> Deferred[object]:
             if not lines:
                 return succeed(None)
+            # What the listener logs in this call is not passed to listeners, or it would never end.
             with ring.unheard():
                 return caller.call(deliver)
 

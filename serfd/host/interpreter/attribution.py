@@ -1,4 +1,4 @@
-"""Tells which plugin running code belongs to, so that it gets that plugin's limit and is named.
+"""Tells which plugin running code belongs to, so that its time limit applies and logs name it.
 
 Code that descends from a hook has the plugin in its context, as `OWNER`. Code that was entered in
 another way, such as a callback of Twisted or a coroutine that a thread has sent, is recognized by
@@ -72,13 +72,15 @@ class Authors:
 
     def add(self, author: Author, module: str) -> None:
         """Attribute the code of a module to a plugin, and that of the module's whole package."""
+        # All daemons in the process share this entry, so each author is stored with its daemon.
         code = plugin_code.enter(module)
         code.authors = WeakKeyDictionary({**code.authors, author: (self, module)})
 
     def of(self, frame: FrameType) -> Author | None:
         """Return the plugin whose code a frame runs.
 
-        Of the plugins in one package it is the nearest, and of those in one module the newest.
+        If a package has several plugins, it is the one whose module's path shares the most with the
+        frame's. Among equals it is the one that was added last.
         """
         module = module_of(frame)
         authors = plugin_code.of_module(module).authors

@@ -21,6 +21,8 @@ def missed_ends(known: Knowledge) -> tuple[Ended, ...]:
     n2 gives the lease back, but cannot reach n3. n1 holds with the vote of n2, and then n2 dies.
     n3 would refuse n1 for the request of n2, until the lease of n1 has expired too.
     """
+    # `known.own` is the last vote of this node's own voter. An end is passed on if its member,
+    # `end[0]`, is a rival for some voter, but no longer for the one that reports the end.
     votes = known.votes
     named = {name for vote in votes.values() for name in vote.rivals}
     if known.own is None or not named:
@@ -40,6 +42,8 @@ def ends_of_leftovers(known: Knowledge) -> tuple[Ended, ...]:
     The daemon of n1 crashes during `gained`, so the voters keep its request for `timeout`. The next
     daemon holds at once, and later gives the lease back. n2 must not wait for the first request.
     """
+    # A leftover is the session and number of such a request. Sorting keeps the highest number of
+    # each session, and the next number ends that request. No number may exceed `ANY_MARK`.
     last = dict(
         sorted(leftover for heard in known.heard.values() for leftover in heard.vote.leftovers)
     )

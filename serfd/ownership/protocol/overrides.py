@@ -60,6 +60,8 @@ class Overrides:
         n2 runs 0.3.0, which cannot read a drain from votes. It takes over from n1 only when it sees
         the tag `unfit-KEY` on n1.
         """
+        # `older` knows the candidates' releases. The tag is needed if one runs 0.3.0, but must not
+        # be set if one runs 0.2.0: that would ignore it, and go on electing this node.
         older = self._state.older
         return self.is_drained and older.need_unfit_tag(view) and not older.ignore_unfit_tag(view)
 
@@ -95,6 +97,8 @@ class Overrides:
         # to waiting for n1.
         if not self.is_drained or self.has_leader:
             self._is_unheard = False
+        # The lease seems free, but a candidate that does not answer may be waiting for this node's
+        # vote.
         elif self._state.may_be_in_the_way:
             self._is_unheard = True
         # A choice ends with the holding that it led to.
@@ -110,6 +114,7 @@ class Overrides:
     def note_chosen(self, now: float, chosen: str) -> None:
         """Record which member is chosen according to this node's own voter, if any."""
         self._chosen = chosen
+        # A `term` is how long a lease lasts without a renewal.
         self._chosen_until = now + self._state.known.terms.term
 
     def chosen(self, now: float) -> str:

@@ -29,6 +29,9 @@ class Succession:
     """Remembers the last holder and this member's failed bids, and gives it its place in line."""
 
     def __init__(self, known: Knowledge) -> None:
+        # `known.heard` has the last vote of each voter, however old. `known.votes` has only those
+        # of the current *round*, which began at `known.since` with the ballot number `known.first`.
+        # A vote *is fresh* for half a term.
         self._known = known
         self.last_holder = ""
         """The last other member that held; empty once this one has held."""
@@ -36,13 +39,14 @@ class Succession:
         """When `last_holder` gave the lease back."""
         self._able_since = math.inf
         """When this member could first have taken the resource."""
+        # Since when the lease has seemed free; infinite while it does not.
         self._free_since = math.inf
         self._collisions = 0
         """The bids that a rival's request has defeated since somebody last held."""
         self._collided_with = ""
         self._turns: dict[str, bool] = {}
         """The candidates that have held since this member gave up, each with whether it has been
-        unfit since, and so has given up too. Every release shows that much."""
+        unfit since, and so counts as having given up too. Every release shows unfitness."""
 
     # What has happened.
 
@@ -100,6 +104,7 @@ class Succession:
     def may_replace(self, name: str, holder: str) -> bool:
         """Whether a candidate may ask a holder for the resource; both of them check this."""
         view = self._known.view
+        # A *sticky* holder keeps the resource when a candidate with a better rank appears.
         is_sticky = self._known.terms.is_sticky
         if name == holder:
             return False
@@ -166,6 +171,7 @@ class Succession:
         at = self._free_since + max(self.place() * step, self.fit_rivals_first())
         # When a cluster starts, a better candidate gets a term to become ready. Otherwise n2, which
         # is up a second before n1, would take the resource only to hand it over.
+        # `settled` has the candidates that have been up for at least `terms.settle` seconds.
         if self._known.name not in view.settled and not self.last_holder and self._better():
             # If the better one already answers as a candidate, its term counts from when the lease
             # became free, since it could not bid before. That may be much later: new voters grant
