@@ -163,6 +163,8 @@ def _suffix(unit: str) -> str:
 def _family(name: str) -> Family:
     """Return the family for a name in `METRICS`, such as `memberlist.udp.sent`."""
     kind, unit, text = METRICS[name]
+    # A name may end in a placeholder, which becomes a label: `.NAME` for the name of an event or
+    # query, `.PLUGIN` for that of a plugin. `serf.events.NAME` is `serfd_events_by_name_total`.
     stem = name.removeprefix("serf.").removesuffix(".PLUGIN").replace(".NAME", "_by_name")
     stem = stem.removesuffix("-ms").removesuffix("_ns")
     stem = re.sub("(?<=[a-z])(?=[A-Z])", "_", stem).lower()

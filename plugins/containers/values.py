@@ -26,7 +26,7 @@ def unquoted(value: str) -> str:
 
 
 def service_name(label: str, value: str, further: str) -> str:
-    """Return the name of one service; `further` is the label that names a further one."""
+    """Return the name of one service; `further` tells, in an error, where other names belong."""
     if "," in value:
         raise LabelError(f"{label} has a comma, expected one name: put others {further}")
     if value.startswith(('"', "'", "[")):

@@ -1,5 +1,8 @@
 """`LostRun`: finds out what has become of a run that was under way when the plugin last ended.
 
+A *run* is one execution of a job's program. `outcomes` stores which run of each job is under way,
+and `runs` stores the *record* of each ended run: its exit status and output.
+
 After a reload, the earlier plugin still stores the result when the program ends. After a restart
 of serfd or of the machine, nobody learns the exit status.
 """
@@ -38,8 +41,11 @@ class LostRun:
         self._runs = runs
         self._is_running = is_running
         self._ended = ended
+        # `name` is the job's name, and `_run` the id of its run.
         self._run = outcomes[name].running
         self._date = outcomes[name].running_at
+        # True at first, so that even a program that has just ended gets a whole interval in which
+        # the earlier plugin can store its record.
         self._was_running = True
         self._timer = Timer.in_plugin(agent, self._look)
         self._timer.set(0)
@@ -73,4 +79,6 @@ class LostRun:
             )
             await self._runs.keep(lost)
         else:
+            # The earlier plugin has stored the record, so `runs` does not know yet if it is a
+            # failure.
             await self._runs.list_failures()

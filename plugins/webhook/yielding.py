@@ -32,7 +32,10 @@ class Yielding:
         agent.answer(_REACHES, self._answer)
 
     async def successor(self, members: Sequence[str]) -> str:
-        """Return the first of these members that reaches the receiver; empty if this node does."""
+        """Return the first of these members that reaches the receiver, if this node does not.
+
+        The result is empty if this node gets through, or if none of them does.
+        """
         if not members or await self._gets_through():
             return ""
         ask = self._agent.ask
@@ -40,14 +43,17 @@ class Yielding:
         questions = [(name, ask(name, _REACHES, None, timeout=timeout)) for name in members]
         for name, question in questions:
             if await question is True:
+                # This node will not retry now, so list its failure in `serfctl status` at once.
                 self._poster.report_unreachable()
                 return name
         return ""
 
     async def _answer(self, member: str, _: None) -> bool:
+        # A node that does not trust its list of members does not offer to take over.
         if can_connect := bool(self._agent.trust) and await self._gets_through():
             self.on_offer()
         return can_connect
 
     async def _gets_through(self) -> bool:
+        # `is_refused`: the receiver has lately kept failing this node's posts of problems.
         return not self._poster.is_refused and await self._poster.can_connect()

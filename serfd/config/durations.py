@@ -17,7 +17,7 @@ class Seconds(float):
 
 
 class SignedSeconds(Seconds):
-    """A duration that may have a sign, `"-1s"`, as in Serf. If negative, it is too short."""
+    """A duration that may have a sign, `"-1s"`, as in Serf; for settings that have a minimum."""
 
     __slots__ = ()
 

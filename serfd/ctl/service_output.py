@@ -41,7 +41,8 @@ def services_of(
 ) -> dict[str, dict[str, Any]]:
     """Return for each service how many instances pass, and the others by their health.
 
-    A service that has fewer instances than `expected` says also gets that number.
+    `expected` says how many instances each service should have. If fewer are listed, the service
+    gets that number under the key `expected`.
     """
     found: dict[str, dict[str, Any]] = {}
     for instance in instances:
@@ -97,7 +98,9 @@ def service_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
     maintenance = status["maintenance"]
     withdrawals = maintenance.get("withdrawals", ())
     here = [_withdrawal_text(withdrawal) for withdrawal in withdrawals]
-    # An older agent reports no withdrawals, and a tag that was set by hand is none.
+    # `maintenance["here"]` mostly repeats the withdrawals. An entry gets a row only if the agent
+    # reports no withdrawals, as an older one does, or if it is about the whole node and no
+    # withdrawal is, as when the tag `health` was set by hand.
     has_node = any(
         not (withdrawal["instance"] or withdrawal["service"]) for withdrawal in withdrawals
     )
@@ -106,6 +109,7 @@ def service_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
         for entry in maintenance["here"]
         if not (withdrawals and (entry["id"] or has_node))
     ]
+    # If this node has a row with its reason, the list of nodes in maintenance leaves it out.
     explained = [status["node"]] if any(not entry["id"] for entry in maintenance["here"]) else []
     nodes = [name for name in maintenance["nodes"] if name not in explained]
     rows = _under("Maintenance:", [some_names(nodes), *here] if nodes else here)
@@ -134,6 +138,7 @@ def _counts(service: Mapping[str, Any]) -> tuple[int, int]:
 def _withdrawal_text(withdrawal: Mapping[str, Any]) -> str:
     what = f"service {withdrawal['service']}" if withdrawal["service"] else withdrawal["instance"]
     where = f"{what} on this node" if what else "this node"
+    # `returned` names the instances that an operator has taken out of this maintenance singly.
     if returned := withdrawal.get("returned"):
         where += f", except {', '.join(returned)}"
     if by := withdrawal.get("by"):

@@ -86,6 +86,8 @@ class Writer:
 
     def answered(self) -> Deferred[str]:
         """Write the file; fires with "" or with why it failed. A hanging write is a failure."""
+        # While the disk hangs, `wait` fails at once without calling `written`. The write must still
+        # be asked for, so that it follows the one that hangs.
         if self._deadline.hangs:
             self.write_now()
         return self._deadline.wait(self.written).addErrback(_why_it_hangs)
@@ -167,6 +169,7 @@ def eagerly(in_thread: InThread) -> InThread:
             return results[0]
 
         later = in_thread(work)
+        # If `function` raises, the lock stays held: the wait runs out, and `later` has the error.
         if not later.called and patience.wait(lambda seconds: running.acquire(timeout=seconds)):
             return succeed(results[0])
         return later

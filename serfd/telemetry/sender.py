@@ -80,7 +80,8 @@ class Telemetry:
         now = self._reactor.seconds()
         if now < self._gauges_due:
             return
-        # Half an interval earlier, so that a tenth turn that comes slightly early counts as well.
+        # The gauges go with every tenth flush. They are due half a flush interval before that one,
+        # so that it sends them even if it comes slightly early.
         self._gauges_due = now + GAUGE_INTERVAL - FLUSH_INTERVAL / 2
         measure_process(self._metrics)
         self._metrics.gauge("runtime.total_gc_pause_ns", self._pauses.total)

@@ -46,7 +46,8 @@ class Backends:
         """Return those of the instances that can be reached. Blocks for up to a second.
 
         With `default_port`, an instance without a port has that of its member's tag `port`, or else
-        the default. That is not guessed for a declared instance if another one has a port.
+        the default. But if any instance has a port, one that its member announces without a port
+        is left out; only those that a rule derives from a member's tags then get one in this way.
         """
         hosts = [listed.host for listed in instances]
         looked_up = self._names.addresses(host for host in hosts if not is_reachable_ip(host))

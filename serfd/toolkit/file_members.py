@@ -8,6 +8,8 @@ old list, and the log and `serfctl status` say why. It is still written in two c
 - Members in the old list have died, and `KeptList` knows a *replacement*: the old list's survivors
   or, if there are none, live members whose checks fail.
 - Another program has changed or deleted the file, which gets the old list back.
+
+A *run* is one attempt to bring the file up to date; it calls `selected` and then `to_write`.
 """
 
 import logging
@@ -101,8 +103,10 @@ class FileMembers:
             allow_empty=self._settings().allow_empty,
         )
         verdict = judge(facts)
+        # `is_refused` keeps the selection out of the file, and `is_problem` also lists that in
+        # `serfctl status`. A file that this process has never rendered may be a placeholder made of
+        # lines of the template. That has no list which could be outdated, and so is no problem.
         if verdict.is_problem and template and not self._disk.was_rendered:
-            # A placeholder that was cut from the template has no list that could be outdated.
             is_bare = await self._disk.has_only_lines_of(template)
             verdict = verdict._replace(is_problem=not is_bare)
         self._report(verdict, facts.trust)
@@ -110,6 +114,7 @@ class FileMembers:
         if verdict.is_refused:
             members = await self._stand_ins(facts)
         else:
+            # This only stops the watch for a replacement; `replacement` opens it again if need be.
             self._kept.close()
             members = selected.members
         if members is not None:
@@ -148,6 +153,7 @@ class FileMembers:
         follow = self._runs.follow
         service = settings.service
         needs_trust = not settings.allow_empty
+        # With `trusted`, the watch keeps its last trusted members while the list is not trusted.
         self._watch = watch_served(
             agent, selection_of(settings), follow, service=service, trusted=needs_trust
         )
@@ -167,6 +173,8 @@ class FileMembers:
             self._remembered.close()
 
     def _follow_kept(self) -> None:
+        # `KeptList` calls this when the replacement may have changed. Until the first run has read
+        # the members (`is_following`), no further run is needed.
         if self._runs.is_following and self._kept.replacement() is not None:
             self._changed()
 

@@ -87,7 +87,7 @@ def _encoder(number: int | None, fields: tuple[Field, ...]) -> Callable[[Message
 
     def encode(message: MessageT) -> bytes:
         values = in_order(message)
-        pairs = list(zip(keys, values))  # noqa: B905 - `strict` takes a tenth
+        pairs = list(zip(keys, values))  # noqa: B905 - `strict` would be a tenth slower
         for at in nil:
             if not values[at]:
                 pairs[at] = keys[at], None

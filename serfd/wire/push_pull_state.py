@@ -54,9 +54,11 @@ class PushPullState(NamedTuple):
     query_ltime: int
     handled_events: bytes = b""
     handled_queries: bytes = b""
-    """Digests (`serfd.serf.handled`), in fields that real agents lack and skip."""
+    """Digests of the recent events and queries that the sender has handled (`serfd.serf.handled`),
+    in fields that real agents, which are HashiCorp's, lack and skip."""
     missing: bytes = b""
-    """The missing members (`serfd.wire.missing_messages`), in another such field."""
+    """The members that have failed or are rebooting (`serfd.wire.missing_messages`), in another
+    such field."""
 
 
 def encode_state(state: PushPullState) -> bytes:

@@ -1,4 +1,8 @@
-"""Service definitions as an array of rows, one for each instance (docs/spec/services.md)."""
+"""Service definitions as an array of rows, one for each instance (docs/spec/services.md).
+
+Members fetch these bytes from each other, and identify them by their `short_hash`. The rows can be
+split and joined without being decoded, so that a transfer needs to carry only the changed ones.
+"""
 
 from collections.abc import Sequence
 from functools import lru_cache

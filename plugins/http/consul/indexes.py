@@ -27,6 +27,7 @@ class Table(Enum):
 
 def topics_of(catalog: Catalog, before: Member | None, after: Member | None) -> set[Table | str]:
     """Return the tables and services that the change of a member touches."""
+    # `LISTED` accepts alive and failed members. For Consul, any other member does not exist.
     old, new = (member if member and Catalog.LISTED(member) else None for member in (before, after))
     old_services, new_services = (_by_id(catalog, member) for member in (old, new))
     topics: set[Table | str] = set()
@@ -34,6 +35,7 @@ def topics_of(catalog: Catalog, before: Member | None, after: Member | None) -> 
         topics.add(Table.NODES)
     if _node_health(old) != _node_health(new):
         topics.add(Table.CHECKS)
+    # The answer about a service includes its nodes and their checks, so each service changes too.
     if topics:
         topics.update(
             service.name.lower() for service in (*old_services.values(), *new_services.values())

@@ -1,6 +1,7 @@
 """What people see of the stored deploys: in `serfctl deploys`, in the dashboard and over HTTP.
 
-A record's request has the arguments, which can be secret, so it never gets past this module.
+A *deploy* runs a job on a service's members, and its *record* has the step that each has reached.
+The stored record also has the job's arguments, which can be secret, so `shown` leaves them out.
 """
 
 from collections.abc import Callable, Mapping
@@ -57,12 +58,16 @@ class Showing:
             if deploys != before:
                 self._reported[service] = deploys, self._agent.report_deploys(deploys)
                 retract()
+            # A service should run if it was installed by a job with `everywhere` and `converge`.
+            # serfd then *expects* it: it reports an outage if the service has no instance.
             if not self._store.should_run(service):
                 self._expected.pop(service, lambda: None)()
             elif service not in self._expected:
                 self._expected[service] = expect_service(self._agent, service)
 
     def _version(self, service: str) -> MemberVersion:
+        # `wanted` is the newest deploy that has installed the service with success. This member has
+        # *missed* it if it has run neither that deploy nor a newer one.
         installed = self._store.installed(service)
         wanted = self._store.wanted(service)
         state = version_state(

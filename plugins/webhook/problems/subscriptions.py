@@ -12,7 +12,7 @@ from ..alert import INSTANCE, MEMBER, PROBLEM, RESOURCE, SERVICE
 from ..reports import PROBLEMS, SERVICE_CHANGED
 
 DRAINED_MEMBER = "drained member"
-"""The row for a member that has failed while it was in maintenance, which is no outage."""
+"""The key for a member that has failed while it was in maintenance, which is no outage."""
 
 
 class Subscription(NamedTuple):
@@ -35,10 +35,14 @@ def subscriptions_of(events: Collection[str], *, as_alerts: bool) -> dict[str, S
     failures = "*" in events or "member-failed" in events
     joins = "*" in events or "member-join" in events
     if as_alerts:
+        # Without `problems`, the events themselves raise the alerts about failed members, so no
+        # notice is wanted. They include members in maintenance, unless `service-changed` is set
+        # too. With `problems`, whose list lacks those members, `drained` keeps their alerts.
         member = Subscription(problems, is_direct=failures)
         drained = Subscription(problems and failures and not services, is_direct=True)
         service = resource = Subscription(problems or services, is_direct=services)
     else:
+        # The post of `member-failed` tells the beginning, and that of `member-join` the end.
         member = Subscription(problems, is_announced=failures, is_muted=failures and joins)
         drained = Subscription(is_wanted=False)
         service = Subscription(problems, is_announced=services, is_muted=services)

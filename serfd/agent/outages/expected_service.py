@@ -69,6 +69,7 @@ def judged(
     last = record.last
     # With web = 3, draining all three instances is planned. If one is drained and two vanish, it is
     # not. Nor is it if the last healthy one was on a member without planned work.
+    # `planned` counts, by member, the instances that are in maintenance or have vanished during it.
     is_covered = census.planned.total() >= expected
     is_planned = is_covered and all(census.planned[member] for member in last) and not broken
     # Starting a reboot or a deploy does not end an outage. Only a person does, by taking out all
@@ -79,6 +80,7 @@ def judged(
     # The grace is fixed at the first look that finds the service neither serving nor excused.
     down_at = record.down_at
     if down_at is None:
+        # Until `restarts_until`, an instance that was healthy when it vanished may be restarting.
         down_at = max(now, census.restarts_until, starts_until)
     # If instances are down, their own grace (`is_pending`) decides instead of `down_at`.
     is_due = not all(outage.is_pending for outage in broken) if broken else now >= down_at
@@ -106,8 +108,9 @@ def shortage(
         cause += f"; {', '.join(names[:NAMED_MAX])}{more} {verb}"
     remedy = "repair or start an instance on any member, or lower expected_instances here"
     due_to = ""
-    # Would the number be met if the broken instances worked? That of a member which has just failed
-    # is both down and awaited, so `present` has it already, and it is not added again.
+    # Would the number be met if the broken instances worked? `awaited` counts those that have
+    # vanished but are still present. The instance of a member that has just failed is both down and
+    # awaited, so `present` has it already, and it is not added again.
     if census.present + (down - census.awaited).total() >= expected:
         first = min(broken, key=attrgetter("key"))
         if first.since is None:  # its member runs

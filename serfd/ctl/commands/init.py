@@ -87,6 +87,7 @@ def _existing_settings(folder: str) -> dict[str, Any]:
     if os.path.lexists(own):
         raise ConfigError(f"{own} already exists")
     tables = files.read([folder] if os.path.isdir(folder) else [])
+    # `single` has each file's own table. Files are merged by name, and a later one wins.
     for file, table in tables.single:
         if table.get("encrypt_key") or table.get("keyring_file"):
             raise ConfigError(f"{file} already has this node's key")
@@ -98,6 +99,7 @@ def _existing_settings(folder: str) -> dict[str, Any]:
 def _settings(given: Parsed, folder: str, existing: Mapping[str, Any]) -> dict[str, Any]:
     """Return the settings to write, which leave the operator's own alone. Raises ValueError."""
     seeds = given.texts("join")
+    # A seed of the form `exec=COMMAND` is a command that prints seeds, and so names no host.
     hosts = [_split(seed, "-join")[0] for seed in seeds if not seed.startswith("exec=")]
     settings: dict[str, Any] = {}
     if given.text("bind") or existing.get("bind", _PACKAGED_BIND) == _PACKAGED_BIND:
@@ -199,6 +201,7 @@ def _own_network(seeds: Sequence[str], interface: str) -> str:
 def _source_towards(host: str) -> str:
     """Return the address from which packets to a host would leave; empty if that is unknown."""
     with suppress(OSError, UnicodeError):
+        # `min` prefers IPv4, whose address family has the lower number.
         family, kind, _, _, to = min(socket.getaddrinfo(host, GOSSIP_PORT, type=socket.SOCK_DGRAM))
         with socket.socket(family, kind) as probe:
             probe.connect(to)  # sends nothing

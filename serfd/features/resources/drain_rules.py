@@ -86,7 +86,8 @@ def needed_vote(
     drained.update(name for name in in_maintenance if name not in reports)
     others = [name for name in own.voters if name != me and name in answering]
     staying = [name for name in others if name not in drained]
-    # A follower has its leader's voters, so the leader's warning covers it.
+    # `leader` names another resource that this one follows to the same member. The two have the
+    # same voters, so the warning about the leader covers both.
     if own.leader or own.quorum < 2 or me not in own.voters or len(staying) >= own.quorum:
         return ""
     also = "".join(f" and {name}" for name in others if name in drained)
@@ -98,4 +99,5 @@ def needed_vote(
 
 def _may_run(report: Report) -> bool:
     """Whether a member runs the resource, or nothing hinders it from taking that over."""
+    # `hindrance` says why the resource cannot be moved to that member; it is empty if it can.
     return not report.hindrance or report.state in (HELD, TAKING)

@@ -38,6 +38,10 @@ class PluginAgent(CorePluginAgent, FullClusterAgent):
     list of strings.
     """
 
+    # `_while_running(begin)` calls `begin` as soon as the plugin runs. `begin` returns a function
+    # that undoes it, which is called when the plugin stops or calls the function that it has got. A
+    # *drain* puts instances into maintenance, and waits until their *readers*, such as a plugin
+    # that configures a load balancer, have stopped using them.
     if TYPE_CHECKING:
         _agent: FullAgent
 
@@ -109,9 +113,14 @@ class PluginAgent(CorePluginAgent, FullClusterAgent):
             if stops:
                 stops.pop()()
                 self.reads.remove(service)
-                if self._subscriptions.caller is not None:  # a plugin that stops has a successor
+                # `caller` is None unless the plugin runs. `retire` tells the cluster that the
+                # plugin no longer reads the service. One that is stopping must not say so, because
+                # drains have to wait for its next instance.
+                if self._subscriptions.caller is not None:
                     self._agent.readers.retire(self.plugin)
 
+        # The host announces `reads` to the cluster before the plugin starts. `stops` is a list so
+        # that `end` can empty it, and then does nothing if it is called again.
         self.reads.append(service)
         stops = [self._while_running(begin)]
         return end

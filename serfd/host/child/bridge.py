@@ -32,6 +32,7 @@ result of a Deferred, `_CANCEL` cancels one, and `_RELEASE` gives back a lent ob
 _VALUE, _RAISED, _METHOD, _PENDING, _FAILED = range(5)
 """The kinds of replies; the last two stand for a Deferred."""
 _ROOT = 1
+"""The number of each end's root. Any other lent object has its `id` as its number."""
 
 log = logging.getLogger("serfd.hooks.child")
 
@@ -104,6 +105,8 @@ class Bridge:
             if work is not None:
                 work.cancel()
         elif kind == _RELEASE:
+            # Here `call_id` is the object's number, and `fields[0]` how often the other end has
+            # received it. If it was sent more often, it is on its way there again, and stays lent.
             lent, times = self._lent.pop(call_id)
             if times > fields[0]:
                 self._lent[call_id] = lent, times - fields[0]
@@ -179,6 +182,10 @@ class Bridge:
             result = Deferred.fromCoroutine(result)
         if isinstance(result, Deferred) and kind != _TELL:
             return self._follow(call_id, result)
+        # A `Retraction` withdraws a report, such as a problem. A call that takes an object of the
+        # other end, such as a listener, and returns a function is taken for a subscription, which
+        # that function ends. `close` must call both kinds, unless the other end has done so through
+        # the wrapper that it gets.
         if isinstance(result, Retraction) or (
             callable(result)
             and any(type(argument) is Remote for argument in (*args, *kwargs.values()))
@@ -208,6 +215,8 @@ class Bridge:
         def unsent(failure: Failure) -> None:
             self._post([_SETTLE, call_id, _RAISED, failure.value])
 
+        # `reply` is empty once this method has returned, which tells `ended` that it is too late to
+        # change the first reply. `unsent` reports a result that could not be encoded.
         reply: list[tuple[int, object]] = [(_PENDING, None)]
         self._working[call_id] = work
         _ = work.addBoth(ended).addErrback(unsent)
@@ -246,7 +255,10 @@ class Bridge:
 
 
 def _without_cause(error: Exception) -> Exception:
-    """Return an error whose type says whether it may pass, because its cause is not sent."""
+    """Return the error to send; a ConfigError that may end by itself becomes an UnavailableError.
+
+    `may_pass` can depend on an error's cause, which is not sent, so the type has to say it.
+    """
     if type(error) is ConfigError or isinstance(error, InvalidTable):
         return UnavailableError(str(error)) if error.may_pass else error
     return error

@@ -2,6 +2,10 @@
 
 `LeftTimers` ends the timers that keep calling a stopped plugin's own code. A thread cannot be ended
 from outside, and a library may share its timers between plugins, so those are only reported.
+
+An *origin* stands for one import of a plugin's file, or for one instance of a plugin. The module
+`origins` records which one has started each thread and `LoopingCall`. What an origin has started
+is a leftover once that origin is no longer in use.
 """
 
 import logging
@@ -77,7 +81,9 @@ class Leftovers:
         self._next_look.cancel()
         self._live = {None, *(origin for both in running.values() for origin in both)}
         self._stopped = set(instances)
+        # `forget_imports_but` returns the modules that are no longer in use, each with its plugin.
         self._timers = LeftTimers(self._reactor, instances, forget_imports_but(self._live))
+        # What a hook starts from a plugin's thread pool belongs to the instance that runs now.
         origins.of_pools = {pool_of(name): built for name, (_, built) in running.items() if built}
         for thread in threading.enumerate():
             plugin = self._stopped_owner(thread)
@@ -153,7 +159,9 @@ class Leftovers:
 
     def _stopped_owner(self, thread: threading.Thread) -> str:
         """Return the name of the stopped plugin that a thread works for; "" if there is none."""
-        # A plugin's successor inherits its pools, which are named by Python and by Twisted.
+        # A thread of a plugin's pool is known by its name, not by its origin, because the plugin's
+        # next version inherits the pool. `pool_of` makes a pool's name from a plugin's. Python
+        # appends `_N` to it for a thread, and Twisted makes `PoolThread-NAME-N` of it.
         if pool := re.fullmatch(rf"(?:PoolThread-)?{pool_of('(.+)')}[_-]\d+", thread.name):
             return pool[1] if pool[1] in self._stopped else ""
         origin = origin_of(thread)

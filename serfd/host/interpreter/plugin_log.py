@@ -55,7 +55,9 @@ class _Renaming(logging.Handler):
         self._logger = logger
 
     def emit(self, record: logging.LogRecord) -> None:
-        # In a daemon, serfd's records do not reach handlers that a plugin has given to the root.
+        # The record now goes up to the logger `serfd`, which in a daemon does not propagate to the
+        # root. So call the handlers that a plugin has given to the root here. `Others` and
+        # `OwnMessages` are serfd's own handlers there, and would write the record to its log twice.
         if not _SERFD.propagate and record.levelno >= logging.root.level:
             for handler in logging.root.handlers:
                 if (
@@ -85,6 +87,7 @@ class _Warnings:
         logger = _logger_of(filename)
         if logger is not None:
             logger.warning("%s:%d: %s: %s", filename, lineno, category.__name__, message)
+        # `propagate` is true unless a daemon has set up its log.
         if logger is None or _SERFD.propagate:  # the tests of a plugin may expect the warning
             self._show(message, category, filename, lineno, file, line)
 
@@ -121,6 +124,8 @@ def _watching(method: Callable[..., "Deferred[Any]"]) -> Callable[..., "Deferred
         result = method(agent, *args, **kwargs)
         return result.addErrback(failed, agent, ref(result))
 
+    # `look` runs twice: after this turn of the reactor, in which most callers handle the failure,
+    # and `UNAWAITED_TIME` later. It logs only if the failure is still unhandled then.
     def failed(failure: Failure, agent: Any, result: "ref[Deferred[Any]]") -> Failure:
         if not failure.check(CancelledError):
             agent.reactor.callLater(0, look, failure, agent, result(), is_last=False)
@@ -133,7 +138,7 @@ def _watching(method: Callable[..., "Deferred[Any]"]) -> Callable[..., "Deferred
         if not is_last:
             agent.reactor.callLater(UNAWAITED_TIME, look, failure, agent, result, is_last=True)
             return
-        unhandled.failResult = None
+        unhandled.failResult = None  # or Twisted would report it again
         agent.logger.error(
             "agent.%s() has failed, and nothing has awaited it or handled the error: %s: %s",
             method.__name__,
@@ -146,12 +151,16 @@ def _watching(method: Callable[..., "Deferred[Any]"]) -> Callable[..., "Deferred
 
 def if_unawaited(waiting: "Deferred[None]", clock: IReactorTime, call: Callable[[], None]) -> None:
     """Call a function if a Deferred fires while nothing awaits it or keeps a reference to it."""
+    # `agent.sleep` uses this to warn of a forgotten `await`.
     kept = ref(waiting)
 
     def fired(_: None) -> None:
         fields = vars(kept())
-        # Twisted has renamed the list. The one entry that is left comes from `_watching`.
+        # `await` adds a callback, so nothing awaits the Deferred if at most the one of `_watching`
+        # is left. The list's name depends on the version of Twisted. With neither name, the length
+        # of "unknown" prevents a false alarm.
         if len(fields.get("_callbacks", fields.get("callbacks", "unknown"))) <= 1:
+            # If the Deferred has been freed by the next turn, nobody can await it later either.
             clock.callLater(0, lambda: call() if kept() is None else None)
 
     _ = waiting.addCallback(fired)

@@ -31,7 +31,10 @@ class ChangeListeners:
     def __init__(
         self, agent: PluginAgent, elected: ElectedKeys, retry_due: Callable[[], None]
     ) -> None:
-        """`retry_due` is called when it is time to repeat a failed round."""
+        """`retry_due` is called when it is time to repeat a failed round.
+
+        `elected` lists the keys without a lease, and their owners, for `serfctl owner`.
+        """
         self._agent = agent
         self._elected = elected
         self._retry_due = retry_due
@@ -91,6 +94,7 @@ class ChangeListeners:
         owner of a key may have changed.
         """
         if (held, owners) == self._seen and not self._is_retry_due:
+            # Without an argument, this reports the same keys and owners again.
             self._elected.update()
             return
         self._seen = (held, owners)
@@ -128,6 +132,8 @@ class ChangeListeners:
             result = function()
             if isinstance(result, Awaitable):
                 await result
+        # The functions have succeeded, so this plugin knows what runs here. Only now may a lease
+        # end the requests that an earlier run of the plugin has left with the voters.
         for lease in held.intersection(self.leases):
             lease.set_acted(self, has_acted=True)
 

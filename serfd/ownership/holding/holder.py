@@ -96,6 +96,9 @@ class Holder:
         infinite if none has failed."""
         self._outage_timer = Timer.in_plugin(agent, self._report_outage)
         if lease is not None:
+            # Until a step has succeeded, the resource may still run from before a restart, so the
+            # lease must keep what an earlier run of the plugin has requested. It calls `_abandon`
+            # if the plugin gives up waiting for the resource to stop.
             lease.set_acted(self, has_acted=False)
             lease.when_abandoned(self._abandon)
 
