@@ -1,8 +1,12 @@
 """`Session`: one plugin's lease on one resource, from the plugin's start to its stop.
 
-The lease is the right to run the resource. The member *requests* it with *ballots* to the *voters*,
-and a quorum's grant lasts for one *term*. *Users* are the objects that start and stop the resource.
-The *overrides* are an operator's moves and drains. A move *chooses* a member, which goes first.
+The lease is the right to run the resource. A member sends *ballots* to the *voters*. A ballot
+either *requests* the lease or only asks who has; to *bid* is to request a lease that one does not
+hold yet. A quorum's grant lasts for one *term*. Voters keep the request for longer, and refuse all
+other members meanwhile. *Users* are the objects that start and stop the resource.
+
+The *overrides* are an operator's moves and drains. A move *chooses* a member, which then goes first
+among the candidates; a drain makes this member hand the resource over.
 
 A session turns what the lease's users, membership, the operator and the voters say into inputs of
 `LeaseState`, and decides when the users are told of a change. `LeaseDriver` runs it on an agent,
@@ -36,10 +40,12 @@ class Change(Enum):
 
 
 class Session:
-    """A *step* is `advance`, then `take_change`, then `ballots`.
+    """Feeds one lease's state machine, and yields notices for its users and ballots to send.
 
-    From the first `set_members` on, take one at `state.due` and after each input, unless the input
-    returns false.
+    It has no I/O or timers. Its caller reports what happens through the methods under "Inputs", and
+    takes *steps*: `advance`, then `take_change`, then `ballots`. From the first `set_members` on,
+    a step is needed at the time `state.due` and after each input. An input method that returns
+    `False` has changed nothing that needs a step; one that returns None always needs one.
     """
 
     def __init__(
@@ -85,9 +91,10 @@ class Session:
         return self.is_held(now) and self.state.is_confirmed(since)
 
     def is_at_rest(self, now: float) -> bool:
-        """Whether no user, move or drain is waiting for anything."""
+        """Whether no user awaits votes and no move or drain applies, so a step may be skipped."""
         overrides = self.overrides
-        # `is_chosen`: a move has chosen this member. `chosen`: the name of any move's target.
+        # `is_chosen` says whether this member seeks or holds the lease because of a move. `chosen`
+        # names a move's target, here or elsewhere, as this node's own voter has reported it.
         is_overridden = overrides.is_drained or overrides.is_chosen(now) or overrides.chosen(now)
         return not (self.is_undecided or self._doubted_at < math.inf or is_overridden)
 
@@ -111,8 +118,9 @@ class Session:
 
     def set_acted(self, user: object, *, has_acted: bool) -> bool:
         """Record whether a user has ever started or stopped the resource with success."""
-        # Once all users have, they know what runs here, so the lease may end the requests that an
-        # earlier run of the plugin has left with the voters.
+        # The voters may still keep a request from an earlier run of the plugin, which keeps other
+        # members from starting while that run's resource may be running here. Once all users have
+        # acted, it is either stopped or covered by this session's request, so the old one may end.
         before = self.state.knows_resource
         self._has_acted[user] = has_acted
         self.state.knows_resource = all(self._has_acted.values())
@@ -135,14 +143,18 @@ class Session:
         self.state.restarts_until = now + self.state.known.terms.restart_wait
 
     def follow(self) -> None:
-        """Ignore moves and drains from now on: they apply to the leader of the resource's group."""
+        """Make this resource a follower, which ignores moves and drains from now on.
+
+        A follower runs on the same member as another resource, its *leader*, and moves with it.
+        """
         self.overrides.has_leader = True
 
     def adopt_terms(self, leader: "Session", allowance: float) -> None:
         """Copy the leader's quorum, term and witnesses, but allow `allowance` seconds to stop."""
-        # This resource follows the leader's, and runs on the same member. It keeps the terms that
-        # describe its own start and stop, and its own hash of the settings (`digest`). Its lease is
-        # not reserved during a restart. `memory` is how long a voter may keep its request.
+        # A follower keeps its own time to start (`start_max`), the part of its stop that it uses
+        # only while the lease is renewed (`linger`), and its hash of the settings (`digest`). It
+        # gives its lease back during a restart. `memory` is how long a voter may keep its request:
+        # a term, stretched by `MARGIN` for late timers and clock drift, and then the time to stop.
         own = self.state.known.terms
         self.term = leader.term
         self.witnesses = leader.witnesses
@@ -195,12 +207,14 @@ class Session:
         # A move has begun or ended, which changes the order, so the last votes may be outdated.
         self.is_urgent |= chosen != self.overrides.chosen(now)
         self.overrides.note_chosen(now, chosen)
-        # A holder answers each ballot of a move's target with one of its own. n1 may have asked n2
-        # before a quorum had answered n2, and must not wait for a step to ask again.
+        # n1 holds, and n2 is a move's target. n2's votes ask n1 to hand over only once a quorum has
+        # answered n2, so n1's last ballot may have reached n2 too early. n1 therefore sends another
+        # whenever its own voter reports a ballot of n2, instead of waiting until one is due.
         is_news_of_move = not vote.ballot.number and chosen not in ("", state.known.name)
         self.is_urgent |= is_news_of_move and state.phase is Phase.HOLDING
-        # A failed stop no longer counts once a later session on this node has acted. n1 is
-        # reloaded, `lost` fails, and the new session starts and stops the resource: n2 may start.
+        # After a reload, this session's plugin has finished (`is_closed`). If it has failed to stop
+        # the resource, its request still blocks other members. That may end once a later session on
+        # this node has started or stopped the resource (`is_superseded`), and so answers for it.
         if vote.local.is_superseded and state.known.view.is_closed:
             self._is_superseded = True
             state.stuck_until = -math.inf
@@ -217,8 +231,8 @@ class Session:
         known.view = self._view(now)
         state.advance(now)
         self.overrides.note_phase(now)
-        # A member of release 0.2.0 runs the resource without a lease. Remember which one probably
-        # does so now, and since when.
+        # A member of release 0.2.0 runs the resource without a lease. Record which one probably
+        # does so now, and since when, for users such as scheduled jobs (`Lease.unleased`).
         state.older.note_unleased(state.unleased_holder)
 
     def take_change(self, now: float) -> Change | None:
@@ -249,8 +263,9 @@ class Session:
         """Return what membership says, as the votes of unfit members and the overrides amend it."""
         view = self.members
         known = self.state.known
-        # `is_unfit` in a vote stands in for a tag `unfit-KEY` that its voter does not have. The
-        # stable sort below moves such members behind the fit ones, as the tag would.
+        # An *unfit* candidate cannot serve the resource for now, and should hold only if nobody
+        # else can. It gossips the tag `unfit-KEY`, or, if it cannot use that, sets `is_unfit` in
+        # its votes. The stable sort moves the latter behind the fit ones, as the tag would.
         untagged = {name for name, heard in known.heard.items() if heard.vote.is_unfit}
         untagged.discard(known.name)
         if untagged:
