@@ -111,6 +111,7 @@ def test_a_leave_or_stop_loses_no_event_that_got_an_early_reply(
         ended = Deferred.fromCoroutine(daemon.stop())
     results = []
     ended.addBoth(results.append)
+    ended.addCallback(lambda _: cluster.simulation.kill("n1"))  # as the process would exit
     cluster.run(0.1)
     assert results == []
     cluster.run(10)
