@@ -289,6 +289,15 @@ def test_a_dead_member_that_has_just_been_pruned_is_not_awaited(start):
     assert wait.seconds < 1
 
 
+def test_a_member_that_has_just_left_is_awaited_although_it_is_no_longer_listed(serf_cluster):
+    client = Client(serf_cluster(3, tombstone_timeout="1s", reap_interval="1s"))
+    client.cluster.leave("n3")
+    client.pass_time(3)
+    assert "n3" not in [member.name for member in client.cluster.members()]
+    wait = client.wait(timeout=2)
+    assert (wait.result, wait.states.get("n3")) == ("unknown", "down")
+
+
 def test_a_member_that_has_left_for_good_does_not_count(start):
     client = start()
     client.cluster.leave("n3")
