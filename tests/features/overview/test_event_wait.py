@@ -289,11 +289,16 @@ def test_a_dead_member_that_has_just_been_pruned_is_not_awaited(start):
     assert wait.seconds < 1
 
 
-def test_a_member_that_has_just_left_is_awaited_although_it_is_no_longer_listed(serf_cluster):
-    client = Client(serf_cluster(3, tombstone_timeout="1s", reap_interval="1s"))
+def test_a_member_that_has_just_left_is_awaited_although_it_is_no_longer_listed(
+    serf_cluster, hooks
+):
+    client = Client(serf_cluster(3, tombstone_timeout="1s"))
+    client.cluster.load(hooks.plugin, "job", on=ALL)
     client.cluster.leave("n3")
-    client.pass_time(3)
-    assert "n3" not in [member.name for member in client.cluster.members()]
+    left_at = client.cluster.now
+    while client.cluster.member("n3") and client.cluster.now < left_at + RETURN_TIME - 4:
+        client.cluster.run(0.5)
+    assert client.cluster.member("n3") is None
     wait = client.wait(timeout=2)
     assert (wait.result, wait.states.get("n3")) == ("unknown", "down")
 
