@@ -16,8 +16,8 @@ T = TypeVar("T")
 RETRANSMIT = 0.2
 """Seconds after which TCP sends a lost segment again; doubled after each attempt."""
 GIVE_UP = 900.0
-"""Seconds. TCP sends a segment no more once its wait has grown to this; every exchange has timed
-out by then."""
+"""Seconds. Once the wait between attempts has grown to this, a segment is not lost again; every
+exchange has timed out by then."""
 
 
 class Network:

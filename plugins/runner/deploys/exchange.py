@@ -135,8 +135,8 @@ class RecordExchange:
             _ = self._agent.as_task(self._round())
 
     async def _round(self) -> None:
-        # A routine round asks one member, or none. It still counts in `rounds`, by which `CatchUp`
-        # paces its attempts.
+        # A routine round needs one member's answer for each service, or asks nobody. It still
+        # counts in `rounds`, by which `CatchUp` paces its attempts.
         routine = 1 if self._keeps_asking or self._stranger else 0
         sources = SOURCES if self._is_urgent else routine
         self._is_asking = True

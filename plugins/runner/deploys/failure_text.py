@@ -67,7 +67,7 @@ def explain_withdrawal(
         # What serfd keeps trying to install by itself. If this is empty, the problem's remedy tells
         # the operator to run the job again.
         retried=goal if job.converge_retry and is_kept_out else "",
-        # Where to read the job's output; not for a run that a stop of serfd has interrupted.
+        # Where to read the job's output; not for a run that a crash has left unfinished.
         output=f"{output} on {me}" if withdrawal.step == Step.FAILED else "",
     )
 

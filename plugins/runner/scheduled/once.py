@@ -314,7 +314,7 @@ class OnceJob:
         if agent.trust and agent.uptime > UNSEEN_TIME:
             self._unseen.clear()
         # A member from the job's file that this one has not met since its start may be running the
-        # job. Until they meet, this member does not act as the survivor of a pair.
+        # job. Until they meet or the name is cleared above, this one does not act as a survivor.
         self._unseen = {name for name in self._unseen if agent.member(name) is None}
         return may_act.may_run_once(
             situation_of(agent), has_unseen=bool(self._unseen), acts_alone=self.owners.acts_alone

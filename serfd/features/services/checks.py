@@ -178,7 +178,7 @@ class Checks:
         """Take a program's report for a check with a `ttl`, as `Registry.report` describes."""
         if status not in _STATUSES:
             raise ValueError(f"status is {status[:40]!r}, expected {', '.join(_STATUSES)}")
-        # `service:ID` is the id of an instance's only check, so the instance's id will do.
+        # An instance's only unnamed check is `service:ID` by default, so the instance's id will do.
         name = check if check in self._defined else f"service:{check}"
         if self._rounds is None or name not in self._defined:
             raise LookupError(f"this node has no check {one_line(check)!r}")
