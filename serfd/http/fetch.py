@@ -1,7 +1,7 @@
 """`fetch`: makes an HTTP request on the reactor, with redirects.
 
-It uses no thread, since a few hanging servers would fill a pool and delay all other requests. An
-`Exchange` has the bytes of one request and parses its response, without doing any I/O.
+No thread waits for the server, since a few hanging ones would fill a pool and delay all requests.
+An `Exchange` has the bytes of one request and parses its response, without doing any I/O.
 """
 
 from collections.abc import Awaitable, Callable, Mapping

@@ -1,4 +1,4 @@
-"""The base class of serfd's log handlers, which saves a few calls for each line.
+"""The base class of the handlers `Console` and `LogRing`, which saves a few calls for each line.
 
 That matters when clusters merge, and a node logs thousands of lines at once.
 """

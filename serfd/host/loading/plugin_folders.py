@@ -1,7 +1,7 @@
 """Finds the files in a plugin's folder, and tells whether a user has changed them.
 
-A reload imports a plugin again only if the *version* of its folder has changed. That number is a
-hash of the `Stamp`s of its modules and of its *data files*, which are all the other files.
+A reload imports a plugin again if the *version* of its folder has changed. That number is a hash
+of the `Stamp`s of its modules and of its *data files*, which are the other files.
 """
 
 import logging
@@ -99,7 +99,7 @@ def stamps_of(paths: Iterable[Path]) -> dict[str, Stamp]:
 
 
 def hash_of(files: Mapping[str, Stamp]) -> int:
-    """Return a hash of these files' paths and stamps; restoring a file's content restores it."""
+    """Return a hash of these files' paths and contents, or size and time if they were not read."""
     return hash(
         frozenset(
             (path, stamp.status if stamp.content is None else stamp.content)

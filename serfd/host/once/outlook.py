@@ -42,7 +42,7 @@ class Outlook:
                 continue
             for member in event.members:
                 age = max(0.0, date - (member.since or 0.0))
-                # change's age when it asks the other members about it.
+                # Date a stored change back to when it happened, since questions give its age.
                 self._sightings.add(event.kind, member, now - age)
         for member in self._agent.members():
             if member.status in _LIVING:

@@ -28,7 +28,7 @@ from serfd.ownership.election.voter_index import VoterIndex
 from serfd.ownership.protocol.values import View
 
 VOTERS = 5
-"""How many members vote on a key: this many, or more if the quorum is a majority of more."""
+"""How many voters are picked for a key if there are enough; more if the quorum needs more."""
 
 
 def key_text(key: str | bytes) -> str:
