@@ -6,8 +6,8 @@ Alertmanager knows an alert by its labels. The member that reports a return may 
 one that reported the failure, and the tags may have changed in between. So the labels are only the
 member's name and those of the settings, and the rest is in annotations.
 
-An alert's start and end are moved `BACKDATING` seconds into the past, because Alertmanager's clock
-may be behind, and it does not resolve an alert whose end lies in its future.
+An alert's start, and its end once it is resolved, are moved `BACKDATING` seconds into the past:
+Alertmanager's clock may be behind, and it does not resolve an alert whose end lies in its future.
 """
 
 import re

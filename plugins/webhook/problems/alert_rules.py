@@ -5,10 +5,11 @@ members report about themselves.
 
 An `Alert` is also called a *notice*, and a `PendingAlert` a *finding*. The argument `told` has, by
 key, the notices that have begun and not ended. A *muted* notice is tracked but never posted. A
-*resource* is something that one member at a time should run; its problems have the kind `owner`.
-An *outage* is a member, service or instance that is down; a member's own problem can count as one
-too (`is_outage`), and is otherwise a warning. A notice's key is a hash of its labels, so other
-labels make it another notice. A member `is_withdrawn` while it is in maintenance.
+*resource* is something that one member at a time should run; its problems have the kind `owner`, or
+`quorum` if votes are missing. An *outage* is a member, service or instance that is down; a member's
+own problem can count as one too (`is_outage`), and is otherwise a warning. A notice's key is a hash
+of its labels, so other labels make it another notice. A member `is_withdrawn` while it is in
+maintenance.
 
 `Rounds` calls these rules each time that it looks at what is wrong.
 """
@@ -290,8 +291,8 @@ class AlertRules:
         group = told.get(self._of_problem(list(members.values())).notice.key)
         known = {*alone, *(group.members if group else ())}
         new = [name for name in members if readable(name) not in known and name not in known]
-        # New members are a crowd, and so share the notice, if several come at once, or if the
-        # shared notice began less than `PASSING_TIME` ago.
+        # New members are a crowd, and so share the notice, if it began less than `PASSING_TIME`
+        # ago, or if there is none yet and several come at once.
         if group is None:
             is_crowd = len(new) > 1
         else:

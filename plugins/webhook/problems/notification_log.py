@@ -111,7 +111,7 @@ class NotificationLog:
         self._replace(notices, posted=None)
 
     async def exchange(self, members: Iterable[str], *, is_reply: bool = False) -> None:
-        """Take over these members' newer entries. Each member that differs then asks back."""
+        """Take over these members' newer entries. One that differs asks back, unless `is_reply`."""
         answers = await self._topic.survey(members, _Ask(self._digest, is_reply))
         newer: dict[str, _Entry] = {}
         for member, answer in answers.items():

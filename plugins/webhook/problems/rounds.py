@@ -103,7 +103,7 @@ class Rounds:
         agent.on_trust_change(lambda _: self.changed())
         if findings.wants_problems:
             agent.follow_problems(self.changed)
-            # A node that distrusts its view has no list of outages, so any event starts a round.
+            # A node that distrusts its view may have no outage list, so any event starts a round.
             agent.follow(lambda _: None if agent.trust else self.changed())
         if findings.wants_drained_members:  # their failures do not change the list of outages
             agent.follow(lambda event: self.changed() if isinstance(event, MemberEvent) else None)

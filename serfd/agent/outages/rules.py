@@ -310,8 +310,8 @@ def vanished_services(outages: Collection[Outage]) -> list[Outage]:
 def held_by(member: Member) -> list[str]:
     """Return the names of the resources, such as floating IPs, that a member holds by its tags.
 
-    Only resources with the setting `sticky` have such a tag. If all members that vote on the holder
-    have failed, these tags are all that the others know of the resource.
+    Only sticky resources have such a tag (settings `sticky` or `rank`). If all members that vote on
+    the holder have failed, these tags are all that the others know of the resource.
     """
     tags = member.tags.items()
     return sorted(
