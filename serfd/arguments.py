@@ -68,7 +68,8 @@ _Convert = Callable[[Any], object]
 class _Parameter(NamedTuple):
     name: str
     usual: object
-    """The parameter's type if it is in `_NEED_NO_LOOK`, for the fast path; otherwise None."""
+    """For the fast path, the parameter's first type that is in `_NEED_NO_LOOK`; None if it has
+    none, or is a duration."""
     convert: _Convert
     default: object
 

@@ -285,7 +285,10 @@ class Connection:
         return message
 
     def _receive(self) -> bytes:
-        """Return the next bytes, and call `_notice` if they are late. Raises after `_limit`."""
+        """Return the next bytes, and call `_notice` if they are late.
+
+        Raises after `_limit`, unless `_keeps_waiting` returns true.
+        """
         limit = self._limit
         if self._notice is not None and (limit is None or self._patience < limit):
             self._socket.settimeout(self._patience)

@@ -98,7 +98,7 @@ class Events(_Records):
         return found if isinstance(found, values.Dropped) else parsed(values.event, found, link)
 
     async def _reopen(self, failure: SerfError) -> values.Reconnected:
-        """Open the stream again, with growing pauses between the attempts, until that works."""
+        """Open the stream again; while the agent cannot be reached, retry with growing pauses."""
         driver = self._session.driver
         lost = driver.now()
         for pause in pauses():

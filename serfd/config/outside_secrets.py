@@ -1,7 +1,7 @@
 """Hides the secrets of [from_env] and [from_file] in what plugins and checks log and report.
 
-`redaction.redacted` hides all secrets, but only in exceptions. Those from variables and files are
-also hidden in other texts, such as the output of a program that quotes its arguments.
+`redaction.redacted` hides all known secrets, but sees mainly errors. Those from variables and files
+are also hidden in other texts, such as the output of a program that quotes its arguments.
 `redaction.remember_secrets` keeps this module up to date.
 """
 

@@ -17,7 +17,7 @@ from serfd.problems import NodeProblem
 
 
 def refuse_unprotected_start(config: Config, refusals: Sequence[Refusal]) -> None:
-    """Raise ConfigError if the only key or RPC token is in the table of a plugin.
+    """Raise ConfigError if the only key or RPC token is in the table of a refused drop-in.
 
     `refusals` say which plugins of `drop_in_dir` were not loaded, and which keys they did not know.
     """

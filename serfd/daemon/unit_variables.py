@@ -1,4 +1,4 @@
-"""Finds the daemon's environment variables for `--check` and `--print-config`.
+"""Finds the daemon's environment variables for commands such as `--check` and `--print-config`.
 
 These commands resolve the table [from_env], but lack the daemon's environment. A command in a shell
 lacks what the systemd unit sets. The check of `systemctl reload` has the unit's present variables,

@@ -35,7 +35,6 @@ class Outage(Struct, frozen=True, kw_only=True):
     critical as a problem of the kind `check`, with the id as its `subject`."""
     since: float | None = None
     """When the member went missing, in seconds since 1970; None if it runs, and for a service."""
-    # A pending outage starts no new alert, but does not resolve one that is firing already.
     is_pending: bool = False
     """Whether it is too early to alert anybody: a new instance has 30 s to pass its checks, and a
     node that restarts has as long to meet the members again. An alert that fires should go on."""

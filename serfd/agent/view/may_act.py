@@ -65,7 +65,7 @@ def may_write_list(trust: Trust, *, allow_empty: bool) -> bool:
     """Whether a generated file, such as a balancer's list of servers, may be rewritten now.
 
     A survivor may not: an outdated list serves better than an empty one. The file's setting
-    `allow_empty` overrides that, except while the list is merely incomplete.
+    `allow_empty` overrides that, except while the member is `JOINING` or `FETCHING`.
     """
     return bool(trust) or (allow_empty and trust not in (Trust.JOINING, Trust.FETCHING))
 

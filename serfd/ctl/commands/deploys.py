@@ -1,7 +1,7 @@
 """`deploys`: shows which version of each service the members have, and the last deploys.
 
 In a *deploy*, each member in turn takes a service out of rotation, runs a job, and returns the
-service. A member that was down at its start is *left out*, and may *catch up* later by itself.
+service. A member that was down at its start is *left out*; with `converge`, it *catches up* later.
 """
 
 from __future__ import annotations

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 ENTRIES = 1000
 """The most entries that `history` shows without -limit."""
 _NUMBER_MAX = 2**63 - 1
-"""The largest integer that the agent accepts in a request."""
+"""The largest `Since` or `Limit` that the agent accepts in a request for the history."""
 _PROGRESS_WIDTH = 72
 
 

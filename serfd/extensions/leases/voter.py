@@ -454,7 +454,7 @@ class Voter:
         """Return the members whose requests are ahead of session `own`, with their expiry times."""
         ahead: dict[str, float] = {}
         # A session without a standing request comes after all others. A member's other sessions are
-        # never ahead of it, so it can hold again at once after a restart or a reload.
+        # never ahead of it, so its requests from before a restart or a reload do not block it.
         for (member, session), request in entry.requests.items():
             if (member, session) == own and request.until > now:
                 break
