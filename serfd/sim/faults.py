@@ -148,7 +148,7 @@ def _listed(entries: list[T], entry: T) -> Iterator[None]:
 
 
 class Kind(Enum):
-    """What can happen in a random run; each value is the wording in the run's history.
+    """What can happen in a random run; each value says it in words.
 
     A *deaf* node receives nothing, and nothing that a *mute* node sends arrives.
     """

@@ -61,7 +61,8 @@ class VirtualLoop(GuestLoop):
     def _look(self) -> None:
         """Run the calls from threads, poll the sockets, and schedule the next poll.
 
-        While patience is left, the next poll has no delay, which keeps virtual time from advancing.
+        While patience is left and a task may be waiting for a socket, the next poll has no delay,
+        which keeps virtual time from advancing.
         """
         while self._from_threads:
             self._from_threads.popleft()()

@@ -30,8 +30,8 @@ class FileVerdict(NamedTuple):
     objection: str
     """Why the selected members may be wrong for the file; empty if they are right."""
     is_refused: bool
-    """Whether the selected members must not be written. An untrusted list is written all the same
-    if it is the last trusted one, or if the file has no content to lose."""
+    """Whether the selected members must not be written. Distrust alone does not refuse them if
+    they come from the last trusted list, or if the file has no content to lose."""
     is_problem: bool
     """Whether a person should hear of the objection, because it is no part of a start or leave."""
 

@@ -91,7 +91,7 @@ class SharedReloads:
                 del self._batches[command]
             await run(batch.timeout)
         except Exception as error:
-            # Only this file's run was cancelled. The others get an OSError, and so retry.
+            # If this file's run was cancelled, the others get an OSError instead, and so retry.
             is_cancelled = isinstance(error, CancelledError)
             for follower in batch.followers:
                 if not follower.called:
