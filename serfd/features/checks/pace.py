@@ -32,7 +32,7 @@ class Pace:
         return self._last_first
 
     def next(self, now: float, started: float, interval: float) -> float:
-        """Return when to repeat a check that last began at `started`: just within `interval`."""
+        """Return when to repeat a check that began at `started`: within `interval`, if possible."""
         wanted = started + interval * self._rng.uniform(EARLIEST, 1.0)
         return self._reserve(now, earliest=now, wanted=wanted)
 

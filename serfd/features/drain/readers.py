@@ -116,7 +116,7 @@ class Readers:
         self._unloaded: dict[str, set[str]] = {}
         """The same for the plugins that cannot be loaded. Drains name them, but do not wait."""
         self._for_clients: set[str] = set()
-        """The names of the services that RPC clients follow here."""
+        """The names of the services that RPC clients follow here, or once did."""
         self._attached: dict[_Reader, None] = {}
         self._requests: dict[tuple[str, Apply], _Request] = {}
         self._jobs: dict[int, _Job] = {}

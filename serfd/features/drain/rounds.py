@@ -158,7 +158,7 @@ class ReaderRound:
                     self.unconfirmed[name] = "it has left"
             elif name in self._awaited:
                 # If a load balancer's serfd is restarted or cut off during the wait, its HAProxy
-                # goes on sending requests. Only a reader that was gone before is given up.
+                # goes on sending requests. So a reader that fails during the wait is still awaited.
                 self.waiting[name] = f"it is {status.text}"
                 self._gone.add(name)
             else:
@@ -211,7 +211,8 @@ class ReaderRound:
         """Stop waiting for failed readers whose only work was shared, and has been done."""
         for name in self._gone.intersection(self.waiting):
             shared = self._shared.get(name)
-            # An empty `shared` means that the reader had work of its own left, or never answered.
+            # `shared` is empty if the reader had work of its own left, or no or too much shared
+            # work. It is None if the reader has never answered.
             if shared and self._shared_done.issuperset(shared):
                 del self.waiting[name]
                 self.unconfirmed[name] = "it has failed, and another member has done its work"

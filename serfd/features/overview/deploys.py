@@ -1,7 +1,7 @@
 """`DeploySurvey`: asks all members which versions they have, and one of them for the last deploys.
 
-This serves `serfctl deploys`. A *deploy* installs a version of a service on one member after
-another. Plugins keep the records; this only passes them on. docs/spec/deploys.md has the messages.
+This serves `serfctl deploys`. A *deploy* installs a version of a service on members that take
+turns. Plugins keep the records; this only passes them on. docs/spec/deploys.md has the messages.
 """
 
 from collections.abc import Callable

@@ -64,8 +64,8 @@ def obstacles(me: str, reports: Reports, answering: Collection[str]) -> list[Obs
     # This node has taken over already, or cannot for lack of a quorum: waiting would not help.
     if own.state in (HELD, TAKING) or len(set(own.voters).intersection(answering)) < own.quorum:
         return []
-    # A member that is stopping the resource counts on a successor even without a drain. One whose
-    # stop fails (`problem`) is not waited for.
+    # A member that is stopping the resource counts on a successor even without a drain, but is
+    # then not waited for if its stop fails (`problem`).
     return [
         Obstacle(name, f"it is handing {what} over to {me}", keeps_claim=False)
         for name, report in others.items()

@@ -1,7 +1,8 @@
 """`NodeHealth`: announces the health of the whole node in the tags `health` and `health-NAME`.
 
 Nothing else in serfd writes them. `health` is `passing`, `warning`, `critical` or, during
-maintenance, `maint`. On a plugin's request, each check that does not pass has a `health-NAME`.
+maintenance, `maint`. On a plugin's request, each of its checks that does not pass has a
+`health-NAME`, as far as there is room.
 """
 
 import logging

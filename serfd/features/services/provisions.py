@@ -209,8 +209,8 @@ class Provisions:
         if self._entries[key].provided.has_ended:
             return inf, key
         before = self._admitted.get(key)
-        # Admitted instances rank as 0, or as 1 if their checks have changed. Any other ranks by its
-        # size in bytes, which is always more.
+        # An instance that was admitted with the same settings ranks as 0, or as 1 if its checks
+        # have changed. Any other ranks by its size in bytes, which is always more.
         if before is not None and before.instances == definitions.instances:
             return (0 if before.checks == definitions.checks else 1), key
         return len(msgspec.json.encode(definitions.instances, enc_hook=duration_text)), key

@@ -421,7 +421,7 @@ class Registry:
         if self._returns.expected_providers:
             self._providers_wait.set(PROVIDERS_WAIT)
         self.prepare(tables)()
-        # `since` and `dates` say when each withdrawal for a reboot or a deploy began.
+        # `since` and `dates` say when each withdrawal that `return_timeout` limits began.
         if stored is not None and stored[1].since != self._limit.dates():
             self._file.save_soon()  # an earlier release has stored no dates
         _ = node.subscribe(self._happened)
