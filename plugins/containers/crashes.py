@@ -143,8 +143,8 @@ class Crashes:
                 # The other members must remember the instance if the host does not return.
                 found[identity] = Crash("the container was stopped for the host's shutdown")
                 continue
-            # `unconfirmed`: Docker has answered no request since the stop signal. The stop may be
-            # part of Docker's own shutdown, so it is not recorded yet.
+            # `unconfirmed`: no comparison with Docker's list has followed the stop signal. The stop
+            # may be part of Docker's own shutdown, so it is not recorded yet.
             if record.verdict == "over" and identity in signs.unconfirmed:
                 continue
             if record != before:

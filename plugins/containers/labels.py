@@ -146,8 +146,8 @@ def _check(prefix: str, values: Mapping[str, str], endpoint: Endpoint) -> dict[s
                 f"the label {prefix + key[:80]!r} is not allowed, expected {prefix} and one of "
                 f"http, https, tcp, grpc, headers.NAME, {', '.join(_CHECK_KEYS)}"
             )
-    # If labels name a kind of check but all are empty or false, as in `check.tcp=false`, there is
-    # no check, and other labels such as `check.interval` are ignored.
+    # If labels name a kind of check but none yields one, as with `check.tcp=false` or an empty
+    # `check.http`, there is no check, and other labels such as `check.interval` are ignored.
     is_declined = values.keys() & _KINDS and not check.keys() & _KINDS
     return {} if is_declined else check
 

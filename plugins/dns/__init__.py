@@ -219,7 +219,7 @@ def rules(settings: Plugin.Settings) -> Rules:
             weight_tag=settings.weight_tag,
         ),
         is_in_services=Selection(exclude=settings.exclude),
-        # Encoded, a domain is longer than its text by the first label's length and a final zero.
+        # Encoded, a domain is longer than its text by a leading length byte and a final zero.
         domain_size=2 + max(map(len, (settings.domain, *settings.aliases))),
     )
 

@@ -287,7 +287,7 @@ class Answer:
         if may_recurse:
             flags |= Flag.RECURSION_AVAILABLE
         if is_truncated and size < MESSAGE_SIZE_MAX:
-            # The client asks again over TCP, whose answers are never truncated.
+            # The client asks again over TCP, whose answers never get this flag.
             flags |= Flag.TRUNCATED
         counts = (1, len(aliases) + count, bool(authority), more + bool(edns))
         # The first two bytes are the ID, which `encode` adds.

@@ -221,8 +221,8 @@ class Zone:
         """Return the members with these tags: role=web for `web.role`, and none for `role`."""
         self.used.add(None)
         index = self._alive.grouped(self._tags_of)
-        # `index` has the members by (TAG,) and by (TAG, VALUE). An odd number of labels ends in a
-        # TAG alone, and such a name has only names below it.
+        # `index` has the members by (TAG,) and by (TAG, VALUE). An odd number of labels begins with
+        # a TAG alone, and such a name has only names below it.
         backwards = labels[::-1]
         found = [index.get(tuple(backwards[at : at + 2]), {}) for at in range(0, len(labels), 2)]
         if len(found) > TAGS_MAX or not all(found):

@@ -31,7 +31,7 @@ class Report(Struct, frozen=True, forbid_unknown_fields=True):
 
 def answer_request(request: HttpRequest, checks: NodeChecks) -> HttpAnswer | None:
     """Answer `GET /v1/health`, `GET /v1/health/NAME` and `PUT /v1/health/NAME`."""
-    # The first three parts are "", "v1" and "health". A check's name may contain slashes.
+    # The first three parts are "", "v1" and "health".
     _, _, _, *names = request.path.split("/")
     if not any(names):
         if request.method not in _READING:

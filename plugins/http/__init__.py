@@ -154,7 +154,7 @@ class Plugin:
             agent.service_rules = (
                 ServiceRule(name_tag=consul.service_tag, port_tag=consul.port_tag),
             )
-        # Part of each list's index and event's id, so that those of an earlier run never match.
+        # Part of the index of `/v1/members` and of event ids, so that an earlier run's never match.
         epoch = os.urandom(4).hex()
         listings = Listings(agent, fails_if_isolated=settings.when_isolated == "fail")
         self._directory = Directory(agent, listings, epoch)

@@ -19,8 +19,8 @@ from .router import Call, Refused, Route
 
 REQUESTS_MAX = 20
 PERIOD = 10.0
-"""At most `REQUESTS_MAX` requests are served in this many seconds, because each query is gossiped
-to the whole cluster."""
+"""At most `REQUESTS_MAX` requests may send queries in this many seconds, because each query is
+gossiped to the whole cluster."""
 
 
 class UnwellChecks(Struct):

@@ -33,7 +33,7 @@ class HttpService:
         """`files` are those of the dashboard, by path.
 
         `of_consul` are the names after `/v1/` that belong to Consul's API. A path there without a
-        route gets the status 501 instead of 404.
+        route gets the status 501 instead of 404, unless a plugin has that name.
         """
         self._of_consul = of_consul
         self._agent = agent

@@ -6,7 +6,7 @@ lease of a job with `once` must be here. `dispatcher.py` then gets the run.
 
 The *view* is the member's list of members. *Exceptions* are the members that `serfctl run -except`
 leaves out. The *lease* makes one member, the owner, the only one to run a job. The `gate` checks
-signatures, and stores ids so that no request can be replayed.
+signatures, and stores ids so that no signed request can be replayed.
 
 A job's `drain` is the name of a service. If it is set, the run is a *deploy*: each member in turn
 takes its instances of that service out of use, runs the job, and puts them back. The *roster* lists

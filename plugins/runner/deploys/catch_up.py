@@ -96,8 +96,8 @@ class CatchUp:
         """Reports each change of a member while this member waits to catch up; otherwise None."""
         self._failed_in_round = -1
         """The value of `RecordExchange.rounds` when an attempt last left the installed deploy as it
-        was; -1 if none has. The next attempt waits for a later round, so the service is not drained
-        without a pause."""
+        was; -1 if none has, or the catch-up is no longer pending. The next attempt waits for a
+        later round, so the service is not drained without a pause."""
         self._obstacle = ""
         """Why the last attempt to catch up has ended before the job could run."""
         self._is_attempting = False

@@ -183,7 +183,8 @@ class HostRollout:
     def leave(self, why: str) -> None:
         """End this rollout because the plugin stops, which is the reason `why` if that fails it.
 
-        It counts as done if this member only waits out `stable_for`, and was drained for the stop.
+        It counts as done if this member only waits out `stable_for`, sees no fault, has not been
+        told to stop the deploy, and was drained for the plugin's stop.
         """
         # `_has_returned` is true only while this member waits out `stable_for`. After the end as
         # DONE, `abort` merely cancels that wait.

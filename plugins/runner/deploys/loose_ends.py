@@ -108,6 +108,6 @@ class LooseEnds:
     def _end(self, run: str, members: Iterable[str], step: Step, text: str) -> None:
         for member in members:
             # A member numbers its own entries in `count`. This one has no number, so it never
-            # replaces the member's own final entry. If a DONE from here stays, the member had no
-            # entry of its own, and is taken to run a release without records: `is_older`.
+            # replaces the member's own final entry. If a DONE from here stays, no such entry has
+            # come, and the member is taken to run a release without records: `is_older`.
             self._store.note(run, member, Entry(step=step, text=text, is_older=step is Step.DONE))

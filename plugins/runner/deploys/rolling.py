@@ -1,8 +1,8 @@
 """`Deploys`: chooses the members of a rolling deploy, and starts this member's own rollout.
 
 In a deploy, each member of the *roster* in turn takes a service out of use with a *withdrawal*,
-runs a job, and returns the service: that is its *rollout*. Every member keeps a *record* of the
-deploy. A *catch-up* is a rollout that a member does alone, to get the last successful version.
+runs a job, and returns the service: that is its *rollout*. Members with the job keep a *record* of
+the deploy. A *catch-up* is a rollout that a member does alone, to get the last successful version.
 *Exceptions* are the members that a request leaves out (`serfctl run -except`).
 
 `job.drain` is the name of the service that a job deploys. `job.converge` allows catch-ups, and
@@ -106,7 +106,7 @@ class Deploys:
         )
         self._catch_ups = {service: catch_up(service) for service in store.services}
         # `stop` hands True over, which reaches this plugin only in a reload. Otherwise the member
-        # was away, so `hold_back` withdraws each service until the others have said whether it has
+        # was away, so `hold_back` may withdraw a service until the others have said whether it has
         # missed a deploy.
         if not agent.take_over():
             for service_catch_up in self._catch_ups.values():
@@ -166,8 +166,9 @@ class Deploys:
                 self._store.put(record.with_author(report.author))
         elif self._agent.member(report.node) and (report.step or report.state == "failed"):
             # `report.step` numbers a member's own entries, and is 0 if another member speaks for
-            # it. Of those reports, "failed" ends its part, whereas "skipped" is about a member that
-            # was left out (see `announce`), and must not fail the deploy.
+            # it or it reports its own crash. Of those reports, "failed" ends its part, whereas
+            # "skipped" is about a member that was left out (see `announce`), and must not fail the
+            # deploy.
             self._store.note(report.id, report.node, entry_of(report))
         if report.state == "working":
             self._slots.began(report.id, report.node)

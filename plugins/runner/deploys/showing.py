@@ -1,7 +1,7 @@
 """What people see of the stored deploys: in `serfctl deploys`, in the dashboard and over HTTP.
 
 A *deploy* runs a job on a service's members, and its *record* has the step that each has reached.
-The stored record also has the job's arguments, which can be secret, so `shown` leaves them out.
+The stored record may have the job's arguments, which can be secret, so `shown` leaves them out.
 """
 
 from collections.abc import Callable, Mapping

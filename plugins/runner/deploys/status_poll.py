@@ -1,8 +1,8 @@
 """`StatusPoll`: asks other members directly where they stand in a rolling deploy.
 
 Each member *reports* the end of its part in a user event, `run-done`. That is enough while all goes
-well. A member that lacks the job, has missed the request or has restarted sends none, and only a
-question tells these apart.
+well. A member that lacks the job, has missed the request or has restarted may send none, and only
+a question tells these apart.
 
 n1 has finished, but its report does not reach n2, whose turn is next. n2 asks n1, hears that it is
 done, and begins. Without the question, n2 would wait until its time is up.

@@ -50,7 +50,7 @@ def at_step(withdrawal: Withdrawal, step: str, *, is_catch_up: bool = False) -> 
     docs/spec/draining.md defines the wording of the reason.
     """
     how = ENDINGS.get(step, "is under way")
-    # In a *catch-up*, this member repeats a deploy that it has missed and that has succeeded.
+    # In a *catch-up*, this member runs the job of the last successful deploy by itself.
     if is_catch_up and step == Step.FAILED:
         how = "could not be repeated here"
     return replace(
