@@ -257,8 +257,8 @@ class OneCaller:
             self._recovery = _Answer("")
             return
         last = self._recovery
-        # A question about no member is confirmed once the holder has had a successful call with its
-        # current list. The digest of an unknown member is 0 on every node.
+        # A question about no member is confirmed once the holder has had a run with its current
+        # list that has not failed. The digest of an unknown member is 0 on every node.
         question = _Question(
             "", "", is_withdrawn=False, digest=0, session=last.session, needed=last.needed
         )
@@ -318,7 +318,7 @@ class OneCaller:
     def _judge(self, question: _Question) -> _Answer:
         """Answer a question from this node's own calls; only the holder's calls can confirm."""
         if not self._progress.can_change(question.member):
-            # The member lacks the list's `tags`. Only 0.6.0 asks about such a drain.
+            # The member lacks the list's `tags`. 0.6.0 asks about such a drain all the same.
             return _Answer("")
         if not self.is_held:
             return _Answer(f"{self._name} is being handed over")

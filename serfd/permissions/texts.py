@@ -1,7 +1,7 @@
 """Renders a `Plan` of permissions as files for systemd and polkit, and as a report.
 
 It serves `serfctl permissions`. Names and reasons come from the configuration and from plugins, so
-they are escaped: none can become syntax in those files.
+they are checked or escaped: none can become syntax in those files.
 """
 
 import json

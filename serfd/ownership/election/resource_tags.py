@@ -7,10 +7,10 @@ Say n1 comes first for a key without a lease, but cannot serve it. n1 sets `unfi
 members elect n2. Without the tag, they would go on electing n1. With `sticky`, n2 then sets
 `own-KEY`, so that the key does not move back when n1 has recovered.
 
-A node also sets `unfit-KEY` while it is *drained* (an operator frees it for maintenance) or
-*booting* (it has started after a shutdown, and not all its checks have passed yet). The value is
-then `DRAINED` instead of "1". Elections read only a tag's name; the value tells this node which
-tags to delete afterwards.
+A node also sets `unfit-KEY` while it is *booting* (it has started after a shutdown, and not all its
+checks have passed yet), and while it is *drained* (an operator frees it for maintenance) unless a
+lease's votes suffice. The value is then `DRAINED` instead of "1". Elections read only a tag's name;
+the value tells this node which tags to delete afterwards.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -145,7 +145,7 @@ class ResourceTags:
         return {tag: is_due for tag, is_due in due.items() if is_due or tags.get(tag) == DRAINED}
 
     async def _apply(self, wanted: Mapping[str, str], *, unwanted: Collection[str]) -> None:
-        """Delete the `unwanted` tags, and set the `wanted` ones in order, while there is room."""
+        """Delete the `unwanted` tags, and set, in order, each `wanted` one that has room."""
         leased = [prefix + key for key in self._leases for prefix in (STICKY, UNFIT)]
         agent = self._agent
         self._wanted = wanted

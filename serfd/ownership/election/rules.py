@@ -88,8 +88,8 @@ def common_terms(
     size = quorum_size(quorum)
     members = _voter_count(quorum)
     # `allowance` is how long the resource may take to stop. `memory` is the longest that a voter
-    # keeps a holder's request: the lease, stretched by `MARGIN` for late timers, and the stop. The
-    # 0.0 stands for `start_max`, which `terms_for` fills in.
+    # keeps a holder's request once the resource has started: the lease, stretched by `MARGIN` for
+    # late timers, and the stop. The 0.0 stands for `start_max`, which `terms_for` fills in.
     memory = MARGIN * lease + allowance
     return Terms(size, lease, allowance, 0.0, memory, members, is_sticky, settle=settle)
 

@@ -125,8 +125,9 @@ class LeaseProblems:
             self.outage = ""
             self._set(self._outage, None)
             return due
-        # From `due` on this is a warning. It is also an outage, unless a holder's restart is still
-        # awaited, or all that might hold are in maintenance (`is_taken_out`).
+        # From `due` on this is a warning. It is also an outage, unless a holder's restart has been
+        # awaited for less than `RESTART_MAX`, or all that might hold are in maintenance
+        # (`is_taken_out`).
         is_restarting = bool(state.rivals) and state.known.terms.awaits_restart
         outage_at = self._unheld_since + RESTART_MAX if is_restarting else due
         is_outage = now >= outage_at and not state.known.view.is_taken_out

@@ -126,8 +126,8 @@ class LeaseReport:
         state = self._state
         if state.phase is Phase.HOLDING:
             return TAKING if error or state.work is Work.STARTING else HELD
-        # An error while this node does not hold means that stopping the resource (the plugin's
-        # function `lost`) keeps failing. The lease may be gone, but the resource may still run.
+        # An error while this node does not hold means that no stop has succeeded since a start or
+        # stop failed. The lease may be gone, but the resource may still run.
         return RELEASING if error or state.phase is Phase.STOPPING else RELEASED
 
     def _answering(self) -> tuple[str, ...]:

@@ -212,8 +212,8 @@ class LeaseState:
         known = self.known
         if self.phase is Phase.HOLDING:
             return known.name
-        # The own voter hears each request, so it is believed first. Its `holder` is empty while the
-        # rival only bids or is stopping.
+        # The own voter reports changes unasked, so it is believed first. Its `holder` is empty
+        # while the rival only bids or is stopping.
         if known.own is not None and known.own_rivals():
             return known.own.holder
         for name, vote in known.votes.items():
@@ -363,8 +363,8 @@ class LeaseState:
         Only then is the request withdrawn. n2 starts one round trip later, so n1 must not withdraw
         it while `lost` still runs, or has failed within `timeout` (leases.md §4, Exclusion).
         """
-        # After a bid that has failed, `_has_held` is false: whatever `work` says did not begin
-        # under this request, and is no reason to keep the winner waiting.
+        # After a failed bid, `_has_held` is false unless this member was still stopping: whatever
+        # `work` says did not begin under this request, and is no reason to keep the winner waiting.
         return not (self._has_held and (self.work or self.known.now < self._kept_until))
 
     # Phases.
@@ -586,8 +586,8 @@ TRANSITIONS: tuple[tuple[tuple[Phase, ...], Callable[[LeaseState], bool], Phase]
     ((Phase.LOOKING,), LeaseState.has_overslept, Phase.LOOKING),
     ((Phase.LOOKING,), LeaseState.sees_request, Phase.STANDBY),
     ((Phase.LOOKING,), LeaseState.is_next, Phase.BIDDING),
-    # When the holder gives the lease back, both of the next two rows apply. The first lets the
-    # successor skip LOOKING, which saves a round trip.
+    # When the holder gives the lease back, both of the next two rows apply to its successor. The
+    # first lets it skip LOOKING, which saves a round trip.
     (_WAITING, LeaseState.is_successor, Phase.BIDDING),
     (_WAITING, LeaseState.sees_no_request, Phase.LOOKING),
     ((Phase.STANDBY,), LeaseState.should_start_asking, Phase.ASKING),

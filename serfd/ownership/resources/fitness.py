@@ -175,7 +175,7 @@ class Fitness:
         what = subject_of(self._agent, self._name)
         problem = None
         # `view.order` lists the candidates. An empty `_passes` means that `requires` is not set:
-        # then no check moves the resource, however ill its holder is.
+        # then no check makes the holder unfit, however ill it is.
         if self._unknown and me in view.order:
             cause = f"{what} requires {self._unknown[0]!r}, but {me} has no such check or service"
             remedy = "add it, or correct `requires`"

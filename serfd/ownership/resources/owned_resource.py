@@ -477,7 +477,7 @@ class OwnedResource:
         self._reported = is_wanted
         self._splits = None  # ends the loop of `_look_for_split`
         self._changed()
-        # Only without a quorum can the other side of a partition have run `gained` too.
+        # `repeat_gained` applies only without a quorum, and a follower has that of its leader.
         if is_wanted and self._settings.repeat_gained and not self._lease.terms.quorum:
             self._splits = Splits(self._agent.reactor.seconds(), self._lease.view.voters)
             self._look_for_split(self._splits)

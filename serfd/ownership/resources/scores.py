@@ -1,7 +1,7 @@
 """`Scores`: a program says which candidate should start a resource that has no holder.
 
 The program is the setting `rank`. The member that wins the resource's *lease*, the right to run it,
-starts nothing yet. It has all candidates run the program, and passes the lease to the best one by
+starts nothing yet. It has the candidates run the program, and passes the lease to the best one by
 an *offer*: it invites that candidate to ask for a handover, as after an operator's move. Only the
 lease proves that the last holder has stopped, so only its winner can ask for scores that the last
 holder no longer changes. See docs/spec/leases.md.
