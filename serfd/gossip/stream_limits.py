@@ -135,7 +135,8 @@ class HeldBytes:
             owner = one.peer.host
             return networks[network_of(owner)], self._by_host[owner], one.held
 
-        # The network that holds most loses a stream: the largest of its host that holds most.
+        # The network that holds most loses a stream: the largest of its host that holds most, or
+        # `stream` itself if that is its host.
         greediest = max(streams, key=greed)
         return stream if greediest.peer.host == host else greediest
 

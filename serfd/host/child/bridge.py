@@ -4,7 +4,8 @@ A *child* is the process of a plugin with `own_process`. Both ends can `tell` (c
 `ask` (get a Deferred). Only the child can also block for a result, with `call` and `get`.
 
 Plain values are copied. Any other object is *lent*: it travels as a number, and the other end uses
-it through a `Remote`, which *releases* it when garbage collected.
+it through a `Remote`, which *releases* it when garbage collected. A child can lend only callables
+and serfd's own objects.
 """
 
 import logging

@@ -3,8 +3,9 @@
 Twisted's asyncio reactor is the reverse, and would make every packet of the node pass through
 asyncio. A guest costs nothing while no plugin uses it, and also runs on a simulated clock.
 
-Plugins' coroutines run on it. Each callback has an `Owner`, the plugin and hook call for which it
-works, which times it and gets its errors. *Stock* means asyncio's own, unmodified loop or task.
+Plugins' coroutines run on it. A callback that can be traced to a plugin has an `Owner`, the plugin
+and hook call for which it works, which times it and gets its errors. *Stock* means asyncio's own,
+unmodified loop or task.
 """
 
 import asyncio
