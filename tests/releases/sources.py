@@ -23,6 +23,7 @@ COMMITS = {
     "0.12.0": "1c453f8f",
     "0.13.0": "b923913b",
     "0.14.0": "8f2209c6",
+    "0.15.0": "123bf531",
 }
 LAST = list(COMMITS)[-1]
 """The version of the last release."""
