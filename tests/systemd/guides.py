@@ -1,7 +1,7 @@
 """Follow the steps of a guide on booted machines."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import dropwhile
 
@@ -25,12 +25,13 @@ UNITS = {
     "worker": "[Service]\nExecStart=sleep infinity\n",
 }
 """The reader's own programs."""
-PREPARE = """
+KEY = "AAECAwQFBgcICQoLDA0ODw=="
+PREPARE = f"""
 tar -cf /srv/before.tar -C /etc serfd haproxy nginx resolv.conf
 rm -r /etc/serfd/*
 mkdir -p /srv/web
 touch /srv/web/health
-echo AAECAwQFBgcICQoLDA0ODw== | serfctl init -key-file - -join 10.9.0.1 -join 10.9.0.2
+echo {KEY} | serfctl init -key-file - -join 10.9.0.1 -join 10.9.0.2
 systemctl daemon-reload
 """
 RESTORE = """
@@ -60,12 +61,14 @@ def hosts(one: Machine, two: Machine, three: Machine) -> Iterator[Hosts]:
         machine.run(RESTORE)
 
 
-def follow(page: str, hosts: Hosts, *, start: str = "", end: str = "\0") -> None:
-    """Do each step of a guide, on the hosts that its text has named last.
+def follow(
+    page: str, hosts: Hosts, *, start: str = "", end: str = "\0", on: Sequence[str] = ()
+) -> None:
+    """Do each step of a guide, on the hosts that its text has named last, or else `on` these.
 
     The steps before the text `start` are left out, and so are those after the text `end`.
     """
-    names: list[str] = []
+    names = list(on)
     for block in dropwhile(lambda it: start not in it.before, blocks(page)):
         if end in block.before:
             return

@@ -5,11 +5,14 @@ import tomllib
 
 import pytest
 
-from tests.system.pages import SAVED, blocks
+from tests.systemd.guides import KEY, Hosts, follow, hosts
 from tests.systemd.machines import PROGRAMS, Machine
+
+__all__ = ["hosts"]
 
 pytestmark = pytest.mark.interop(*PROGRAMS)
 
+AS_NOBODY = "setpriv --reuid 65534 --regid 65534 --clear-groups"
 CHECK = "serfd --config-dir /etc/serfd --check"
 UNIT = r"""[Service]
 Environment="A=two words" "B=$x `y` \"z\" \\ it's" C=overridden "D=a\tb\nc" E=é
@@ -28,27 +31,24 @@ continued
 """
 
 
-def test_the_manuals_example_takes_the_key_from_a_credential(one: Machine) -> None:
-    unit, settings, restart = blocks("start/systemd.md")[-3:]
-    files = {SAVED.search(block.before)[1]: block.text for block in (unit, settings)}
-    one.configure("")
-    key = one.run("serfctl keygen").strip()
-    one.write("/etc/credstore/serfd-key", f"{key}\n")
-    one.run("chmod 600 /etc/credstore/serfd-key")
+def test_the_manuals_credential_keeps_what_init_has_set_up(hosts: Hosts) -> None:
+    host = hosts["host1"]
+    host.write("/etc/serfd/cluster.key", f"{KEY}\n")  # as `init` does on the first host
     try:
-        for path, text in files.items():
-            one.write(path, text)
-        one.run(restart.text)
-        assert key in one.run("serfctl keys -list")
-        one.run("serfctl members | grep role=web")
-        assert "The configuration is good" in one.run(CHECK)
-        one.write("/etc/serfd/serfd.toml", f'bind = "{one.address}"\nfrom_env.tags.pool = "ROLE"')
-        one.run("systemctl reload serfd")
-        one.until("serfctl members | grep pool=web")
-        assert key not in one.log()
-        assert "can be read by" not in one.log()
+        follow("start/systemd.md", hosts, start="## Credentials", end="\n## What", on=["host1"])
+        host.until("[ $(serfctl members -status alive | wc -l) = 3 ]")
+        host.run("serfctl members | grep 'host1 .*10.9.0.1:7946 .*role=web'")
+        assert f"{KEY}  [3/3]" in host.run("serfctl keys -list")
+        assert "Use sudo" in host.fails(f"{AS_NOBODY} serfctl keys -list")
+        assert host.run(f"grep -rlF {KEY} /etc/serfd") == "/etc/serfd/cluster.key\n"
+        assert "The configuration is good" in host.run(CHECK)
+        host.write("/etc/serfd/pool.toml", 'from_env.tags.pool = "ROLE"')
+        host.run("systemctl reload serfd")
+        host.until("serfctl members | grep pool=web")
+        assert KEY not in host.log()
+        assert "can be read by" not in host.log()
     finally:
-        one.run(f"rm -r /etc/credstore {' '.join(files)}")
+        host.run("rm -rf /etc/credstore /etc/systemd/system/serfd.service.d/credentials.conf")
 
 
 def test_a_check_in_a_shell_has_the_units_variables_and_a_reload_the_daemons(one: Machine) -> None:
