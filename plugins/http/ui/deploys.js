@@ -59,7 +59,8 @@ function sectionsOf({ services, unknown, silent }, down) {
       section(`Versions of ${service}`, grouped(versions, ({ deploy, state }) => `${deploy} ${state}`).map((each) => version(each, isDown(service)))),
       section(`Deploys of ${service}`, deploys.map(deploy)),
     ]),
-    !services.length && h("p", { class: "empty" }, "No member that has answered has a job with drain."),
+    !services.length && h("p", { class: "empty" },
+      "This tab lists only rolling deploys, and no member that has answered has a job with drain. A deploy that you send as an event is listed under Problems if it fails."),
     unheard.length && section("Not known", [
       finding("left", members(unheard), "They are down or silent, lack the job, or run an older serfd.")]),
   ].filter(Boolean);
