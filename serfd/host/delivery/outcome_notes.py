@@ -36,11 +36,14 @@ class OutcomeNotes:
         self._returned: deque[UserEvent] = deque(maxlen=NOTES_MAX)
         """The latest events whose hook has returned, in place of notes; `_returned_at` has when."""
         self._returned_at: deque[float] = deque(maxlen=NOTES_MAX)
+        self.has_declined = False
+        """Whether this instance of the plugin has returned `NotImplemented` for a user event."""
 
     def __iter__(self) -> Iterator[OutcomeNote]:
         """Yield the notes, those of successes by `hook_returned` first."""
+        caution = "" if self.has_declined else _RETURNED
         for event, time in zip(self._returned, self._returned_at, strict=True):
-            yield OutcomeNote(event, OutcomeState.HANDLED, _RETURNED, time)
+            yield OutcomeNote(event, OutcomeState.HANDLED, caution, time)
         yield from self._notes.values()
 
     def hook_returned(self, event: object) -> None:
@@ -57,6 +60,8 @@ class OutcomeNotes:
         """
         if type(event) is not UserEvent:
             return
+        if state is OutcomeState.IGNORED:
+            self.has_declined = True
         earlier = self._notes.get(_key_of(event))
         if earlier and (earlier.state is OutcomeState.HANDLED or state is OutcomeState.NONE):
             return
