@@ -84,7 +84,7 @@ class _BlockingSession(Session):
                 run(answers.__aenter__())
                 yield None
                 while True:
-                    yield run(self._in_time(answers.__anext__(), "query", request.more_time))
+                    yield run(answers.__anext__())
             except StopAsyncIteration:
                 return
             finally:

@@ -78,7 +78,7 @@ class Request(Generic[Raw, Result]):
         """Takes the result out of the reply's body. serfctl prints it as it is."""
         self.typed = typed
         """Makes the result an object of `serfd.client.values`."""
-        self.more_time = more_time
+        self.more_time = max(more_time, 0.0)
         """Seconds that the command itself may take, in addition to the client's timeout."""
         self.progress: Callable[[Any], object] | None = progress
         """Gets the preliminary results of a command that waits."""
@@ -117,7 +117,7 @@ def join(addresses: Iterable[str], *, replay: bool = False) -> Request[int, int]
 
     With `replay`, the agent also handles the user events that were sent before.
     """
-    existing = list(addresses)
+    existing = _names(addresses)
     body = {"Existing": existing, "Replay": replay}
     return Request("join", body, _count, _same, more_time=JOIN_TIME_MAX * len(existing))
 
@@ -130,14 +130,15 @@ def members(
     Patterns are regular expressions for the complete value (spec/rpc 5): `{"role": "web|db"}`.
     """
     if tags or status or name:
-        return members_filtered(tags=tags, status=status, name=name)
+        patterns = {tag: _whole(pattern) for tag, pattern in dict(tags or {}).items()}
+        return members_filtered(tags=patterns, status=_whole(status), name=_whole(name))
     return Request("members", None, _member_maps, _members)
 
 
 def members_filtered(
     *, tags: Mapping[str, str] | None = None, status: str = "", name: str = ""
 ) -> Request[list[dict[str, Any]], list[Member]]:
-    """Do what `members` does, with the command that Go's client always uses."""
+    """Like `members`, but as Go's client asks: the agent reads the pattern `a|b` as `^a|b$`."""
     body = {"Name": name, "Status": status, "Tags": dict(tags or {})}
     return Request("members-filtered", body, _member_maps, _members)
 
@@ -154,7 +155,7 @@ def force_leave(name: str, *, prune: bool = False) -> Request[None, None]:
 
 def tags(tags: Mapping[str, str], *, delete: Iterable[str] = ()) -> Request[None, None]:
     """Delete some of the agent's tags, then set others."""
-    return Request("tags", {"DeleteTags": list(delete), "Tags": dict(tags)}, _nothing, _same)
+    return Request("tags", {"DeleteTags": _names(delete), "Tags": dict(tags)}, _nothing, _same)
 
 
 def event(name: str, payload: bytes | None = None, *, coalesce: bool = True) -> Request[None, None]:
@@ -193,7 +194,7 @@ def query(
         wait_all: wait for the timeout even if all members have answered.
     """
     body: dict[str, Any] = {
-        "FilterNodes": None if nodes is None else list(nodes),
+        "FilterNodes": None if nodes is None else _names(nodes),
         "FilterTags": None if tags is None else dict(tags),
         "Name": name,
         "Payload": payload,
@@ -381,6 +382,18 @@ def move_resource(
     return Request(
         "move-resource", body, lambda reply: reply.get("Resource", {}), _resource, more_time=timeout
     )
+
+
+def _names(given: Iterable[str]) -> list[str]:
+    if isinstance(given, str):
+        return [given] if given else []
+    return list(given)
+
+
+def _whole(pattern: str) -> str:
+    """Make a pattern match whole values only: Serf's RPC reads `a|b` as `^a|b$`."""
+    is_text = isinstance(pattern, str)  # agents also accept None and bytes
+    return f"(?:{pattern})" if is_text and "|" in pattern else pattern
 
 
 # What replies mean.

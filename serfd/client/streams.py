@@ -76,12 +76,15 @@ class _Records:
             await self.__aenter__()
             assert self._opened is not None
         link, _, inbox = self._opened
-        record = await inbox.take()
+        record = await self._take(inbox)
         if record is not None:
             return link, record
         if self._is_closed or self._session.is_closed or link.failure is None:
             raise StopAsyncIteration
         raise link.error()
+
+    async def _take(self, inbox: Inbox) -> dict[str, Any] | values.Dropped | None:
+        return await inbox.take()
 
 
 class Events(_Records):
@@ -125,7 +128,10 @@ class LogLines(_Records):
 
 
 class Answers(_Records):
-    """An iterator over the answers to a query. Raises ConnectionClosed if the agent stops."""
+    """An iterator over the answers to a query.
+
+    Raises ConnectionClosed if the agent stops, and NoAnswer if it does not end the query in time.
+    """
 
     async def __anext__(self) -> values.Answer:
         """Wait for the next answer."""
@@ -139,3 +145,6 @@ class Answers(_Records):
             elif found.get("From"):
                 return parsed(values.Answer, found)
         raise StopAsyncIteration
+
+    async def _take(self, inbox: Inbox) -> dict[str, Any] | values.Dropped | None:
+        return await self._session._in_time(inbox.take(), "query", self._request.more_time)

@@ -59,7 +59,7 @@ def connect(
         auth: the agent's rpc_auth; empty if it has none.
         tls: use TLS with these files; ignored for a unix socket.
         timeout: seconds that the agent may take for each answer, in addition to the time that a
-            join itself may take. None: wait forever.
+            join or a query itself may take. None: wait forever.
     """
     return Client(_Driver(reactor), address, auth, tls, timeout)
 

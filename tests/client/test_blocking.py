@@ -259,3 +259,12 @@ def test_the_agent_can_be_reached_over_tls(tmp_path: Path) -> None:
             assert len(event.payload) == 100_000
         with pytest.raises(CannotConnect, match="requires a client certificate"):
             connect(agent.address, tls=TlsFiles(str(authority.file)))
+
+
+def test_a_call_whose_argument_cannot_be_encoded_sends_nothing() -> None:
+    def use(serf: Client) -> None:
+        with pytest.raises(TypeError, match="OSError"):
+            serf.drain("web", reason=OSError("the disk is full"))  # type: ignore[arg-type]
+        assert [member.name for member in serf.members()] == ["n1"]
+
+    assert [command for command, _ in with_agent(use).received] == ["handshake", "members"]

@@ -3,11 +3,13 @@
 import pydoc
 import re
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from serfd.client import Client, RpcError, aio, blocking, commands, tx
 from serfd.client.connection import Connection
+from serfd.serf.patterns import rpc_matcher
 
 SPEC = Path(__file__).parents[2] / "docs" / "spec" / "rpc.md"
 BY_CLIENTS_THEMSELVES = {"handshake", "auth", "stop", "members-filtered"}
@@ -53,3 +55,28 @@ def test_help_shows_the_parameters_of_commands(module):
     assert "join(self, /, addresses" in text
     assert "query(self,/,name" in "".join(text.replace("|", "").split())  # pydoc may wrap it
     assert "kwargs" not in text
+
+
+@pytest.mark.parametrize(
+    ("given", "sent"), [("web1", ["web1"]), ("", []), (("web1", "db"), ["web1", "db"])]
+)
+def test_a_string_is_one_name(given: str | tuple[str, ...], sent: list[str]) -> None:
+    assert body_of(commands.join(given))["Existing"] == sent
+    assert body_of(commands.tags({}, delete=given))["DeleteTags"] == sent
+    assert body_of(commands.query("load", nodes=given))["FilterNodes"] == sent
+
+
+def test_each_alternative_in_a_pattern_of_members_matches_whole_values() -> None:
+    body = body_of(commands.members(tags={"role": "web|db"}, name="web|db", status="web|db"))
+    for pattern in body["Tags"]["role"], body["Name"], body["Status"]:
+        matching = filter(rpc_matcher(pattern), ["web", "webcache", "db", "mongodb"])
+        assert list(matching) == ["web", "db"]
+
+
+def test_serfctls_request_for_members_keeps_serfs_patterns() -> None:
+    assert body_of(commands.members_filtered(name="web|db"))["Name"] == "web|db"
+
+
+def body_of(request: commands.Request[Any, Any]) -> dict[str, Any]:
+    assert request.body is not None
+    return request.body

@@ -22,7 +22,7 @@ from serfd.client import (
     aio,
 )
 from tests.client.event_loop import run, until
-from tests.fake_agent import FakeAgent, member
+from tests.fake_agent import HELLO, FakeAgent, RecordedAgent, member, reply
 
 # Streams.
 
@@ -204,6 +204,25 @@ def test_an_agent_that_does_not_answer_is_reported() -> None:
                 await serf.members()
             serf._timeout = None
             await serf.event("deploy")
+
+    run(work())
+
+
+@pytest.mark.parametrize(("timeout", "limit"), [(0.01, "0.05"), (-60, "0.04")])
+def test_a_query_whose_end_never_comes_is_reported(timeout: float, limit: str) -> None:
+    ack = reply(2, "", {"Type": "ack", "From": "n1", "Payload": None})
+
+    async def work() -> None:
+        async with (
+            RecordedAgent(HELLO, when=(b"query", reply(2) + ack)) as agent,
+            aio.connect(agent.address) as serf,
+        ):
+            answers = serf.query("load", timeout=timeout)
+            assert (await anext(answers)).is_ack
+            serf._timeout = 0.04
+            with pytest.raises(NoAnswer, match=f"to `query` within {limit} s"):
+                await anext(answers)
+            agent.stop()
 
     run(work())
 

@@ -179,3 +179,23 @@ run(main)
         cwd=tmp_path,
     )
     assert out == "dial unix none: connect: too many open files\n"
+
+
+def test_a_query_whose_end_never_comes_is_reported() -> None:
+    ack = reply(2, "", {"Type": "ack", "From": "n1", "Payload": None})
+    with RecordedAgent(HELLO, when=(b"query", reply(2) + ack)) as agent:
+        out = run(
+            """
+async def main(reactor):
+    async with tx.connect(reactor, sys.argv[1]) as serf:
+        try:
+            async for answer in serf.query("load", timeout=0.01):
+                serf._timeout = 0.04
+        except NoAnswer as error:
+            print(error.reason)
+
+run(main)
+""",
+            agent.address,
+        )
+    assert "to `query` within 0.05 s" in out

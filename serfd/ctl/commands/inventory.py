@@ -40,10 +40,10 @@ def inventory(given: Parsed) -> str:
         raise CommandFailure("Only one of -list or -host allowed")
     if not host and not given.flag("list"):
         raise Misuse("One of -list or -host must be specified.")
-    tags = {tag: _whole(pattern) for tag, pattern in parse_tags(given.texts("tag")).items()}
+    tags = parse_tags(given.texts("tag"))
     # A long list consists of many objects, none of them garbage, and this process soon ends.
     gc.disable()
-    request = commands.members_filtered(tags=tags, status=_whole(given.text("status", "alive")))
+    request = commands.members(tags=tags, status=given.text("status", "alive"))
     with connect(given) as client:
         reply = client.answer(request)
         listed = request.read(reply)
@@ -105,11 +105,6 @@ def inventory_of(
             first, second, *_ = map(shown, found)
             left_out.append(f"group {group}: it could mean {first} or {second}")
     return {group: {"hosts": names} for group, names in groups.items()}, hosts, left_out
-
-
-def _whole(pattern: str) -> str:
-    """Make a pattern match whole values only: Serf's RPC reads `a|b` as `^a|b$`."""
-    return f"(?:{pattern})" if "|" in pattern else pattern
 
 
 def _is_host(name: str) -> bool:
