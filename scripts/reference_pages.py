@@ -121,8 +121,17 @@ All commands that ask a daemon have these options:
 1
 : It failed; the reason is on stderr.
 
+2
+: With `event -wait`: a handler has not finished in time.
+
+3
+: With `event -wait`: a member cannot tell.
+
 127
 : There is no such command.
+
+130
+: Ctrl-C has interrupted it.
 """
 
 

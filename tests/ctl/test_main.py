@@ -3,9 +3,11 @@
 import json
 import os
 import pty
+import re
 import signal
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -18,6 +20,8 @@ from tests.ctl.runs import (
     started,
 )
 from tests.fake_agent import HELLO, RecordedAgent, frames, reply
+
+CLI_SPEC = Path(__file__).parents[2] / "docs" / "spec" / "cli.md"
 
 # Commands against recorded agents.
 
@@ -302,6 +306,27 @@ def test_extra_arguments_are_ignored_with_a_warning(run):
 def test_the_version_includes_the_protocol_versions(run, argv):
     message = f"{__version__}\nAgent Protocol: 5 (Understands back to: 2)\n"
     assert run(*argv) == (0, message, "")
+
+
+@pytest.mark.parametrize("option", ["-v", "-version", "--version"])
+def test_only_serfs_commands_print_the_version_instead_of_running(run, option):
+    specified = re.search(r"\| commands \| ([a-z -]+)", CLI_SPEC.read_text(encoding="utf-8"))
+    assert specified
+    for name in COMMANDS:
+        code, out, err = run(name, option)
+        if name in specified[1].split():
+            assert (code, out, err) == run("version")
+        else:
+            assert (code, out) == (1, ""), name
+            assert err.startswith("flag provided but not defined: -v")
+
+
+@pytest.mark.parametrize("line", ["run deploy --version 1.2", "run deploy -v", "-v run deploy"])
+def test_a_job_with_a_version_option_is_refused(run, line, monkeypatch, tmp_path):
+    monkeypatch.setenv("SERF_RPC_ADDR", f"unix:{tmp_path}/none")
+    code, out, err = run(*line.split())
+    assert (code, out) == (1, "")
+    assert "-v" in err.splitlines()[0]
 
 
 def test_a_help_option_after_two_dashes_is_an_argument(run):

@@ -33,7 +33,7 @@ _STATES = {
 def deploys(given: Parsed) -> str:
     """Ask all members for their versions, and list those with the last deploys."""
     as_json = wants_json(given)
-    if given.text("stop"):
+    if "stop" in given.values:
         from serfd.ctl.commands.stop_deploy import stop_deploy
 
         return stop_deploy(given)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from time import gmtime, localtime, strftime
 
+from serfd.client.commands import Request
 from serfd.ctl.agent_output import problem_rows
 from serfd.ctl.invocation import (
     CommandFailure,
@@ -31,15 +32,18 @@ ENTRIES = 1000
 _NUMBER_MAX = 2**63 - 1
 """The largest `Since` or `Limit` that the agent accepts in a request for the history."""
 _PROGRESS_WIDTH = 72
+_TEST_TIME_MAX = 60.0
+"""Seconds that one of the doctor's tests may take on a slow and lossy link."""
 
 
 def doctor(given: Parsed) -> str:
     """Let the agent test its network."""
     as_json = wants_json(given)
-    member = _member(given)
+    request = Request("doctor", {"Node": _member(given)}, dict, dict, more_time=_TEST_TIME_MAX)
+    record: Mapping[str, Any] = {}
     with connect(given, "") as client:
         try:
-            for record in client.stream("doctor", {"Node": member}):
+            for record in client.until_done(request):
                 if record.get("Type") != "progress":
                     break
                 _show_progress(f"Testing {record.get('Progress')} ...")

@@ -37,6 +37,8 @@ def stop_deploy(given: Parsed) -> str:
     if given.arguments:
         raise Misuse("With -stop, the service is the value of that option.")
     service = given.text("stop")
+    if not service:
+        raise Misuse("-stop needs the name of a service.")
     secret = given_secret(given)
     answers: dict[str, dict[str, Any]] = {}
     with connect(given, "the members to answer") as client:

@@ -1,6 +1,7 @@
 """`serfctl event` and `query`."""
 
 import signal
+import sys
 
 import pytest
 
@@ -60,3 +61,37 @@ def test_an_interrupted_query_prints_no_totals(argv, answers, printed, message):
         child.send_signal(signal.SIGINT)
         assert child.communicate() == ("", message)
     assert child.returncode == 1
+
+
+def test_a_negative_timeout_does_not_shorten_the_wait_for_the_end_of_a_query(run):
+    with RecordedAgent(HELLO + reply(2), hangs_up=True) as agent:
+        code, _, err = run("query", "-rpc-addr", agent.address, "-timeout=-1h", "load")
+    assert (code, err) == (
+        0,
+        "The agent closed the connection: these are the answers until then.\n",
+    )
+
+
+@pytest.mark.parametrize("at_terminal", [True, False])
+@pytest.mark.parametrize(
+    ("command", "error", "setting"),
+    [
+        ("event", "user event exceeds configured limit of 512 bytes before encoding", "user_event"),
+        ("event -wait", "encoded user event exceeds configured limit of 512 bytes", "user_event"),
+        ("query", "query exceeds limit of 1024 bytes", "query"),
+        ("query", "query exceeds limit of 1398 bytes: it fits no packet", ""),
+    ],
+)
+def test_a_person_learns_which_setting_limits_the_size(
+    run, monkeypatch, at_terminal, command, error, setting
+):
+    for stream in sys.stdout, sys.stderr:
+        monkeypatch.setattr(stream, "isatty", lambda: at_terminal)
+    with RecordedAgent(HELLO + reply(2, error)) as agent:
+        code, _, err = run(*command.split(), "-rpc-addr", agent.address, "big")
+    lines = [line for line in err.splitlines() if not line.startswith("Waiting for")]
+    assert (code, lines[0]) == (1, f"Error sending {command.split()[0]}: {error}")
+    if at_terminal and setting:
+        assert f" {setting}_size_limit " in lines[1]
+    else:
+        assert len(lines) == 1
