@@ -54,7 +54,13 @@ def needs_of(
     `command` is a program with its arguments, or a line for the shell. `arguments` has the pattern
     of each `{NAME}` in it. Raises ValueError.
     """
-    commands, written = split_line(command) if isinstance(command, str) else ([list(command)], [])
+    if isinstance(command, str):
+        # `:` needs nothing, and tells a line that has only comments from one that cannot be parsed.
+        commands, written = split_line(f": ; {command}")
+    else:
+        commands, written = [list(command)], []
+    if not commands:
+        yield Unknown("a command whose quotes serfd cannot parse")  # its text may hold a secret
     for words in commands:
         if words := unwrapped(words):
             yield from _of_program(words[0], words[1:], arguments)

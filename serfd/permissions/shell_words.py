@@ -11,6 +11,11 @@ from itertools import groupby
 
 # Words that may precede a program: keywords of the shell, and assignments such as `LANG=C`.
 _BEFORE_PROGRAM = re.compile(r"if|then|elif|else|while|until|do|[!{]|\w+=.*", re.DOTALL)
+_COMMENT_OR_WORD = re.compile(
+    r"""\\\n|#[^\n]*|(?P<word>(?:'[^']*'|"(?:\\.|[^"\\])*"|\\.|\$\{[^}]*\}|[^ \t\n;&|(<>])+)""",
+    re.DOTALL,
+)
+"""Only a `#` that begins a word begins a comment. shlex would also find one in `a#b` and `$#`."""
 _WRAPPERS: Mapping[str, tuple[int, tuple[str, ...]]] = {
     "command": (0, ()),
     "env": (0, ("-u", "--unset", "-C", "--chdir")),
@@ -27,14 +32,18 @@ options that take a value."""
 
 
 def split_line(line: str) -> tuple[list[list[str]], list[str]]:
-    """Return the words of each command in a line, and the files that its redirections write."""
-    lexer = shlex.shlex(line.replace("\\\n", ""), posix=True, punctuation_chars=";&|()<>\n")
+    """Return the words of each command in a line, and the files that its redirections write.
+
+    Both are empty if the line cannot be parsed.
+    """
+    code = _COMMENT_OR_WORD.sub(r"\g<word>", line).replace("\\\n", "")
+    lexer = shlex.shlex(code, posix=True, punctuation_chars=";&|()<>\n")
     lexer.whitespace = " \t"
     lexer.whitespace_split = True
     lexer.commenters = ""
     try:
         words = list(lexer)
-    except ValueError:  # an open quote, which the shell will report
+    except ValueError:  # an open quote, or an apostrophe in a here-document
         return [], []
     kept: list[str] = []
     written = []

@@ -28,6 +28,14 @@ def needed_to_run(command, arguments):
         ("echo systemctl stop a", []),
         ("systemctl is-active a || systemctl --user start a", []),
         ("systemctl stop 'a", []),
+        ("# Don't restart.\nsystemctl reload a", ["reload a.service"]),
+        ("systemctl reload a # and b", ["reload a.service"]),
+        ("true;# systemctl stop a; systemctl stop b", []),
+        ("# not continued \\\nsystemctl reload a", ["reload a.service"]),
+        ("systemctl reload a \\\n# b", ["reload a.service"]),
+        ('echo \' # \' " \\" # " \\ # \\# a#b; systemctl reload a', ["reload a.service"]),
+        ("echo $# ${#x} ${x%% #*} $(date)#1; systemctl reload a", ["reload a.service"]),
+        (("sh", "-c", "systemctl reload a # isn't b"), ["reload a.service"]),
     ],
 )
 def test_a_command_needs_the_verbs_and_units_that_it_names(command, expected):
@@ -91,3 +99,15 @@ def test_an_argument_stands_for_its_pattern():
 def test_a_pattern_that_javascript_reads_differently_is_refused(pattern):
     with pytest.raises(ValueError, match="polkit would read the pattern"):
         Pattern(pattern)
+
+
+@pytest.mark.parametrize(
+    "command", ["login 's3cret", "cat <<END\ndon't\nEND", ("sh", "-c", 'login "s3cret')]
+)
+def test_a_line_that_cannot_be_parsed_is_unknown_and_is_not_quoted(command):
+    assert list(needs_of(command, {})) == [Unknown("a command whose quotes serfd cannot parse")]
+
+
+@pytest.mark.parametrize("command", ["", "# There's nothing to do."])
+def test_a_line_without_a_command_needs_nothing(command):
+    assert list(needs_of(command, {})) == []
