@@ -136,6 +136,9 @@ class HttpServer(Factory):
             crowd = list(self.connections)
         if crowd is not None:
             silent = next((connection for connection in crowd if connection.is_silent), None)
+            if silent is not None and silent._is_full:
+                # A client that reads from the system's large buffers seems silent for a long time.
+                silent = next((connection for connection in crowd if connection._is_spare), silent)
             self._log_limit(len(crowd), source if crowd is of_one else "all addresses")
             if silent is None:
                 return None
@@ -250,6 +253,11 @@ class HttpConnection(Protocol):
         """Whether no handler or stream is at work, so that the client should send or read."""
         return self._phase is not Phase.ANSWERING
 
+    @property
+    def _is_spare(self) -> bool:
+        """Whether the connection only stays open for a further request."""
+        return self._phase is Phase.READING and self._is_idle
+
     def abort(self) -> None:
         """Close immediately, without sending the data that still waits."""
         self._drop_body()
@@ -293,6 +301,7 @@ class HttpConnection(Protocol):
         """The client has received everything."""
         self._is_full = False
         self._late = self.unsent = 0
+        self._note_activity()
         if self._phase is Phase.ANSWERED:
             self._go_on()
         elif self._phase is Phase.SENDING and self._body:  # it has none once it is cut off
@@ -464,12 +473,15 @@ class HttpConnection(Protocol):
         else:
             self._hang_up()
 
-    def _answered(self) -> None:
-        """Wait for the next request."""
+    def _note_activity(self) -> None:
         connections = self._server.connections
         if self in connections:
             del connections[self]  # so that it becomes the last one
             connections[self] = None
+
+    def _answered(self) -> None:
+        """Wait for the next request."""
+        self._note_activity()
         self._is_idle = True
         self._set_alarm(IDLE_TIME_MAX)
         self._phase = Phase.ANSWERED if self._is_full or self._buffer else Phase.READING

@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.testing import StringTransport
 
 from serfd.http.messages import HttpAnswer
-from serfd.http.server import HttpConnection, HttpServer, pages
+from serfd.http.server import PIECE, HttpConnection, HttpLimits, HttpServer, pages
 from tests.plugins.agents import agent_in
 
 
@@ -54,6 +54,43 @@ def test_a_page_is_cancelled_when_its_client_disconnects(serf_cluster) -> None:
     connection.connectionLost()
     assert cancelled == ["/x"]
     assert cluster.stats().errors == 0
+
+
+@pytest.fixture
+def server_for_two(serf_cluster) -> HttpServer:
+    by_path = {
+        "/long": lambda: HttpAnswer(200, "text/plain", b"x" * 4 * PIECE),
+        "/short": lambda: HttpAnswer(200, "text/plain", b"x"),
+    }
+    return HttpServer(agent_in(serf_cluster(1)), pages(by_path), HttpLimits(connections=2))
+
+
+def begin_download(server: HttpServer) -> HttpConnection:
+    """Ask for a long answer, over a transport that each write fills."""
+    connection, transport = connect(server)
+    transport.write = lambda data: connection.pauseProducing()  # type: ignore[method-assign]
+    connection.dataReceived(b"GET /long HTTP/1.1\r\n\r\n")
+    return connection
+
+
+def test_an_idle_client_makes_room_before_one_that_downloads(server_for_two) -> None:
+    download = begin_download(server_for_two)
+    idle, _ = connect(server_for_two)
+    idle.dataReceived(b"GET /short HTTP/1.1\r\n\r\n")
+    new, _ = connect(server_for_two)
+    assert list(server_for_two.connections) == [download, new]
+
+
+@pytest.mark.parametrize("has_read", [True, False])
+def test_a_download_outlasts_a_client_without_a_request_only_if_it_goes_on(
+    server_for_two, has_read
+) -> None:
+    download = begin_download(server_for_two)
+    without_request, _ = connect(server_for_two)
+    if has_read:
+        download.resumeProducing()
+    new, _ = connect(server_for_two)
+    assert list(server_for_two.connections) == [download if has_read else without_request, new]
 
 
 def test_an_idle_server_has_no_timer(serf_cluster) -> None:
