@@ -1,7 +1,6 @@
 """The requests that change something: events, queries, tags, and administration."""
 
 from base64 import b64decode
-from binascii import Error as Base64Error
 from collections.abc import Callable, Mapping, Sequence
 
 from twisted.internet.defer import Deferred
@@ -35,7 +34,7 @@ class Payload(Struct, kw_only=True, forbid_unknown_fields=True):
             raise Refused(400, "payload and payload_base64 exclude each other")
         try:
             return b64decode(self.payload_base64, validate=True)
-        except Base64Error as error:
+        except ValueError as error:
             raise Refused(400, f"payload_base64 is not valid: {error}") from None
 
 

@@ -108,6 +108,11 @@ def test_a_list_and_all_that_follows_are_one_stream(cluster):
     ]
 
 
+@pytest.mark.parametrize("text", ["", "0", "false", "False"])
+def test_a_client_that_wants_no_list_gets_none(cluster, text):
+    assert kinds(follow(cluster, f"/v1/events?snapshot={text}")) == []
+
+
 def test_a_new_client_can_begin_with_past_events(cluster):
     for name in ("one", "two", "three"):
         cluster.user_event(name)
