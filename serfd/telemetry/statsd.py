@@ -41,7 +41,7 @@ class Statsd:
         self._waiting.add(lines)
         if self._reactor.seconds() >= self._look_up_due:
             self._look_up_due = inf  # no second lookup while this one runs
-            self._looking_up = Deferred.fromCoroutine(self._look_up()).addErrback(self._not_found)
+            self._looking_up = Deferred.fromCoroutine(self._look_up()).addErrback(self._failed)
         self._send_waiting()
 
     def stop(self) -> "Deferred[None]":
@@ -58,16 +58,18 @@ class Statsd:
         if self._target not in found and not self._is_stopped:
             # IPv4 first: many servers that have both addresses listen on IPv4 only, and over UDP
             # no error would show it.
-            self._target = min(found, key=lambda address: ":" in address.host)
+            target = min(found, key=lambda address: ":" in address.host)
+            family = socket.AF_INET6 if ":" in target.host else socket.AF_INET
+            opened = socket.socket(family, socket.SOCK_DGRAM)
+            opened.settimeout(0)
             if self._socket is not None:
                 self._socket.close()
-            family = socket.AF_INET6 if ":" in self._target.host else socket.AF_INET
-            self._socket = socket.socket(family, socket.SOCK_DGRAM)
-            self._socket.settimeout(0)
+            self._socket = opened
+            self._target = target
         self._send_waiting()
 
-    def _not_found(self, failure: Failure) -> None:
-        failure.trap(ValueError)
+    def _failed(self, failure: Failure) -> None:
+        failure.trap(ValueError, OSError)
         self._look_up_due = self._reactor.seconds() + RETRY_MAX
         self._outage.failed(failure.getErrorMessage())
 

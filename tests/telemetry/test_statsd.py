@@ -1,5 +1,6 @@
 """Metrics on their way to statsd, over real UDP sockets on loopback."""
 
+import errno
 import socket
 from collections.abc import Callable, Iterator
 
@@ -135,4 +136,21 @@ def test_lines_that_the_system_refuses_are_counted_and_the_outage_is_logged_once
         "Cannot send metrics to statsd at broadcast:8125, retrying: Permission denied",
         "Sending metrics to statsd at broadcast:8125 again",
     ]
+    statsd.stop()
+
+
+def test_a_socket_that_the_system_refuses_is_reported_and_opened_later(
+    udp: socket.socket, clock: Clock, metrics: Metrics, caplog: pytest.LogCaptureFixture
+) -> None:
+    def no_socket(*_: object) -> None:
+        raise OSError(errno.ENFILE, "Too many open files in system")
+
+    statsd = Statsd(f"statsd:{udp.getsockname()[1]}", metrics, Names(clock, "127.0.0.1"))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(socket, "socket", no_socket)
+        statsd.send([b"a:1|c\n"])
+    assert "Too many open files in system" in caplog.text
+    clock.advance(RETRY_MAX)
+    statsd.send([b"b:1|c\n"])
+    assert udp.recv(65536) == b"a:1|c\nb:1|c\n"
     statsd.stop()
