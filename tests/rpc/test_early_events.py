@@ -3,9 +3,9 @@
 import pytest
 from twisted.internet.defer import Deferred
 
-from serfd.agent.agent import Agent
 from serfd.errors import JoinFailed
 from serfd.events import UserEvent
+from serfd.hooks import hookimpl
 from serfd.rpc.commands import JOIN_WAIT_MAX, JOIN_WAIT_UNTIL, REPLY_WITHIN
 from serfd.testing import plugin_node
 from serfd.testing.virtual_daemon import JoinOnce
@@ -19,8 +19,8 @@ SENT = [{"Error": "", "Seq": 1}]
 
 
 @pytest.fixture
-def cluster(snapshots, serf_cluster):
-    return serf_cluster(2)
+def cluster(snapshots, serf_cluster, tmp_path):
+    return serf_cluster(2, state_dir=str(tmp_path))
 
 
 @pytest.fixture
@@ -81,8 +81,7 @@ def test_events_share_one_wait_and_keep_their_order(cluster, restart):
     assert payloads(cluster, "n1") == [b"a", b"b", b"c"]
 
 
-def test_a_client_need_not_wait_for_a_slow_seed_but_its_event_does(cluster, restart, monkeypatch):
-    monkeypatch.setattr(Agent, "has_seeds", True)
+def test_a_client_need_not_wait_for_a_slow_seed_but_its_event_does(cluster, restart):
     client = restart(peer=lambda: cluster.simulation.pause("n2", 1.5))()
     cluster.run(REPLY_WITHIN - 0.1)
     assert client.received() == []
@@ -95,10 +94,7 @@ def test_a_client_need_not_wait_for_a_slow_seed_but_its_event_does(cluster, rest
 
 
 @pytest.mark.parametrize("ending", ["leave by a signal", "leave by a client", "stop"])
-def test_a_leave_or_stop_loses_no_event_that_got_an_early_reply(
-    cluster, restart, monkeypatch, ending
-):
-    monkeypatch.setattr(Agent, "has_seeds", True)
+def test_a_leave_or_stop_loses_no_event_that_got_an_early_reply(cluster, restart, ending):
     client = restart(peer=lambda: cluster.simulation.pause("n2", 1.5))()
     daemon = cluster._hosts["n1"].daemon
     cluster.run(REPLY_WITHIN + 0.1)
@@ -118,9 +114,31 @@ def test_a_leave_or_stop_loses_no_event_that_got_an_early_reply(
     assert (results, payloads(cluster, "n2")) == ([None], [b"main", b"main"])
 
 
-def test_a_client_that_has_sent_several_events_gets_no_early_reply(cluster, restart, monkeypatch):
+def test_a_query_does_not_overtake_an_event_that_got_an_early_reply(cluster, restart, clock):
+    client = restart(peer=lambda: cluster.simulation.pause("n2", 1.5))()
+    cluster.run(REPLY_WITHIN + 0.1)
+    assert client.received() == SENT
+    client.send({"Command": "query", "Seq": 2}, {"Name": "load", "RequestAck": True})
+    cluster.run(10)
+    clock.advance(0)
+    assert "n2" in [record.get("From") for record in client.received()]
+
+
+def test_with_a_durable_plugin_a_success_means_that_the_event_is_stored(cluster, restart):
+    class Jobs:
+        @hookimpl
+        def user_event(self): ...
+
+    cluster.load(Jobs, "jobs", durable=True)
+    client = restart(peer="is silent")()
+    cluster.run(JOIN_WAIT_MAX - 0.1)
+    assert client.received() == []
+    cluster.run(0.2)
+    assert (client.received(), payloads(cluster, "n1")) == (SENT, [b"main"])
+
+
+def test_a_client_that_has_sent_several_events_gets_no_early_reply(cluster, restart):
     """It may have closed its socket, so that the reply would fail, and end the connection."""
-    monkeypatch.setattr(Agent, "has_seeds", True)
     client = restart(peer="is silent")(b"a", b"b", b"c")
     cluster.run(JOIN_WAIT_MAX - 0.2)
     assert client.received() == []
@@ -128,8 +146,7 @@ def test_a_client_that_has_sent_several_events_gets_no_early_reply(cluster, rest
     assert payloads(cluster, "n1") == [b"a", b"b", b"c"]
 
 
-def test_no_early_reply_accepts_an_event_that_is_too_long(cluster, restart, monkeypatch):
-    monkeypatch.setattr(Agent, "has_seeds", True)
+def test_no_early_reply_accepts_an_event_that_is_too_long(cluster, restart):
     client = restart(peer="is silent")(b"x" * 1000)
     cluster.run(JOIN_WAIT_MAX + 0.2)
     (reply,) = client.received()
