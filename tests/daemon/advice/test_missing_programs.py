@@ -5,6 +5,7 @@ import threading
 
 import pytest
 
+from serfd.config.load import load
 from serfd.config.outside import OutsideText
 from serfd.config.settings import Config
 from serfd.daemon.advice import missing_programs as advice
@@ -157,3 +158,53 @@ def test_what_follows_an_invalid_filter_is_not_taken_for_a_program(handler):
 def test_a_single_handler_from_a_variable_is_judged_too(filters):
     config = Config(plugins={"script": {"handlers": OutsideText(f"{filters}/no/page.sh")}})
     assert len(list(advice.missing_programs(config, is_daemon=True))) == 1
+
+
+def test_a_check_ends_although_a_handlers_disk_hangs(monkeypatch, caplog):
+    advice.check_programs(Config(event_handlers=["/no/page.sh"]), "")
+    assert caplog.messages == [
+        "the handler '/no/page.sh' does not exist; install it, or fix the path"
+    ]
+    answers = threading.Event()
+    monkeypatch.setattr(advice, "_fault", lambda *_, **__: answers.wait(LIMIT) and "")
+    monkeypatch.setattr(advice, "CHECK_TIME_MAX", 0.01)
+    advice.check_programs(Config(event_handlers=["/mnt/page.sh"]), "")
+    answers.set()
+    assert caplog.messages[1:] == ["not all handlers were checked: the disk of one does not answer"]
+
+
+@pytest.mark.parametrize(
+    ("first_line", "fault"),
+    [
+        (b"#!/no/python -u\n", "needs '/no/python', which is not found"),
+        (b"#! /usr/bin/env no-python3.2\n", "needs 'no-python3.2', which is not found"),
+        (b"#!/bin/sh\r\n", "has CRLF line ends"),
+        (b"#!/bin/sh -e\r\n", "has CRLF line ends"),
+        (b"#!/usr/bin/env sh\r\n", "has CRLF line ends"),
+        (b"#!/bin/sh -e\n", ""),
+        (b"#!/bin/sh", ""),
+        (b"#!/usr/bin/env tool\n", ""),
+        (b"#!/usr/bin/env -S PATH=/opt/bin later\n", ""),
+        (b"#!/usr/bin/env -S tool -u\r\n", ""),
+        (b"\xef\xbb\xbf#!/bin/sh\n", ""),
+        (b"true\n", ""),
+        (b"\x7fELF\0\xff\r\n", ""),
+    ],
+)
+def test_a_script_is_judged_by_its_first_line_too(tmp_path, first_line, fault):
+    (tmp_path / "bin/page").write_bytes(first_line)
+    (tmp_path / "bin/page").chmod(0o755)
+    for name in ("bin/page", "page"):
+        found = [warning.partition(";")[0] for warning in warnings(name)]
+        assert found == ([f"the handler {name!r} {fault}"] if fault else [])
+    assert warnings("sh bin/page") == []
+
+
+@pytest.mark.parametrize("value", ["sesame", "./sesame/x", "user=/no/'ses'ame now"])
+@pytest.mark.parametrize("setting", ["event_handlers", "plugins.script.handlers"])
+def test_a_handler_from_a_variable_is_named_by_its_line(tmp_path, monkeypatch, setting, value):
+    monkeypatch.setenv("HANDLER", value)
+    (tmp_path / "a.toml").write_text(f'[from_env]\n{setting} = "HANDLER"\n')
+    [warning] = advice.missing_programs(load(["a.toml"]), is_daemon=True)
+    assert warning.startswith(f"the handler in {setting} (a.toml:2 [from_env]) ")
+    assert "sesame" not in warning
