@@ -31,8 +31,8 @@ def dead_hooks(definition: Definition, module: ModuleType | None, content: bytes
         warnings += _outside(definition, module)
         tree = ast.parse(content)
         warnings += _defined_twice(tree)
-        # In a folder, any other module may call the function.
-        if not hasattr(module, "__path__") and not _LOOKS_UP_NAMES.search(content):
+        # In a folder or package, any other module may call the function.
+        if not module.__package__ and not _LOOKS_UP_NAMES.search(content):
             warnings += _misnamed(tree, content)
         for source in _sources_of_classes(definition, module):
             warnings += _defined_twice(ast.parse(source))

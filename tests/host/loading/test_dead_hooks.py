@@ -121,3 +121,33 @@ def test_of_two_marks_only_the_top_one_counts(plugins):
 def test_a_file_whose_only_mark_is_hidden_is_not_told_to_mark_its_hooks(plugins):
     plugins.write_module("a", f"{TIMED}@timed\n{START}")
     assert "no hooks found; a decorator hides the @hookimpl of start" in plugins.error("a")
+
+
+IMPORT = "from serfd.hooks import hookimpl\n"
+
+
+@pytest.mark.parametrize(
+    ("value", "source", "warnings"),
+    [
+        ("ep_a", f"{START}class Pager:\n{METHOD}", [UNUSED]),
+        ("ep_a", START * 2, [TWICE.format("start", 3, 5)]),
+        ("ep_a:Plugin", f"class Plugin: ...\nclass Pager:\n{METHOD}", [UNUSED]),
+        ("ep_a:Pager", f"{START}class Pager:\n{METHOD}", []),
+    ],
+)
+def test_an_installed_plugin_gets_the_same_warnings(
+    plugins, install, monkeypatch, tmp_path, value, source, warnings
+):
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "site"))
+    install("a", value, IMPORT + source)
+    assert plugins.load("a")[0].warnings == warnings
+
+
+def test_plugins_that_share_a_module_get_no_warning_of_each_others_hooks(
+    plugins, install, monkeypatch, tmp_path
+):
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "site"))
+    install("a", "ep_a", f"{IMPORT}{START}class Pager:\n{METHOD}")
+    with open(tmp_path / "site/serfd_a-1.2.dist-info/entry_points.txt", "a") as entry_points:
+        print("b = ep_a:Pager", file=entry_points)
+    assert [plugin.warnings for plugin in plugins.load("a", "b")] == [[], []]

@@ -196,3 +196,9 @@ def test_a_new_editable_package_needs_a_restart(plugins, tmp_path, monkeypatch, 
     assert "No module named 'roster'; restart serfd" in plugins.error("a")
     plugins.write_module("a", "import rota")
     assert "No module named 'rota'; to install it" in plugins.error("a")
+
+
+@pytest.mark.parametrize("table", ["Serfd_IRC", "serfd-irc", "ep_chat"])
+def test_the_name_of_a_package_leads_to_its_plugin(plugins, install, table):
+    install("irc", "ep_chat", "class Plugin: ...")
+    assert plugins.error(table).endswith("; that is a package, which offers 'irc'")
