@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred
 from serfd import tx
 from serfd.agent.answers import as_deferred
 from serfd.agent.mailbox import MAILBOX_SIZE, Lost
+from serfd.agent.view.selection import Selection
 from serfd.config.settings import Config
 from serfd.errors import CommandError, ConfigError, SerfdError
 from serfd.events import Member, MemberEvent, MemberEventKind, Query, Status, UserEvent
@@ -105,9 +106,11 @@ class Nodes:
             await self.close(name, leave=False)
         self.reactor.close()
 
-    def start(self, name: str, *, key: str = "", bind: str = "127.0.0.1:0") -> tx.Cluster:
+    def start(
+        self, name: str, *, key: str = "", bind: str = "127.0.0.1:0", **settings: Any
+    ) -> tx.Cluster:
         key = key or name
-        self.running[key] = cluster = tx.Cluster(self.reactor, name, bind=bind)
+        self.running[key] = cluster = tx.Cluster(self.reactor, name, bind=bind, **settings)
         return cluster
 
     def wait(self, deferred: "Deferred[Any]") -> Awaitable[Any]:
@@ -223,3 +226,24 @@ def test_settings_of_the_daemon_are_refused() -> None:
     assert set(Config.__struct_fields__) > _OF_THE_DAEMON
     with pytest.raises(ConfigError, match="only the daemon has the setting 'plugins'"):
         tx.Cluster(None, "a", plugins={})
+
+
+def test_a_failing_service_is_found_only_with_serve_when_all_fail() -> None:
+    services = {"web": {"port": 80, "check": {"ttl": "1h"}}, "db": {"port": 5432}}
+
+    async def scenario() -> None:
+        async with Nodes() as nodes:
+            nodes.start("n0", services=services)
+            plain = nodes.start("plain")
+            lenient = nodes.start("lenient", serve_when_all_fail=True)
+            await nodes.join("plain", "n0")
+            await nodes.join("lenient", "n0")
+            found = [
+                plain.watch(Selection(), service="db"),
+                lenient.watch(Selection(), service="web"),
+            ]
+            hidden = plain.watch(Selection(), service="web")
+            await until(lambda: all(watch.members for watch in found))
+            assert not hidden.members
+
+    run(scenario)
