@@ -1,5 +1,7 @@
 """Warnings about functions that look like hooks, but that serfd never calls."""
 
+import sys
+
 import pytest
 
 pytestmark = pytest.mark.usefixtures("both_modes")
@@ -141,6 +143,21 @@ def test_an_installed_plugin_gets_the_same_warnings(
     monkeypatch.setenv("PYTHONPATH", str(tmp_path / "site"))
     install("a", value, IMPORT + source)
     assert plugins.load("a")[0].warnings == warnings
+
+
+def test_a_package_may_offer_a_class_of_one_plugins_module_under_its_own_name(
+    plugins, install, monkeypatch, tmp_path
+):
+    site = tmp_path / "site"
+    monkeypatch.setenv("PYTHONPATH", str(site))
+    install("a", "ep_nested.hooks", "")
+    (site / "ep_nested").mkdir()
+    (site / "ep_nested/hooks.py").write_text(f"{IMPORT}{START}class Pager:\n{METHOD}")
+    (site / "ep_nested/__init__.py").write_text("from .hooks import Pager")
+    with open(site / "serfd_a-1.2.dist-info/entry_points.txt", "a") as entry_points:
+        print("b = ep_nested:Pager", file=entry_points)
+    monkeypatch.delitem(sys.modules, "ep_nested", raising=False)
+    assert [plugin.warnings for plugin in plugins.load("a", "b")] == [[], []]
 
 
 def test_plugins_that_share_a_module_get_no_warning_of_each_others_hooks(
