@@ -145,3 +145,43 @@ def test_serf_and_an_older_release_run_the_event_but_cannot_tell(agents, start_r
     assert "n2, n3: Serf, or a serfd that is too old" in serfctl(today, "deliveries -all").stdout
     until("all have run the script", lambda: len(list(tmp_path.glob("began.*"))) == 3)
     assert not (tmp_path / "queried").exists()
+
+
+def test_a_timeout_points_to_the_list_which_has_the_process_but_no_argument(agents, tmp_path):
+    (tmp_path / "hang.sh").write_text("ps -o pgid= -p $$ > group; exec sleep 600")
+    first = agents.start("serfd", "n1")
+    second = agents.start("serfd", "n2", config={"event_handlers": ["user=sh hang.sh hunter2"]})
+    second.join(first)
+    all_see_exactly([first, second], {"n1": "alive", "n2": "alive"})
+    slow = wait(first, "-timeout=1s deploy v1")
+    group = int(until(lambda: (tmp_path / "group").read_text(), "the script has begun"))
+    try:
+        listed = serfctl(first, "deliveries -all").stdout
+    finally:
+        os.killpg(group, signal.SIGKILL)
+    assert (slow.returncode, slow.stderr.endswith("run serfctl deliveries -all\n")) == (2, True)
+    assert re.search(
+        rf"n2 .* running .* script 'sh' has run for \d+s, as process {group}\n", listed
+    )
+    assert "hunter2" not in listed
+
+
+def test_handlers_that_wait_for_an_idle_list_wait_neither_for_themselves_nor_each_other(
+    agents, tmp_path
+):
+    (tmp_path / "idle.sh").write_text(
+        "until [ -s address ]; do sleep 0.05; done\n"
+        f"while {SERFCTL} deliveries -rpc-addr=$(cat address) | grep -E ' (running|waiting) '\n"
+        "do sleep 0.05; done; echo $1 >> ended\n"
+    )
+    handlers = ["user:a=sh idle.sh a", "user:b=sh idle.sh b"]
+    waits = {"plugin": "script", "wait": True, "handlers": ["user:c=sh idle.sh c"]}
+    agent = agents.start(
+        "serfd", "n1", config={"event_handlers": handlers, "plugins": {"c": waits}}
+    )
+    for name in "aabc":
+        serfctl(agent, f"event -coalesce=false {name}")
+    ended = tmp_path / "ended"
+    ended.touch()
+    (tmp_path / "address").write_text(agent.rpc_addr)
+    until(lambda: sorted(ended.read_text().split()) == list("aabc"), "all handlers have ended")

@@ -60,7 +60,8 @@ function sectionsOf({ services, unknown, silent }, down) {
       section(`Deploys of ${service}`, deploys.map(deploy)),
     ]),
     !services.length && h("p", { class: "empty" },
-      "This tab lists only rolling deploys, and no member that has answered has a job with drain. A deploy that you send as an event is listed under Problems if it fails."),
+      "This tab lists only rolling deploys, which update one host at a time. No member that has answered has such a job, one with drain. ",
+      "For a deploy that you send as an event, see Problems, or run serfctl deliveries -all."),
     unheard.length && section("Not known", [
       finding("left", members(unheard), "They are down or silent, lack the job, or run an older serfd.")]),
   ].filter(Boolean);

@@ -5,6 +5,7 @@ import shutil
 import pytest
 
 from serfd.features.overview import event_survey
+from serfd.hooks import hookimpl
 from tests.features.overview.waiting import Client
 from tests.host.triage.operating import Operator
 from tests.plugins.webhook.receivers import receiver
@@ -175,3 +176,28 @@ def test_the_list_says_what_it_leaves_out(cluster, client, monkeypatch):
     with cluster.simulation.partition({"n2"}):
         assert client.unfinished()["Unanswered"] == {"n2": "silent"}
     operator.slow.clear()
+
+
+def test_a_hook_that_has_declined_an_event_is_not_cautioned_again(cluster, client):
+    class Purge:
+        @hookimpl
+        def user_event(self, event):
+            return None if event.name == "purge" else NotImplemented
+
+    cluster.load(Purge, on="n2")
+    assert "NotImplemented" in client.wait("purge").detail("n2")
+    assert client.wait("other").result == "unhandled"
+    assert client.wait("purge").detail("n2") == ""
+
+
+@pytest.mark.parametrize("event", ["member-update", "query"])
+def test_other_members_get_the_exit_status_for_any_kind_of_event(cluster, client, event):
+    handler = f"{event}=echo \"; script 'hunter2': exit status 1\" >&2; exit 41"
+    cluster.load("script", on="n2", handlers=[handler], wait=True)
+    if event == "query":
+        cluster.query("disk")
+    else:
+        cluster.update_tags("n1", rack="7")
+    cluster.run(5)
+    (row,) = client.unfinished()["Deliveries"]
+    assert row["error"].endswith("script 'echo': exit status 41")

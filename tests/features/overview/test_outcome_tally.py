@@ -7,6 +7,7 @@ from serfd.agent.event_outcomes import OutcomeState as State
 from serfd.agent.event_outcomes import PluginOutcome
 from serfd.features.overview.event_survey import Attendance
 from serfd.features.overview.outcome_tally import RETURN_TIME, OutcomeTally
+from serfd.host.loading.drop_ins import FOLDER
 
 HANDLED = [PluginOutcome("job", State.HANDLED)]
 
@@ -15,9 +16,9 @@ def says(state, **fields):
     return [PluginOutcome("job", state, **fields)]
 
 
-def after(*rounds, known=("n1", "n2"), pause=1):
+def after(*rounds, known=("n1", "n2"), pause=1, plugin=""):
     """Return the tally after these rounds. A member without an answer has left."""
-    tally = OutcomeTally(0, plugin="", known=known)
+    tally = OutcomeTally(0, plugin=plugin, known=known)
     for number, answers in enumerate(rounds):
         attendance = Attendance(set(answers), set(), {})
         asked = {name: answers[name] for name in tally.to_ask(attendance)}
@@ -91,3 +92,14 @@ def test_a_receipt_is_no_success_unless_the_caller_reports_it():
 
 def test_a_list_that_is_not_trusted_gives_no_success():
     assert after({"n1": HANDLED}).result(is_list_trusted=False) == "unknown"
+
+
+def test_a_run_that_waits_again_and_then_disappears_is_unknown():
+    answers = says(State.RUNNING), says(State.WAITING), [], []
+    assert result(after(*({"n1": HANDLED, "n2": answer} for answer in answers))) == "unknown"
+
+
+@pytest.mark.parametrize(("own", "expected"), [([], "unknown"), (HANDLED, "succeeded")])
+def test_unreadable_drop_ins_may_hold_the_plugin_unless_it_runs(own, expected):
+    answers = {"n1": HANDLED, "n2": [*own, PluginOutcome(FOLDER, State.UNKNOWN)]}
+    assert result(after(answers, answers, plugin="job")) == expected

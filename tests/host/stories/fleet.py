@@ -278,9 +278,12 @@ class Fleet(ExitStack):
             life.mailbox = dict.fromkeys(life.earlier.stored(), life.began)
         self._observe(process := self.sim.processes[member], life)
         daemon = self._daemons[member] = VirtualDaemon(
-            VirtualMachine(self.sim, process), self._config(member), lambda it: Joining(it, self)
+            self._machine(process), self._config(member), lambda it: Joining(it, self)
         )
         self._begin(run())
+
+    def _machine(self, process):
+        return VirtualMachine(self.sim, process)
 
     def _end(self, member, down_for=None):
         self.record.note(member, "has ended")

@@ -1,0 +1,282 @@
+"""What `deliveries`, `event -wait` and `status` say while scripts run, hang and outlast serfd."""
+
+from contextlib import ExitStack
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from serfd.features.overview import event_survey
+from tests.host.stories.hooks import PLUGIN
+from tests.host.stories.programs import Plan, program_ends
+from tests.host.stories.record import Setup
+from tests.host.stories.script_fleet import ScriptFleet
+from tests.host.stories.script_runs import JUDGES
+
+pytestmark = pytest.mark.slow
+
+HANGS = Plan(seconds=5000)
+FAILS = Plan(works=False)
+WAITING_NOTE = "kept an event waiting"
+FAILED_NOTE = "1 failed event(s)"
+
+
+class Deploys(ScriptFleet):
+    """n1 sends the deploys. Each script on n2 takes the next of `plans`, if any is left."""
+
+    def __init__(self, *plans, waits=True, has_folder=False, **setup):
+        self.plans, self._has_folder = list(plans), has_folder
+        setup = {"once": False, "durable": True, "hook_timeout": 600, **setup}
+        super().__init__(Setup(2, **setup), 1, self._next_plan, waits=waits)
+
+    def deploy(self, *, seconds=2):
+        wait = self.send_and_wait("n1", "deploy", coalesces=False, timeout=120)
+        self.run(seconds)
+        return wait
+
+    def restart(self, how):
+        getattr(self, how)("n2", down_for=1)
+        self.run(40 if how == "stop" else 3)
+
+    def states(self):
+        rows = (row for row in self.look("n2").rows if row["event"] != "member-join")
+        return [(row["payload"], row["state"]) for row in rows]
+
+    def row(self, payload):
+        (row,) = (row for row in self.look("n2").rows if row["payload"] == payload)
+        return row
+
+    def rows_of_all(self):
+        listing = self.answer(self.agent("n1").event_survey.unfinished(""))
+        return [row for row in listing["Deliveries"] if row["member"] == "n2"]
+
+    def answer(self, steps):
+        results = []
+        Deferred.fromCoroutine(steps).addBoth(results.append)
+        self.run(1)
+        return results[0]
+
+    @property
+    def notes(self):
+        return self.look("n2").notes
+
+    @property
+    def last(self):
+        return [program for program in self.programs if program.life.member == "n2"][-1]
+
+    def _handlers(self, member):
+        if self._has_folder:
+            return super()._handlers(member)
+        return {"handlers": [f"user:deploy={script}" for script in self.scripts_of(member)]}
+
+    def _next_plan(self, member, *_):
+        return self.plans.pop(0) if member == "n2" and self.plans else Plan()
+
+
+@pytest.fixture
+def deploys():
+    """Returns new `Deploys`, which the stories' judges examine after the test."""
+    with ExitStack() as stack:
+        fleets = []
+
+        def begin(*plans, **setup):
+            fleets.append(stack.enter_context(Deploys(*plans, **setup)))
+            return fleets[-1]
+
+        yield begin
+        assert [found for fleet in fleets for judge in JUDGES for found in judge(fleet)] == []
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+@pytest.mark.parametrize("waits", [False, True])
+def test_a_running_script_is_listed_everywhere_with_its_process(deploys, waits, own_process):
+    fleet = deploys(HANGS, waits=waits, own_process=own_process)
+    fleet.deploy(seconds=7.5)
+    fleet.deploy()
+    assert fleet.states() == [("0", "running"), ("1", "waiting")]
+    assert (fleet.row("0")["pid"], fleet.row("0")["script_age"]) == (fleet.last.pid, 9)
+    running, waiting = fleet.rows_of_all()
+    assert (running["pid"], "pid" in waiting) == (fleet.last.pid, False)
+    assert running["script"].endswith("user:deploy/fetch")
+    program_ends(fleet, fleet.last, 0)
+    fleet.run(2)
+    assert fleet.rows_of_all() == []
+
+
+@pytest.mark.parametrize("how", ["stop", "kill"])
+def test_a_script_that_outlasts_its_daemon_has_a_note_only_if_it_delays_an_event(deploys, how):
+    fleet = deploys(HANGS)
+    fleet.deploy()
+    fleet.restart(how)
+    fleet.run(70)
+    assert (fleet.row("0")["state"], fleet.row("0")["pid"]) == ("running", fleet.last.pid)
+    assert fleet.notes == ""
+    fleet.deploy(seconds=62)
+    assert WAITING_NOTE in fleet.notes
+
+
+@pytest.mark.parametrize("how", ["stop", "kill"])
+def test_a_rollback_behind_a_skipped_script_is_waiting_after_a_restart(deploys, how):
+    fleet = deploys(HANGS)
+    fleet.deploy()
+    fleet.deploy()
+    fleet.change_delivery("n2", "skip", fleet.row("0"))
+    fleet.run(1)
+    fleet.restart(how)
+    fleet.run(62)
+    assert fleet.states() == [("", "running"), ("1", "waiting")]
+    left = fleet.look("n2").rows[0]
+    assert (left["event"], left["pid"]) == ("before-restart", fleet.last.pid)
+    assert fleet.row("1")["waits_for"] == "an earlier script"
+    assert WAITING_NOTE in fleet.notes
+
+
+def test_a_pid_file_that_names_no_event_is_not_taken_for_a_scripts(deploys):
+    fleet = deploys(HANGS)
+    fleet.deploy()
+    file = fleet._folder / "n2" / PLUGIN / "script.pid"
+    *words, purpose = file.read_text().split()
+    assert (len(words), purpose) == (4, fleet.row("0")["id"])
+    file.write_text(" ".join(words))
+    fleet.restart("kill")
+    assert not any("pid" in row for row in fleet.look("n2").rows)
+    fleet.looks.clear()  # the judges know that it is a script
+
+
+@pytest.mark.parametrize("waits", [False, True])
+@pytest.mark.parametrize(("works", "result"), [(True, "succeeded"), (False, "failed")])
+def test_a_script_of_a_removed_section_is_listed_and_decides(deploys, waits, works, result):
+    fleet = deploys(Plan(), Plan(40, works), waits=waits)
+    wait = fleet.deploy(seconds=0.5)
+    fleet.toggle_section("n2")
+    fleet.run(30)
+    assert (wait.result, fleet.row("0")["pid"]) == ("", fleet.last.pid)
+    fleet.run(20)
+    assert (wait.result, fleet.states()) == (result, [])
+
+
+def test_a_wait_outlasts_a_script_that_outlasts_its_hook(deploys):
+    fleet = deploys(Plan(15), Plan(18), hook_timeout=20)
+    wait = fleet.deploy(seconds=30)
+    assert (wait.result, fleet.states()) == ("", [("0", "failed"), ("0", "running")])
+    fleet.run(10)
+    assert (wait.result, fleet.states()) == ("failed", [("0", "failed")])
+    assert fleet.row("0")["error"].endswith("did not finish in time (hook_timeout)")
+
+
+@pytest.mark.parametrize("waits", [False, True])
+def test_a_script_whose_daemon_has_stopped_is_no_success(deploys, waits):
+    fleet = deploys(Plan(60, works=False), waits=waits, durable=False)
+    wait = fleet.deploy()
+    fleet.restart("stop")
+    fleet.run(40)
+    assert wait.result == "unknown"
+
+
+def test_a_restart_five_seconds_after_a_script_does_not_spoil_its_success(deploys):
+    fleet = deploys(Plan(), Plan(30))
+    wait = fleet.deploy(seconds=35.3)
+    fleet.restart("kill")
+    assert wait.result == "succeeded"
+
+
+def test_a_retry_or_a_reload_during_a_run_leaves_no_trace_of_doubt(deploys):
+    fleet = deploys(Plan(2, works=False), Plan(), Plan(30), event_retries=2)
+    wait = fleet.deploy(seconds=6)
+    fleet.reload("n2")
+    fleet.run(40)
+    assert (wait.result, fleet.states(), fleet.notes) == ("succeeded", [("0", "handled")], "")
+
+
+def test_a_script_that_is_killed_has_its_own_output_and_names_the_setting(deploys):
+    fleet = deploys(HANGS, HANGS, hook_timeout=20)
+    fleet.deploy(seconds=25)
+    fleet.deploy(seconds=25)
+    assert [fleet.row(payload)["error"][-8:] for payload in "01"] == ["output-0", "output-1"]
+    assert all("hook_timeout" in row["error"] for row in fleet.rows_of_all())
+    causes = [problem.cause for problem in fleet.agent("n2").problems()]
+    assert any(cause.endswith("ended after 20s (hook_timeout)") for cause in causes)
+
+
+@pytest.mark.parametrize("plan", [FAILS, HANGS])
+def test_other_members_learn_how_a_script_has_ended_also_after_a_restart(deploys, plan):
+    fleet = deploys(plan, hook_timeout=20)
+    fleet.deploy(seconds=25)
+    fleet.restart("kill")
+    (row,) = fleet.rows_of_all()
+    assert row["error"].endswith("exit status 3" if plan is FAILS else "in time (hook_timeout)")
+    assert "output-0" in fleet.row("0")["error"]
+
+
+def test_a_backlog_does_not_push_a_failure_off_the_list_of_all_members(deploys, monkeypatch):
+    monkeypatch.setattr(event_survey, "LISTED_MAX", 2)
+    fleet = deploys(FAILS, Plan(), HANGS, waits=False)
+    for _ in range(4):
+        fleet.deploy()
+    assert [row["state"] for row in fleet.rows_of_all()] == ["failed", "running"]
+
+
+def test_an_event_that_runs_no_script_makes_up_for_no_failure(deploys):
+    fleet = deploys(FAILS, has_folder=True)
+    fleet.deploy()
+    fleet.toggle_scripts("n2")
+    fleet.deploy()
+    assert (FAILED_NOTE in fleet.notes, fleet.row("0")["outdated"]) == (True, "")
+    fleet.toggle_scripts("n2")
+    fleet.deploy()
+    assert fleet.notes == ""
+
+
+@pytest.mark.parametrize("durable", [False, True])
+@pytest.mark.parametrize("step", ["section", "stop", "kill"])
+def test_a_failure_stays_if_its_next_attempt_never_comes(deploys, step, durable):
+    fleet = deploys(*[FAILS] * 99, event_retries=99, durable=durable, has_folder=True)
+    fleet.deploy(seconds=12)
+    assert fleet.states() == [("0", "waiting")]
+    if step == "section":
+        fleet.toggle_section("n2")
+        fleet.run(20)
+        fleet.toggle_scripts("n2")
+        fleet.toggle_section("n2")
+    else:
+        fleet.toggle_scripts("n2")
+        fleet.restart(step)
+    fleet.run(5)
+    assert (fleet.states(), FAILED_NOTE in fleet.notes) == ([("0", "failed")], True)
+
+
+def test_the_replay_of_an_older_deploy_does_not_outdate_one_that_fails_again(deploys):
+    good, bad = [Plan(), Plan()], [FAILS, Plan()]
+    fleet = deploys(*good, *bad, *good, *bad, has_snapshots=False, joining="replay")
+    fleet.deploy()
+    fleet.deploy()
+    fleet.restart("stop")
+    assert fleet.plans == []
+    assert (FAILED_NOTE in fleet.notes, fleet.row("1")["outdated"]) == (True, "")
+
+
+@pytest.mark.parametrize("is_hung", [False, True])
+def test_no_remedy_advises_the_retry_of_a_skipped_event(deploys, is_hung):
+    def advises_retry():
+        return any("-retry" in problem.remedy for problem in fleet.agent("n2").problems())
+
+    fleet = deploys(HANGS if is_hung else FAILS)
+    fleet.deploy()
+    assert advises_retry() != is_hung
+    fleet.change_delivery("n2", "skip", fleet.row("0"))
+    fleet.run(1)
+    program_ends(fleet, fleet.last, -9)
+    fleet.run(2)
+    assert fleet.agent("n2").problems()
+    assert not advises_retry()
+
+
+def test_the_status_of_the_cluster_has_the_notes(deploys):
+    async def notes():
+        return (await fleet.agent("n1").overview.read()).notes
+
+    fleet = deploys(FAILS)
+    fleet.deploy()
+    (note,) = fleet.answer(notes())
+    assert (note.members, FAILED_NOTE in note.text) == (["n2"], True)
+    fleet.deploy()
+    assert fleet.answer(notes()) == []

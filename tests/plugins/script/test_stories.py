@@ -1,0 +1,34 @@
+"""What serfd says about scripts stays true while faults overlap."""
+
+import pytest
+
+from serfd.host import delivery_options
+from serfd.host.delivery import outcome_lookup
+from serfd.host.delivery.logbook import Logbook
+from serfd.host.triage import reminders
+from tests.plugins.script.stories import ScriptStory
+
+FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 5)]
+FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(5, 60)]
+
+
+@pytest.mark.parametrize("seed", [*FIRST, *FURTHER])
+def test_the_invariants_hold(seed):
+    story = ScriptStory(seed)
+    assert story.play() == {}, story.diary
+
+
+@pytest.mark.series
+@pytest.mark.parametrize(
+    ("judge", "owner", "name", "stand_in"),
+    [
+        ("unlisted_scripts", delivery_options, "left_runs", lambda *_: []),
+        ("wrong_answers", outcome_lookup._Lookup, "among", lambda *_: None),
+        ("missing_notes", reminders, "_keeps_event_waiting", lambda *_: False),
+        ("needless_notes", reminders, "_keeps_event_waiting", lambda *_: True),
+        ("hidden_failures", Logbook, "give_up", lambda *_, **__: None),
+    ],
+)
+def test_a_judge_notices_a_planted_fault(monkeypatch, judge, owner, name, stand_in):
+    monkeypatch.setattr(owner, name, stand_in)
+    assert any(judge in ScriptStory(seed).play() for seed in range(1, 100))
