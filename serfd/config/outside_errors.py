@@ -16,6 +16,7 @@ from contextlib import contextmanager, suppress
 from serfd.config.files import with_line
 from serfd.config.instance_fields import texts_in
 from serfd.config.outside import OUTSIDE_TABLES, OutsideText, outside_texts
+from serfd.config.outside_secrets import sparing_source_words
 from serfd.config.redaction import HIDDEN, LENGTH_MIN
 from serfd.errors import ConfigError, InvalidTable, SerfdError
 
@@ -23,6 +24,9 @@ _PIECE = rf"""{HIDDEN}|(?:(?!{HIDDEN})[^'"`…])+"""
 """Matches what is hidden already, or the text up to that, a quote or an ellipsis."""
 _BARE_WORD = r"(?<=, not )[\w.+-]*\w|[^\s,;()[\]$]*[^\s,;()[\]$.:]"
 """Matches the number in `at most 5, not 9`, or any other word without its punctuation."""
+_SURROUNDED = r"""(?P<quotes>"[^"]*"|'[^']*')|(?P<spaces>\s[^,]*|[^,]*\s)"""
+"""Matches a value in quotes, as `docker run --env-file` leaves it, or one with a space at either
+end that is no list."""
 
 
 @contextmanager
@@ -54,6 +58,7 @@ def hide_outside_values(error: ConfigError, *tables: object) -> bool:
     # Booleans, ports and `IP:PORT` from variables are no secrets, and stay visible.
     secrets = [text for text in texts if text.may_be_secret]
     message = without_values(message, secrets, tables)
+    message = ". ".join([message, *stray_characters(blamed)])
     lines = dict.fromkeys(with_line(text.source, ".".join(text.keys)) for text in blamed)
     if lines:
         message += f" ({' + '.join(lines)})"
@@ -109,11 +114,22 @@ def without_values(message: str, values: Iterable[OutsideText], tables: object =
         is_value = len(word) >= LENGTH_MIN or found.string.endswith(", not ", 0, found.start())
         return HIDDEN if is_value and word not in public and _occurs(word, known) else word
 
-    # Hide the whole values first, and then the pieces that remain of shortened or split ones.
-    for form in sorted(forms, key=len, reverse=True):
-        if len(form) >= LENGTH_MIN and form not in public:
-            message = message.replace(form, HIDDEN)
-    return re.sub(_PIECE, shown_piece, message)
+    def hide(part: str) -> str:
+        # Hide the whole values first, and then the pieces that remain of shortened or split ones.
+        for form in sorted(forms, key=len, reverse=True):
+            if len(form) >= LENGTH_MIN and form not in public:
+                part = part.replace(form, HIDDEN)
+        return re.sub(_PIECE, shown_piece, part)
+
+    return sparing_source_words(hide, message)
+
+
+def stray_characters(texts: Iterable[OutsideText]) -> Iterator[str]:
+    """Yield a sentence for each value with quotes or spaces around it; it quotes none."""
+    for text in texts:
+        if found := re.fullmatch(_SURROUNDED, text):
+            setting = ".".join(text.keys)
+            yield f"The {found.lastgroup} around the value of {setting} are part of it; remove them"
 
 
 def _is_within(text: OutsideText, error: ConfigError) -> bool:

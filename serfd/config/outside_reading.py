@@ -26,6 +26,7 @@ _TLS_FILES = ("certificate", "private_key", "client_authority")
 _USUAL_VARIABLE = r"[A-Z]+(\d[A-Z]?)?(_[A-Z0-9]+)*"
 _USUAL_PATH = r"/(etc|home|mnt|opt|run|secrets|srv|tmp|usr|var|vault)/[\w./-]+"
 _CREDENTIALS = "/run/credentials/serfd.service"
+_IF_KEY = "; write the key in base64, which a Kubernetes Secret takes in stringData"
 _IF_VALUE = ". If that is the value itself, move it above the first [table] of the file"
 
 
@@ -33,7 +34,12 @@ class OutsideTable:
     """The table [from_env] or [from_file] of one configuration file."""
 
     def __init__(
-        self, file: str, name: str, variables: Variables, with_line: Callable[[str, str], str]
+        self,
+        file: str,
+        name: str,
+        variables: Variables,
+        with_line: Callable[[str, str], str],
+        stand_in: Callable[[str], str] = str,
     ) -> None:
         """Prepare to fetch the values.
 
@@ -42,6 +48,7 @@ class OutsideTable:
             name: the name of the table.
             variables: finds the variables.
             with_line: returns `FILE:LINE` for a file and a place in it.
+            stand_in: returns the file to read in place of one that the table names.
         """
         self.source = f"{file} [{name}]"
         """The name of the source that the table stands for."""
@@ -49,6 +56,7 @@ class OutsideTable:
         self._name = name
         self._variables = variables
         self._with_line = with_line
+        self._stand_in = stand_in
 
     def fetch(self, origins: object, keys: tuple[str, ...] = ()) -> Any:
         """Return the table, or its part at `keys`, with an `OutsideText` in place of each name.
@@ -90,7 +98,8 @@ class OutsideTable:
         # Compose passes an unset variable on as empty, and an empty key would mean no encryption.
         text = _between_line_breaks(value or "")
         if re.search("[\ud800-\udfff]", text):
-            raise ConfigError(f"the variable {name} is not UTF-8 text")
+            advice = _IF_KEY if "encrypt_key" in keys else ""
+            raise ConfigError(f"the variable {name} is not UTF-8 text{advice}")
         if text or is_optional:
             return OutsideText(text)
         if value is None and not re.fullmatch(_USUAL_VARIABLE, name):
@@ -106,10 +115,13 @@ class OutsideTable:
             raise ConfigError("this setting takes the path itself; move it out of [from_file]")
         path = os.path.join(os.path.dirname(self._file), origin)
         try:
-            text = OutsideText(_read(path))
+            text = OutsideText(read_value(self._stand_in(path)))
         except (OSError, ValueError) as error:
+            why = _why_unusable(origin, path, error)
+            if "encrypt_key" in keys:  # the file may have the key's raw bytes
+                why = re.sub("(not UTF-8 text|it is binary).*", rf"\1{_IF_KEY}", why)
             # A secret may be mounted or written later, so another start may succeed.
-            raise UnavailableError(_why_unusable(origin, path, error)) from None
+            raise UnavailableError(why) from None
         text.path = path
         return text
 
@@ -120,7 +132,7 @@ def _takes_path(keys: tuple[str, ...]) -> bool:
     return keys[-1].endswith("_file") or (is_in_tls_table and keys[-1] in _TLS_FILES)
 
 
-def _read(path: str) -> str:
+def read_value(path: str) -> str:
     """Return the value in a file. Raises OSError and ValueError, which show nothing of it."""
     # Opening a pipe would stall a reload forever.
     if os.path.exists(path) and not os.path.isfile(path):

@@ -6,7 +6,7 @@ are also hidden in other texts, such as the output of a program that quotes its 
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from serfd.config.outside import outside_texts
 
@@ -17,6 +17,14 @@ LENGTH_MIN = 8
 # A word that may be a piece of a secret. It ends at a space, a quote or an ellipsis, and does not
 # include final dots or colons, which may mark a cut or belong to the sentence.
 _WORD = r"""[^\s'"…]*[^\s'"….:]"""
+_CHOICE = r"""(?:true|false|"[a-z_-]+"|'[a-z_-]+')"""
+_FROM_SOURCE = re.compile(
+    r"(No module named '[A-Za-z_.]+\d?'"
+    r"|expected one of [a-z_]+(?:, [a-z_]+)+(?=$|[\s.;])"
+    rf"|(?:must be|only string is|expected one of|did you mean) {_CHOICE}(?:(?:,| or) {_CHOICE})*)"
+)
+"""Matches the phrases in which an error quotes source code. A secret may have the same words by
+chance, as `redis://…` has the name of its library. Only names of a usual form count."""
 
 _longest_first: list[str] = []
 """The secrets, in an order in which none is replaced before another that contains it."""
@@ -29,8 +37,17 @@ def set_outside_secrets(lists: Iterable[list[str]]) -> None:
 
 def without_outside_secrets(text: str) -> str:
     """Return `text` without the secrets, also where it is cut in the middle of one."""
-    if not _longest_first:
-        return text
+    return sparing_source_words(_hide, text) if _longest_first else text
+
+
+def sparing_source_words(hide: Callable[[str], str], text: str) -> str:
+    """Apply `hide` to a text, except where that names a missing module or the allowed values."""
+    parts = _FROM_SOURCE.split(text)
+    parts[::2] = map(hide, parts[::2])
+    return "".join(parts)
+
+
+def _hide(text: str) -> str:
     for secret in _longest_first:
         text = text.replace(secret, HIDDEN)
     return re.sub(_WORD, _unless_part_of_secret, text)
@@ -38,5 +55,10 @@ def without_outside_secrets(text: str) -> str:
 
 def _unless_part_of_secret(found: re.Match[str]) -> str:
     word = found[0]
-    is_part = len(word) >= LENGTH_MIN and any(word in secret for secret in _longest_first)
-    return HIDDEN if is_part else word
+    if len(word) < LENGTH_MIN or not any(word in secret for secret in _longest_first):
+        return word
+    # An ordinary word may be in a secret by chance, as "instances" is in "describe-instances".
+    is_ordinary = re.fullmatch("[a-z]+", word) and not any(
+        re.search(rf"[^\W_]{word}|{word}[^\W_]", secret) for secret in _longest_first
+    )
+    return word if is_ordinary else HIDDEN

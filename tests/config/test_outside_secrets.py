@@ -1,7 +1,8 @@
 """A secret from a file is given to each setting in turn, and must appear nowhere.
 
 The settings come from the types: those of serfd, of checks, of plugins' options and of every
-bundled plugin. A simulated daemon reloads each configuration, and runs those that it accepts.
+bundled plugin. A simulated daemon reloads each configuration, and runs those that it accepts,
+beside a handler and a check that print the secret.
 """
 
 import importlib
@@ -14,14 +15,19 @@ from pathlib import Path
 
 import pytest
 from msgspec import inspect
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from serfd.config import files, outside_secrets, redaction
 from serfd.config.load import check
+from serfd.config.services import ServiceCheck, ServiceSettings
 from serfd.config.settings import Config
 from serfd.config.toml import key_text, value_text
+from serfd.daemon.advice.missing_programs import missing_programs
 from serfd.daemon.effective_config import render
+from serfd.daemon.lone_variables import lone_variables
 from serfd.errors import ConfigError
+from serfd.features.services.check_output import output_of
 from serfd.host.loading.options import PluginOptions
 from serfd.logs.formats import line_of
 from serfd.package_files import bundled_plugins
@@ -37,6 +43,7 @@ SECRETS = {
     "a login": "Zq7sesame4Xw:Zq7sesame5Xw=$Zq7sesame6Xw",
     "a URL": "https://Zq7sesame4Xw@127.0.0.1/Zq7sesame5Xw?Zq7sesame6Xw",
     "a number": "73519046287351904",
+    "a key": "Zq7sesame4XwZq7sesameQ==",
 }
 TRACE = re.compile("sesame|3519046", re.IGNORECASE)
 
@@ -75,6 +82,8 @@ COUNTS = re.compile(r"retry_max_attempts|.*_mult(iplier)?|.*_nodes|expected_inst
 COMMANDS = ("event_handlers", "handlers", "command", "check", "reload", "gained", "lost", "rank")
 """Their first word is the name of a program, so the secret becomes an argument."""
 PROGRAM = '#!/bin/sh\necho "cannot use $*" >&2\nexit 2\n'
+TELLTALE = '#!/bin/sh\nwhile read -r line; do echo "told $line" >&2; done < secret\nexit 2\n'
+"""Prints the secret, as a script with `set -x` does."""
 
 
 def places(kind, keys=()):
@@ -154,7 +163,16 @@ def all_that_is_shown(file, keys, idle_daemon, caplog):
         return ""
     idle_daemon._files = [str(file)]
     result_of(idle_daemon.prepare_reload(config))
-    shown = [render(config, tables.single)]
+    shown = [render(config, tables.single), *lone_variables(config)]
+    shown += missing_programs(config, is_daemon=True)
+    config = replace(
+        config,
+        event_handlers=[*config.event_handlers, "user=telltale"],
+        services={
+            **config.services,
+            "told": ServiceSettings(check=ServiceCheck(command="telltale")),
+        },
+    )
     with SerfCluster(1) as cluster, cluster.errors_allowed():
         daemon = cluster._hosts["n1"].daemon
         change = result_of(daemon.prepare_reload(config))
@@ -165,6 +183,11 @@ def all_that_is_shown(file, keys, idle_daemon, caplog):
             cluster.run(15)
         agent = daemon.agent
         shown += map(repr, (agent.problems(), agent.stats(), agent.plugins(), cluster.member("n1")))
+        shown += map(repr, agent.registry.checks())
+        shown.append(output_of(agent.registry, "told", agent.tags))
+        for deliveries in agent.plugin_host.deliveries_commands(""):
+            shown += map(repr, deliveries.rows(is_brief=False))
+            shown += map(repr, deliveries.unfinished(with_output=True))
         cluster.stop()
     return "\n".join([*shown, *map(line_of, caplog.records)])
 
@@ -190,14 +213,15 @@ def confined(monkeypatch, tmp_path, caplog):
     monkeypatch.setattr(outside_secrets, "_longest_first", [])
     monkeypatch.setenv("PATH", os.fspath(tmp_path))
     monkeypatch.chdir(tmp_path)
+    for name, script in {"program": PROGRAM, "telltale": TELLTALE}.items():
+        (tmp_path / name).write_text(script)
+        (tmp_path / name).chmod(0o755)
     caplog.set_level(logging.DEBUG, "serfd")
 
 
 @pytest.mark.parametrize("keys", all_places(), ids=".".join)
 def test_a_secret_appears_nowhere_and_an_error_names_its_line(keys, idle_daemon, tmp_path, caplog):
     file = write_configuration(tmp_path, keys)
-    (tmp_path / "program").write_text(PROGRAM)
-    (tmp_path / "program").chmod(0o755)
     faults = []
     for form, secret in SECRETS.items():
         value = f"program {shlex.quote(secret)}" if keys[-1] in COMMANDS else secret
@@ -212,3 +236,12 @@ def test_a_secret_appears_nowhere_and_an_error_names_its_line(keys, idle_daemon,
                 faults.append(f"{form}: no line: {shown}")
         faults += [f"{form}: {line[:300]}" for line in shown.splitlines() if TRACE.search(line)][:2]
     assert not faults, "\n".join(faults)
+
+
+def test_the_handler_and_the_check_that_print_the_secret_are_heard(idle_daemon, tmp_path, caplog):
+    file = write_configuration(tmp_path, ("rpc_auth",))
+    (tmp_path / "secret").write_text(f"{SECRETS['a token']}\n")
+    shown = all_that_is_shown(file, ("rpc_auth",), idle_daemon, caplog)
+    assert "'telltale': told <hidden>" in shown
+    assert re.search("output='[^']*told <hidden>", shown)
+    assert re.search("DeliveryRow.*told <hidden>", shown)

@@ -1,9 +1,9 @@
-"""A value that is only a variable is used as it is, so serfd warns of it."""
+"""serfd uses a variable, a command or quotes in a value as they are, and so warns of them."""
 
 import pytest
 
-from serfd.config import toml
-from serfd.config.load import convert
+from serfd.config import files, toml
+from serfd.config.load import check, convert
 from serfd.config.settings import Config
 from serfd.daemon.setup import warn_of_settings
 
@@ -64,3 +64,53 @@ def test_an_item_of_a_list_counts(warnings):
 )
 def test_commands_templates_and_other_dollar_signs_get_none(warnings, text):
     assert warnings(text) == []
+
+
+@pytest.fixture
+def warnings_of_variable(tmp_path, caplog):
+    def warnings(key, value):
+        (tmp_path / "a.toml").write_text(f'from_env.{key} = "VALUE"')
+        warn_of_settings(check(files.read([tmp_path], variables={"VALUE": value}.get)))
+        return caplog.messages
+
+    return warnings
+
+
+@pytest.mark.parametrize("name", ["$(hostname)", "$(hostname -s)", "`hostname`", "web-$(hostname)"])
+def test_a_command_in_a_name_gets_a_warning(warnings_of_variable, name):
+    (warning,) = warnings_of_variable("node_name", name)
+    assert warning.startswith("node_name looks like a shell's command")
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "stray"),
+    [
+        ("tags.role", '"web"', "quotes"),
+        ("node_name", "web ", "spaces"),
+        ("rpc_auth", "'sesame'", "quotes"),
+        ("services.a.tags", '"v1,v2"', "quotes"),
+        ("plugins.webhook.secret", " sesame", "spaces"),
+        ("plugins.template.service", '"web"', "quotes"),
+    ],
+)
+def test_quotes_and_spaces_around_a_value_get_a_warning(warnings_of_variable, key, value, stray):
+    assert warnings_of_variable(key, value) == [
+        f"The {stray} around the value of {key} are part of it; remove them"
+    ]
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        ("node_name", "web1(old)"),
+        ("tags.roles", '["web","cache"]'),
+        ("tags.note", '"a" or "b"'),
+        ("protocol", " 5"),
+        ("retry_join", "10.0.0.1 10.0.0.2 "),
+        ("retry_join", "exec=seeds $(hostname)"),
+        ("event_handlers", '"/my scripts/page.sh"'),
+        ("plugins.template.reload", '"/my scripts/reload.sh"'),
+    ],
+)
+def test_a_value_that_works_as_meant_gets_none(warnings_of_variable, key, value):
+    assert warnings_of_variable(key, value) == []

@@ -3,6 +3,8 @@
 import pytest
 
 from serfd.config.load import load
+from serfd.config.outside import OutsideText
+from serfd.config.outside_secrets import without_outside_secrets
 from serfd.config.redaction import redacted, remember_secrets
 from serfd.daemon.effective_config import hidden_values
 from serfd.hooks import ConfigError, DrainIncomplete
@@ -150,3 +152,13 @@ def test_a_drain_does_not_quote_the_secrets_of_a_reader(serf_cluster, file):
 def test_a_handlers_events_are_no_secret_unlike_its_arguments(handler, event):
     config = load([], flags={"event_handlers": [handler.format(TOKEN)]})
     assert {event, TOKEN}.intersection(hidden_values(config)) == {TOKEN}
+
+
+def test_hiding_spares_the_words_that_a_secret_has_by_chance():
+    secrets = ["clickhouse", "describe-instances", "correcthorsebattery", TOKEN, f"a{TOKEN}"]
+    remember_secrets("n1", map(OutsideText, secrets))
+    for hide in (redacted, without_outside_secrets):
+        text = "No module named 'clickhouse', and 2 instances"
+        assert hide(f"{text} of clickhouse") == f"{text} of <hidden>"
+        assert hide(f"No module named 'a{TOKEN}'") == "No module named '<hidden>'"
+    assert without_outside_secrets("correcthorse…") == "<hidden>…"
