@@ -9,25 +9,30 @@ import glob
 import os
 import re
 import subprocess
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 from pathlib import Path
 
+from serfd.config.files import as_written
+from serfd.config.instance_fields import texts_in
+from serfd.config.outside import FROM_ENV
 from serfd.daemon.failed_check import daemon_pid
 from serfd.daemon.packaged_unit import stands_in_for_unit
 from serfd.errors import ConfigError
 from serfd.user_files import why_unreadable
 
 SYSTEMCTL_TIMEOUT = 10.0
-"""Seconds to wait for `systemctl show`."""
+"""Seconds to wait for one of systemd's programs."""
 
 _SHOW = ("systemctl", "show", "serfd.service", "--property=Environment,EnvironmentFiles")
 _QUOTED = r"""'([^']*)'|"((?:\\.|[^"\\])*)\""""
 _ASSIGNMENT = (
-    r"(?ms)^[ \t]*(?P<name>\w+)[ \t]*=[ \t]*"
+    r"(?ams)^[ \t]*(?P<name>\w+)[ \t]*=[ \t]*"
     rf"(?P<quoted>(?:(?:{_QUOTED})[ \t]*)*)(?P<bare>(?:[ \t]*(?:\\.|[^\s\\]))*)"
 )
-"""Matches an assignment in an `EnvironmentFile=`. Quotes count only before any other character."""
+"""Matches an assignment in an `EnvironmentFile=`. Quotes count only before any other character,
+and only ASCII has white space."""
 _CONTROLS = {"a": "\a", "b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v"}
 
 
@@ -52,6 +57,28 @@ def variables_for(files: Sequence[str]) -> Callable[[str], str | None]:
     return variable
 
 
+def name_changed_variables(files: Sequence[str]) -> None:
+    """In the check of `systemctl reload`, name on stderr the variables that need a restart."""
+    pid = daemon_pid()
+    if pid is None:
+        return
+    of_daemon = _variables_of_process(pid)
+    named = {text.removesuffix("?") for text in texts_in(as_written(files).merged.get(FROM_ENV))}
+    # A variable that only the daemon has may be from a script that starts it.
+    for name, value in os.environ.items():
+        if name in named and value != of_daemon.get(name, ""):
+            print(f"serfd: the variable {name} has changed: needs a restart", file=sys.stderr)
+
+
+def ask_systemd(*command: str) -> str:
+    """Return the output of one of systemd's programs. Raises ConfigError."""
+    try:
+        ended = subprocess.run(command, capture_output=True, timeout=SYSTEMCTL_TIMEOUT, check=True)
+    except (OSError, subprocess.SubprocessError) as error:
+        raise ConfigError(f"cannot ask systemd for the unit's settings: {error}") from None
+    return os.fsdecode(ended.stdout)
+
+
 def _variables_of_process(pid: int) -> dict[str, str]:
     """Return the variables with which a process has started; this one's if that is private."""
     try:
@@ -63,14 +90,10 @@ def _variables_of_process(pid: int) -> dict[str, str]:
 
 def _variables_of_unit() -> dict[str, str]:
     """Return what `Environment=` and `EnvironmentFile=` will give the unit at its next start."""
-    try:
-        ended = subprocess.run(_SHOW, capture_output=True, timeout=SYSTEMCTL_TIMEOUT, check=True)
-    except (OSError, subprocess.SubprocessError) as error:
-        raise ConfigError(f"cannot ask systemd for the unit's variables: {error}") from None
-    shown = os.fsdecode(ended.stdout)
+    shown = ask_systemd(*_SHOW)
     variables = {}
     for line in re.findall(r"(?m)^Environment=(.*)", shown):
-        for quoted, bare in re.findall(r'"((?:\\.|[^"\\])*)"|(\S+)', line):
+        for quoted, bare in re.findall(r'"((?:\\.|[^"\\])*)"|([^ ]+)', line):
             assignment = bare or re.sub(r"\\(.)", _unescaped, quoted)
             name, _, value = assignment.partition("=")
             variables[name] = value

@@ -75,3 +75,31 @@ def test_the_check_of_a_reload_has_the_daemons_variables_and_not_its_own(monkeyp
         assert variable("ROLE") == "a=b"
         assert variable("LATE") is None
         daemon.communicate(b"\n")
+
+
+def test_the_check_of_a_reload_names_the_changed_variables_of_from_env(
+    tmp_path, monkeypatch, capsys
+):
+    (tmp_path / "a.toml").write_text(
+        'from_file.rpc_auth = "unseen"\n'
+        'from_env.tags = {a = "SAME", b = "CHANGED", c = "NEW?", d = "EMPTY?", e = "OF_SCRIPT"}'
+    )
+    of_daemon = {"SAME": "1", "CHANGED": "1", "OF_SCRIPT": "1", "OTHER": "1"}
+    for name, value in {"SAME": "1", "CHANGED": "2", "NEW": "2", "EMPTY": "", "OTHER": "2"}.items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.setattr(unit_variables, "daemon_pid", lambda: 1)
+    monkeypatch.setattr(unit_variables, "_variables_of_process", lambda pid: of_daemon)
+    unit_variables.name_changed_variables([str(tmp_path)])
+    assert capsys.readouterr().err.splitlines() == [
+        "serfd: the variable CHANGED has changed: needs a restart",
+        "serfd: the variable NEW has changed: needs a restart",
+    ]
+
+
+def test_a_wide_space_is_part_of_a_value(site, tmp_path):
+    systemctl = tmp_path / "systemctl"
+    systemctl.write_text(f"{systemctl.read_text()}echo 'Environment=ZONE=a\u3000b'\n")
+    site.write_text("ROLE=rack\xa07\n")
+    variable = variables_for([str(tmp_path)])
+    assert variable("ZONE") == "a\u3000b"
+    assert variable("ROLE") == "rack\xa07"

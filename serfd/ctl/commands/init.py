@@ -21,6 +21,8 @@ from serfd.config.toml import value_text
 from serfd.config.value_checks import chosen_network, decode_key
 from serfd.ctl.invocation import CommandFailure, Misuse, complain, read_secret, wants_json
 from serfd.ctl.output import json_text
+from serfd.daemon.unit_credentials import original_of
+from serfd.daemon.unit_variables import variables_for
 from serfd.errors import ConfigError
 from serfd.net import interfaces
 from serfd.net.peer_user import reports_tcp_users
@@ -86,7 +88,8 @@ def _existing_settings(folder: str) -> dict[str, Any]:
     own = os.path.join(folder, CONFIG_FILE)
     if os.path.lexists(own):
         raise ConfigError(f"{own} already exists")
-    tables = files.read([folder] if os.path.isdir(folder) else [])
+    folders = [folder] if os.path.isdir(folder) else []
+    tables = files.read(folders, variables=variables_for(folders), stand_in=original_of)
     # `single` has each file's own table. Files are merged by name, and a later one wins.
     for file, table in tables.single:
         if table.get("encrypt_key") or table.get("keyring_file"):

@@ -9,6 +9,7 @@ import pytest
 
 from serfd import package_files
 from serfd.config.load import load
+from serfd.daemon import packaged_unit, unit_variables
 from tests.own_network import HOST, INTERFACE, ip, own_network
 
 __all__ = ["own_network"]
@@ -147,3 +148,14 @@ def test_the_printed_command_names_no_seed_twice(run, tmp_path):
     assert json.loads(out)["join"] == (
         f"serfctl init -join {HOST} -join 10.9.0.8:7946 -join 10.9.0.8:8000 -key-file cluster.key"
     )
+
+
+def test_a_variable_that_the_shell_lacks_comes_from_the_unit(run, tmp_path, monkeypatch):
+    for name in "MAINPID", "STATE":
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setattr(packaged_unit, "_CONFIG_DIR", str(tmp_path))
+    monkeypatch.setattr(packaged_unit, "_SYSTEMD_DIR", str(tmp_path))
+    monkeypatch.setattr(unit_variables, "_SHOW", ("echo", f"Environment=STATE={tmp_path}/var"))
+    (tmp_path / "a.toml").write_text('from_env.state_dir = "STATE"')
+    assert run("init", f"-dir={tmp_path}")[0] == 0
+    assert f"{tmp_path}/var/snapshot" in (tmp_path / "site.toml").read_text()
