@@ -1,10 +1,10 @@
-"""`Reminder`: what the plugin host tells `serfctl status` about events that wait."""
+"""`Reminder`: a note at the end of `serfctl status`."""
 
 from msgspec import Struct
 
 
 class Reminder(Struct, frozen=True, omit_defaults=True):
-    """A note in `serfctl status` about one plugin's events that wait for a person."""
+    """A note about what waits for a person, such as a plugin's failed events."""
 
     text: str
     members: list[str] = []
