@@ -72,11 +72,11 @@ ADDRESS = "192.0.2.1/24"
 PUBLIC = re.compile(
     r"""node_name | cluster_label | discover | zone | interface | rpc_socket_group | role | tags\.a
     | bind | advertise | \w+_addr | \w+_join | \w+_dirs? | snapshot_path
-    | services\.a\.(name | address | tags | meta\.a | checks?(\.a)?\.id)
+    | services\.a\.(name | address | tags | meta\.a | checks?(\.a)?\.(id | name | notes))
     | plugins\.owner\.things\.a\.(requires | follows)""",
     re.VERBOSE,
 )
-"""The names, tags, addresses and folders. Only the check of their form hides them."""
+"""The names, notes, tags, addresses and folders. Only the check of their form hides them."""
 COUNTS = re.compile(r"retry_max_attempts|.*_mult(iplier)?|.*_nodes|expected_instances.a|.*quorum")
 """The numbers that serfd itself works with, and that have no upper limit."""
 COMMANDS = ("event_handlers", "handlers", "command", "check", "reload", "gained", "lost", "rank")

@@ -162,3 +162,11 @@ def test_hiding_spares_the_words_that_a_secret_has_by_chance():
         assert hide(f"{text} of clickhouse") == f"{text} of <hidden>"
         assert hide(f"No module named 'a{TOKEN}'") == "No module named '<hidden>'"
     assert without_outside_secrets("correcthorse…") == "<hidden>…"
+
+
+def test_the_arguments_of_a_seed_command_from_a_file_are_hidden_in_any_output(tmp_path):
+    seeds = f"seed.example.org,exec=seeds -t {TOKEN}"
+    (tmp_path / "seeds").write_text(seeds)
+    (tmp_path / "a.toml").write_text('from_file.retry_join = "seeds"')
+    remember_secrets("n1", hidden_values(load([tmp_path])))
+    assert without_outside_secrets(f"seed.example.org {TOKEN}") == "seed.example.org <hidden>"
