@@ -321,6 +321,8 @@ class Row(NamedTuple):
     unit: str
     goal: str = ""
     """`≤ 0.5` limits the ratio, `≤ 5 ms` limits serfd's value; empty if there is no goal."""
+    shows_ranges: bool = False
+    """Whether each program's range follows its value, even if there is a ratio."""
 
     @property
     def ratios(self) -> list[float]:
@@ -336,11 +338,10 @@ class Row(NamedTuple):
 
         The range of the runs follows the ratio, or serfd's value if there is no ratio.
         """
-        ours = _value(statistics.median(self.ours), self.unit)
-        theirs = _value(statistics.median(self.theirs), self.unit) if self.theirs else "–"
-        if not (ratios := self.ratios):
-            return [theirs, ours + _range(self.ours, _value), "–"]
-        return [theirs, ours, _ratio(statistics.median(ratios)) + _range(ratios, _ratio)]
+        ratios = self.ratios
+        theirs = _cell(self.theirs, _value, self.unit, with_range=self.shows_ranges)
+        ours = _cell(self.ours, _value, self.unit, with_range=self.shows_ranges or not ratios)
+        return [theirs, ours, _cell(ratios, _ratio, "", with_range=True)]
 
     def _goal_reached(self) -> str:
         if not self.goal:
@@ -351,14 +352,18 @@ class Row(NamedTuple):
         return f"{self.goal}, {'met' if met else 'missed'}"
 
 
+WIDE_RANGE = 1.2
+"""If the highest run exceeds the lowest by more than this factor, a third digit would be noise."""
 TABLE_HEAD = "| what | serf | serfd | ratio | goal |\n|---|---:|---:|---:|---|"
 ROWS: list[Row] = []
 """All rows of this run."""
 
 
-def row(what: str, theirs: Runs | None, ours: Runs, unit: str, goal: str) -> None:
+def row(
+    what: str, theirs: Runs | None, ours: Runs, unit: str, goal: str, *, shows_ranges: bool = False
+) -> None:
     """Print a row of the table, and keep it."""
-    ROWS.append(Row(what, _listed(theirs), _listed(ours), unit, goal))
+    ROWS.append(Row(what, _listed(theirs), _listed(ours), unit, goal, shows_ranges))
     print(ROWS[-1], flush=True)
 
 
@@ -368,18 +373,33 @@ def _listed(runs: Runs | None) -> Sequence[float]:
     return runs if isinstance(runs, Sequence) else [runs]
 
 
-def _value(number: float, unit: str = "") -> str:
+def _cell(
+    runs: Sequence[float], written: Callable[[float, int], str], unit: str, *, with_range: bool
+) -> str:
+    if not runs:
+        return "–"
+    digits = 2 if max(runs) > WIDE_RANGE * min(runs) else 3
+    median = statistics.median(runs)
+    parts = [written(median, digits)]
+    if unit and median != math.inf:
+        parts.append(unit)
+    if with_range and len(runs) > 1:
+        parts.append(f"({written(min(runs), digits)}–{written(max(runs), digits)})")
+    return " ".join(parts)
+
+
+def _value(number: float, digits: int) -> str:
     if number == math.inf:
         return "never"
-    return f"{f'{number:,.0f}' if number >= 100 else f'{number:.3g}'} {unit}".rstrip()
+    rounded = float(f"{number:.{digits}g}")
+    return f"{rounded:,.0f}" if rounded >= 100 else f"{rounded:g}"
 
 
-def _ratio(number: float) -> str:
-    return f"{number:.2f}" if number < 10 else f"{number:.0f}"
-
-
-def _range(numbers: Sequence[float], written: Callable[[float], str]) -> str:
-    return f" ({written(min(numbers))}–{written(max(numbers))})" if len(numbers) > 1 else ""
+def _ratio(number: float, digits: int) -> str:
+    if number >= 10:
+        return _value(number, digits)
+    decimals = 2 if round(number, 2) < 1 else digits - 1
+    return f"{number:.{decimals}f}"
 
 
 def in_turn(

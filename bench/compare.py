@@ -110,7 +110,8 @@ def kill(quick: bool) -> None:
                 return time.monotonic() - start
 
         what = f"kill to failed on all of 10, {profile}"
-        row(what, *both(once, 3 if quick else 5, what), "s", "≤ 0.8")
+        # A suspicion's timeout varies by seconds, so a few runs would name a winner by chance.
+        row(what, *both(once, 15 if quick else 21, what), "s", "≤ 0.8", shows_ranges=True)
 
 
 def leave(quick: bool) -> None:

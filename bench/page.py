@@ -43,7 +43,7 @@ LINE, LABELS, BARS = 18, 470, 420
 """Height of a row of the plot, width of its labels and of its bars, in pixels."""
 DECADES = (-2, 2)
 """The plot reaches from a hundredth of serf's value to a hundred times as much."""
-LESS, MORE = "#2a9d5c", "#d1603d"
+LESS, MORE, UNDECIDED = "#2a9d5c", "#d1603d", "#999999"
 
 
 def write(heading: str, other: str, rows: Sequence["Row"]) -> None:
@@ -142,11 +142,17 @@ def plot(page: str) -> str:
             f'<text x="{LABELS - 8}" y="{top + 10}" text-anchor="end">'
             f"{escape(what.replace('`', ''))}</text>"
             f'<rect x="{min(one, end):.1f}" y="{top}" width="{abs(end - one):.1f}" '
-            f'height="{LINE - 6}" fill="{LESS if ratio <= 1 else MORE}"/>'
+            f'height="{LINE - 6}" fill="{_colour(ratios)}"/>'
             f'<line x1="{left:.1f}" x2="{right:.1f}" y1="{top + 6}" y2="{top + 6}" stroke="black"/>'
             f'<text x="{max(one, right) + 4:.1f}" y="{top + 10}">{ratio:g}</text>'
         )
     return "\n".join([*parts, "</svg>\n"])
+
+
+def _colour(ratios: Sequence[float]) -> str:
+    if max(ratios) < 1:
+        return LESS
+    return MORE if min(ratios) > 1 else UNDECIDED
 
 
 if __name__ == "__main__":

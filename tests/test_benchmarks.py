@@ -159,7 +159,10 @@ def test_the_runs_of_a_pair_keep_step_and_a_failed_one_releases_the_other(tmp_pa
 @pytest.mark.parametrize(
     ("theirs", "ours", "figures"),
     [
-        ([10, 20, 40], [30, 20, 80], ["20 ms", "30 ms", "2.00 (1.00–3.00)"]),
+        ([10, 20, 40], [30, 20, 80], ["20 ms", "30 ms", "2.0 (1.0–3.0)"]),
+        ([18459, 18470], [2207, 2300], ["18,500 ms", "2,250 ms", "0.12 (0.12–0.12)"]),
+        ([100, 100, 100], [101, 104, 109], ["100 ms", "104 ms", "1.04 (1.01–1.09)"]),
+        ([], [math.inf], ["–", "never", "–"]),
         ([], [3, 1, 1500], ["–", "3 ms (1–1,500)", "–"]),
         ([2], [1], ["2 ms", "1 ms", "0.50"]),
         ([0], [0], ["0 ms", "0 ms", "–"]),
@@ -167,6 +170,20 @@ def test_the_runs_of_a_pair_keep_step_and_a_failed_one_releases_the_other(tmp_pa
 )
 def test_a_ratio_is_the_median_of_the_pairs_with_their_range(theirs, ours, figures) -> None:
     assert Row("what", theirs, ours, "ms").figures() == figures
+
+
+def test_a_row_can_show_the_range_of_each_program() -> None:
+    row = Row("what", [5.14, 6.32, 7.91], [5.23, 5.94, 6.87], "s", shows_ranges=True)
+    assert row.figures() == ["6.3 s (5.1–7.9)", "5.9 s (5.2–6.9)", "0.94 (0.87–1.02)"]
+
+
+@pytest.mark.parametrize(
+    ("ratio", "colour"),
+    [("0.5 (0.4–0.6)", page.LESS), ("2 (1.5–3)", page.MORE), ("1.3 (0.98–1.3)", page.UNDECIDED)],
+)
+def test_the_plot_names_no_winner_if_the_range_includes_1(ratio, colour) -> None:
+    text = f"\n## {page.BESIDE_SERF}\n| what | 1 s | 1 s | {ratio} | 3 runs |\n"
+    assert f'fill="{colour}"' in page.plot(text)
 
 
 def test_runs_with_several_values_are_regrouped_by_value() -> None:
@@ -179,7 +196,7 @@ def test_a_result_replaces_only_its_own_row_and_reaches_the_readme() -> None:
     rows = [Row(what, [1, 1], [2, 4], "ms"), Row("not on the page", [1], [1], "s")]
     new = page.renewed(old, page.BESIDE_SERF, rows, origin="here.")
     assert set(new.splitlines()) - set(old.splitlines()) == {
-        f"| {what} | 1 ms | 3 ms | 3.00 (2.00–4.00) | {serfd.__version__}, 2 runs |",
+        f"| {what} | 1 ms | 3 ms | 3.0 (2.0–4.0) | {serfd.__version__}, 2 runs |",
         "Last measured here.",
     }
     assert "\n| startup | 1 ms | 3 ms |\n" in page.readme(page.README.read_text(), new)
