@@ -21,6 +21,8 @@ SUBINDEXES = {"docs/internals/README", "docs/spec/README"}
 """The pages whose tables list further pages, which become their submenus."""
 MOVED = {"docs/concepts/deploys", "docs/concepts/maintenance", "docs/concepts/ownership"}
 """The pages that only keep old links working. The menu leaves them out."""
+OF_SERF = {f"docs/spec/{name}" for name in ("gossip", "serf", "rpc", "agent", "cli")}
+"""The menu leaves these out too."""
 REFERENCE = {"conf/serfd": reference_pages.settings}
 
 project = "serfd"
@@ -85,10 +87,13 @@ def page(app, name, text):
         text[0] = re.sub(r"\[(?:docs/)?([\w/-]+)\.md\]\(", r"[\1](", text[0])
         if not name.startswith("docs/spec/"):
             text[0] = re.sub(r"^\| key \|.*\n(?:\|.*\n)+", indexed, text[0], flags=re.MULTILINE)
-    if name == HOME:
+    if name in OF_SERF:
+        text[0] = "---\norphan: true\n---\n" + text[0]
+    elif name == HOME:
         text[0] += menu(text[0])
     elif name in SUBINDEXES:
-        pages = re.findall(r"^\| \[.*?\]\((.*?)\)", text[0], re.MULTILINE)
+        listed = text[0].partition("## Serf itself")[0]
+        pages = re.findall(r"^\| \[.*?\]\((.*?)\)", listed, re.MULTILINE)
         text[0] = text[0].replace("\n\n", f"\n{toctree(pages)}\n", 1)
 
 

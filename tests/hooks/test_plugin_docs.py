@@ -27,6 +27,7 @@ from tests.plugins.values import bundled
 
 ROOT = Path(__file__).parents[2]
 GUIDE = (ROOT / "docs/guides/plugins.md").read_text()
+IN_STEP = (ROOT / "docs/guides/keep-in-step.md").read_text()
 DOCS = GUIDE + "".join(
     (ROOT / f"docs/reference/plugin-{page}.md").read_text() for page in ("toolkit", "runtime")
 )
@@ -47,7 +48,7 @@ def section(title: str) -> str:
 
 
 def test_the_guide_is_short_and_lists_each_main_hook_with_its_arguments():
-    assert len(GUIDE.split()) <= 2500
+    assert len(GUIDE.split()) <= 1400
     rows = re.findall(r"^\| `(\w+)` \|(.*?)\|", section("Hooks"), re.MULTILINE)
     shown = {hook: {"agent", "settings", *re.findall(r"\w+", cell)} for hook, cell in rows}
     assert shown == {hook: set(specs.HOOKS[hook]) for hook in main_api.HOOKS.split()}
@@ -88,16 +89,13 @@ def test_the_examples_in_the_docs_are_the_tested_files(example):
 
 
 def save_the_guides_plugins(folder):
-    for name, title in (("pool", "Keep something in step"), ("journal", "Hooks")):
-        code = found(r"```python\n(.*?)```", section(title), re.DOTALL)
-        (folder / f"{name}.py").write_text(code)
+    for name, code in re.findall(r"as `(\w+\.py)`:\s+```python\n(.*?)```", GUIDE + IN_STEP, re.S):
+        (folder / name).write_text(code)
 
 
 @pytest.mark.slow
 def test_the_guides_plugins_pass_the_guides_tests(tmp_path):
     save_the_guides_plugins(tmp_path)
-    tests = found(r"```python\n(.*?)```", section("Test it"), re.DOTALL)
-    (tmp_path / "test_plugins.py").write_text(tests)
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (done.returncode, "2 passed" in done.stdout) == (0, True), done.stdout + done.stderr
@@ -117,15 +115,15 @@ def test_the_guides_plugin_opens_one_ticket(serf_cluster, tmp_path, monkeypatch)
     assert (tmp_path / "tickets").read_text() == "n3\n"
 
 
-def test_the_guides_configuration_runs_the_guides_plugins(serf_cluster, tmp_path):
+def test_the_guides_configuration_runs_the_guides_plugin(serf_cluster, tmp_path):
     save_the_guides_plugins(tmp_path)
     files = [tmp_path / "plugins.toml", tmp_path / "web1.toml"]
     pages = section("Install it") + (ROOT / "docs/guides/testing-plugins.md").read_text()
     texts = re.findall(r"```toml\n(.*?)```", pages, re.DOTALL)
     for file, text in zip(files, texts, strict=True):
-        file.write_text(text.replace("https://provider.example.com", "http://127.0.0.1:1"))
+        file.write_text(text)
     cluster = serf_cluster(1, plugin_dirs=[str(tmp_path)], plugins=load(files).plugins)
-    assert [cluster.stats(name).state for name in ("pool", "journal")] == ["running"] * 2
+    assert cluster.stats("journal").state == "running"
 
 
 def test_the_second_example_works(agent, clock, host, plugins, caplog):

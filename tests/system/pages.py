@@ -86,18 +86,19 @@ class Reader:
             if begins is not None:
                 left.discard(begins)
                 continue
-            text = block.text
+            text, introduction = block.text, block.before
             for there, name in (here or {}).items():
                 text = text.replace(there, name)
+                introduction = introduction.replace(there, name)
             if block.language == "sh":
                 self.type(text)
             elif block.language == "console":
                 self.see(text)
-            elif file := SAVED.search(block.before):
+            elif file := SAVED.search(introduction):
                 path = self.folder / file[1]
                 path.parent.mkdir(exist_ok=True)
                 path.write_text(text)
-            elif file := ADDED.search(block.before):
+            elif file := ADDED.search(introduction):
                 with (self.folder / file[1]).open("a") as existing:
                     existing.write(f"\n{text}")
         assert not left, f"{page} does not have these blocks any more"

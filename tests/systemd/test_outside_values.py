@@ -35,7 +35,7 @@ def test_the_manuals_credential_keeps_what_init_has_set_up(hosts: Hosts) -> None
     host = hosts["host1"]
     host.write("/etc/serfd/cluster.key", f"{KEY}\n")  # as `init` does on the first host
     try:
-        follow("start/systemd.md", hosts, start="## Credentials", end="\n## What", on=["host1"])
+        follow("start/systemd.md", hosts, start="## Credentials")
         host.until("[ $(serfctl members -status alive | wc -l) = 3 ]")
         host.run("serfctl members | grep 'host1 .*10.9.0.1:7946 .*role=web'")
         assert f"{KEY}  [3/3]" in host.run("serfctl keys -list")

@@ -10,6 +10,7 @@ import sys
 import tomllib
 from collections.abc import Iterator
 from contextlib import closing
+from itertools import takewhile
 from pathlib import Path
 
 import pytest
@@ -48,8 +49,11 @@ def installing(words: str) -> str:
 
 @pytest.fixture
 def machine(can_boot: None, tmp_path: Path) -> Iterator[Machine]:
-    """A machine on which a newcomer has followed the README, in one shell."""
+    """A machine on which a newcomer has followed the README and a guide's start, in one shell."""
     make, *steps = blocks("../README.md")
+    steps += takewhile(
+        lambda it: "## A provider" not in it.before, blocks("guides/keep-in-step.md")
+    )
     make_run, members = make.text.partition("#")[0], ".venv/bin/serfctl members"
     download_wheels()
     package = f"cp {os.environ['SERFD_DEB']} /srv" if "SERFD_DEB" in os.environ else ""
