@@ -14,11 +14,11 @@ pytestmark = pytest.mark.interop(*PROGRAMS)
 
 @pytest.fixture
 def hosts(can_boot: None, tmp_path: Path) -> Iterator[Hosts]:
-    *installation, enable = blocks("start/production.md")[0].text.splitlines()
-    with booted(tmp_path, "\n".join(installation)) as machines:
+    installation = blocks("start/production.md")[0].text
+    with booted(tmp_path, installation) as machines:
         named = dict(zip(("host1", "host2", "host3"), machines, strict=True))
         for name, machine in named.items():
-            machine.run(f"hostname {name}; {enable}")
+            machine.run(f"hostname {name}")
         yield named
 
 
