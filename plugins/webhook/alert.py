@@ -63,6 +63,11 @@ class Alert(Struct, kw_only=True, omit_defaults=True):
         return self.labels.get("alertname", PROBLEM)
 
     @property
+    def is_held(self) -> bool:
+        """Whether it is an instance that nothing has told of, because others failed just before."""
+        return self.name == INSTANCE and self.is_muted and not self.is_announced
+
+    @property
     def rank(self) -> tuple[bool, bool, int]:
         """Sorts beginnings before ends, outages before lesser problems, and then by `ORDER`."""
         place = ORDER.index(self.name) if self.name in ORDER else len(ORDER)

@@ -14,9 +14,10 @@ maintenance.
 `Rounds` calls these rules each time that it looks at what is wrong.
 """
 
+import math
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
@@ -29,6 +30,7 @@ from serfd.hooks import (
     NodeProblem,
     Outage,
     Status,
+    UserEvent,
     readable,
 )
 from serfd.hooks._bundled import (
@@ -53,9 +55,14 @@ from ..alert import (
 from ..formats.alertmanager import annotations_of
 from ..formats.sentences import NAMED_MAX, PLACES_MAX, failure_of, plain
 from ..questions import check_output
+from ..reports import Report
+from ..timing import EVENT_WAIT_MAX, ROUND_INTERVAL
 from .subscriptions import DRAINED_MEMBER, subscriptions_of
 
 _NAMES = {"member": MEMBER, "service": SERVICE, "instance": INSTANCE}
+
+_Spell: TypeAlias = tuple[tuple[str, str, str, str], bool]
+"""An outage's key, and whether its member runs: an instance's return as critical is a new event."""
 
 
 class PendingAlert(NamedTuple):
@@ -90,13 +97,15 @@ class AlertRules:
         self._subscriptions = subscriptions_of(events, as_alerts=as_alerts)
         self.wants_problems = self._subscriptions[PROBLEM].is_wanted
         self.wants_drained_members = self._subscriptions[DRAINED_MEMBER].is_wanted
-        self._at_start: set[tuple[str, str, str, str]] | None = None
-        """The keys of the outages that have lasted since the start: no event has told of them."""
+        self._seen_at: dict[_Spell, float] | None = None
+        """The reactor time at which each outage appeared. It is minus infinity for those that have
+        lasted since the start, of which no event tells."""
 
     def note(self, outages: Sequence[Outage]) -> None:
         """Call this with each new list of outages, also while another member reports."""
-        keys = {outage.key for outage in outages}
-        self._at_start = keys if self._at_start is None else self._at_start & keys
+        now = -math.inf if self._seen_at is None else self._agent.reactor.seconds()
+        before = self._seen_at or {}
+        self._seen_at = {spell: before.get(spell, now) for spell in map(_spell_of, outages)}
 
     def of_outages(
         self, outages: Sequence[Outage], told: Mapping[str, Alert]
@@ -110,8 +119,8 @@ class AlertRules:
         found += self.of_drained_members()
         if self._as_alerts:
             return found
-        # The receiver gets no message about a failing instance if `PLACES_MAX` others of its
-        # service were reported within the last `PASSING_TIME` seconds.
+        # A failing instance is held if `PLACES_MAX` others of its service were reported within the
+        # last `PASSING_TIME` seconds. `changes_of` releases it.
         recent = self._agent.wall_clock() - PASSING_TIME
         recent_failures: dict[str, int] = defaultdict(int)
         for notice in told.values():
@@ -143,7 +152,56 @@ class AlertRules:
     def of_missing_members(self) -> list[PendingAlert]:
         """Return what an isolated node can still tell: which members it misses."""
         missing = self._agent.missing_members() if self._subscriptions[MEMBER].is_wanted else ()
-        return [self._of_member(member) for member in missing if not is_withdrawn(member)]
+        found = []
+        for member in missing:
+            if not is_withdrawn(member):
+                # No event tells of a member that this node knows only from before its restart.
+                listed = self._agent.member(member.name)
+                age = math.inf if listed is None else self._agent.wall_clock() - (listed.since or 0)
+                is_due = not self._awaits_event(MEMBER, age)
+                found.append(self._of_member(member)._replace(is_due=is_due))
+        return found
+
+    def of_event(self, report: Report) -> dict[str, Alert | None]:
+        """Return by key the notices that an event begins, and None for those that it ends."""
+        told: dict[str, Alert | None] = {}
+        if isinstance(report.what, UserEvent) or self._as_alerts:
+            return told
+        for member in report.what:
+            if report.event == "member-failed" and not is_withdrawn(member):
+                notice = self._of_member(member).notice
+                told[notice.key] = self._as_announced(notice)
+            elif report.event == "member-join" and self._subscriptions[MEMBER].is_muted:
+                told[self._of_member(member).notice.key] = None
+        outages = {outage.key: outage for outage in self._agent.outages() or ()}
+        for change in report.changes:
+            member_name, service, id_ = change.instance.key
+            instance = Outage(
+                kind="instance",
+                member=member_name,
+                service=service,
+                instance=id_,
+                cause="",
+                remedy="",
+            )
+            # The event may be outdated, so both it and the list must say that something is down.
+            is_critical = change.after is not None and change.after.health == "critical"
+            is_healthy = change.after is not None and change.after.is_healthy
+            for subject, is_down in (instance, is_critical), (vanished(service), not is_healthy):
+                outage = outages.get(subject.key)
+                notice = self._of_outage(outage or subject, None).notice
+                is_told = is_down and outage is not None and _has_event(outage)
+                told[notice.key] = self._as_announced(notice) if is_told else None
+        return told
+
+    def unmuted(self, told: Mapping[str, Alert]) -> list[Alert]:
+        """Return the notices whose ends were left to an event that `events` no longer selects."""
+        return [
+            replace(notice, is_muted=False)
+            for notice in told.values()
+            if notice.is_announced and notice.is_muted
+            if notice.name in self._subscriptions and not self._subscriptions[notice.name].is_muted
+        ]
 
     def of_problems(
         self, problems: Sequence[MemberProblem], told: Mapping[str, Alert]
@@ -225,12 +283,13 @@ class AlertRules:
             # `is_pending`: it is too early to alert, as for a new instance that has yet to pass its
             # checks. An alert that is open already goes on.
             return PendingAlert(notice, not outage.is_pending)
-        # No event tells of a member that is overdue from a reboot or a deploy, nor of an outage
-        # from before this node's start. So those notices must be posted in full.
-        if not outage.is_overdue and outage.key not in (self._at_start or ()):
-            self._note_event(notice)
+        now = self._agent.reactor.seconds()
+        age = now - (self._seen_at or {}).get(_spell_of(outage), now)
+        is_early = outage.is_pending or (
+            _has_event(outage) and self._awaits_event(notice.name, age)
+        )
         # The message about a missing member stands for its instances too.
-        return PendingAlert(notice, not (outage.is_pending or notice.due_to))
+        return PendingAlert(notice, not (is_early or notice.due_to))
 
     def _of_member(self, member: Member) -> PendingAlert:
         cause = f"{plain(member.name)} {failure_of(member)}"
@@ -243,15 +302,16 @@ class AlertRules:
         )
         if self._as_alerts:
             notice.details = annotations_of(member.name, member, failure_of(member))
-        elif self._agent.member(member.name) is not None:
-            self._note_event(notice)
         return PendingAlert(notice)
 
-    def _note_event(self, notice: Alert) -> None:
-        """Mark a notice whose beginning, or end too, is told by the posts of events instead."""
-        subscription = self._subscriptions[notice.name]
-        notice.is_announced = subscription.is_announced
-        notice.is_muted = subscription.is_muted
+    def _awaits_event(self, name: str, age: float) -> bool:
+        """Whether the post of an event may still tell of an outage that is `age` seconds old."""
+        patience = min(self._agent.hook_timeout, EVENT_WAIT_MAX) + ROUND_INTERVAL
+        return self._subscriptions[name].is_announced and age < patience
+
+    def _as_announced(self, notice: Alert) -> Alert:
+        is_muted = self._subscriptions[notice.name].is_muted
+        return replace(notice, is_announced=True, is_muted=is_muted)
 
     def _instance_of(self, notice: Alert) -> Instance | None:
         member = self._agent.member(notice.labels["member"])
@@ -373,6 +433,16 @@ def without_consequences(
         key: pending._replace(is_due=False) if is_no_news(pending.notice) else pending
         for key, pending in found.items()
     }
+
+
+def _spell_of(outage: Outage) -> _Spell:
+    return outage.key, outage.since is None
+
+
+def _has_event(outage: Outage) -> bool:
+    """No event tells that a member is overdue, or that an expected service has no instance."""
+    has_vanished = outage == vanished(outage.service, is_pending=outage.is_pending)
+    return not (outage.is_overdue or has_vanished)
 
 
 def _first_warning(subject: str, told: Mapping[str, Alert]) -> Alert | None:

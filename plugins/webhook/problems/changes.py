@@ -3,15 +3,19 @@
 A *notice* describes one problem. `told` has the notices that have begun and not ended, and `found`
 those whose problems exist now; both by key. An end waits for `END_DELAY`, in case the problem
 returns, unless the notice is *direct*, which means that it is told without delay. A *muted* notice
-is never posted, and of an *announced* one only the end is, because other posts cover the rest.
+is never posted, and of an *announced* one only the end is, because other posts cover the rest. A
+*held* notice is muted only while the receiver has an open alert about another instance of its
+service.
 """
 
-from collections.abc import Callable, Mapping
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from ..alert import ALERTS_MAX, Alert
+from ..alert import ALERTS_MAX, INSTANCE, Alert
+from ..formats.sentences import PLACES_MAX
 from ..timing import END_DELAY
 from .alert_rules import PendingAlert
 
@@ -72,11 +76,31 @@ def changes_of(
             next_end = min(next_end, since + END_DELAY - now)
             if notice.gone_since is None:
                 quiet.append(replace(notice, gone_since=now))
-    news = [notice for notice in begun if not (notice.is_muted or notice.is_announced)]
-    quiet += [notice for notice in begun if notice.is_muted or notice.is_announced]
+    begun += (replace(notice, began=now) for notice in _released(told, found, ended))
+    news = [notice for notice in begun if not notice.is_muted]
+    quiet += [notice for notice in begun if notice.is_muted]
     news += [notice for notice in ended if not notice.is_muted]
     quiet += [notice for notice in ended if notice.is_muted]
     return Changes(sorted(news, key=lambda notice: notice.rank), quiet, next_end)
+
+
+def _released(
+    told: Mapping[str, Alert], found: Mapping[str, PendingAlert], ended: Collection[Alert]
+) -> Iterator[Alert]:
+    """Yield up to `PLACES_MAX` held instances of each service whose other alerts have all ended."""
+    ended_keys = {notice.key for notice in ended}
+    covered = {
+        notice.labels.get("service")
+        for key, notice in told.items()
+        if notice.name == INSTANCE and not notice.is_held and key not in ended_keys
+    }
+    released: Counter[str | None] = Counter()
+    for key, (notice, is_due) in found.items():
+        service = notice.labels.get("service")
+        is_uncovered = key in told and told[key].is_held and service not in covered
+        if is_due and is_uncovered and released[service] < PLACES_MAX:
+            released[service] += 1
+            yield replace(notice, is_muted=False)
 
 
 def _updated(told: Alert, found: Alert) -> Alert:

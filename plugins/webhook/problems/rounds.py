@@ -26,6 +26,7 @@ from serfd.hooks._bundled import may_act, situation_of
 from ..alert import INSTANCE, Alert
 from ..formats.alertmanager import Alerts
 from ..posting import Poster
+from ..reports import Report
 from ..timing import (
     GATHER_TIME,
     INTERVAL,
@@ -35,6 +36,7 @@ from ..timing import (
     ROUND_INTERVAL,
 )
 from .alert_rules import AlertRules, PendingAlert, ProblemSnapshot, without_consequences
+from .announcements import Announcements
 from .changes import Changes, changes_of
 from .notification_log import NotificationLog
 from .notifiers import AlertmanagerNotifier, MessageNotifier, Notifier
@@ -78,6 +80,8 @@ class Rounds:
         )
         self.told = NotificationLog(agent, self.changed, kept)
         self._timer = Timer.in_plugin(agent, self._round)
+        self._announcements = Announcements(agent, findings, self.told, duty)
+        poster.on_accepted = self._event_accepted
         self._notifier: Notifier
         if isinstance(poster.format, Alerts):
             self._notifier = AlertmanagerNotifier(
@@ -112,6 +116,10 @@ class Rounds:
         """Plan a round, because something may have changed; later on members that rank lower."""
         self._timer.set_within(REACTION_TIME + self._duty.delay)
 
+    def _event_accepted(self, report: Report) -> None:
+        if self._announcements.accepted(report):
+            self._timer.set_within(0)
+
     async def _round(self) -> None:
         if self._pace is not _Pace.IDLE:
             self._pace = _Pace.OVERTAKEN
@@ -119,6 +127,7 @@ class Rounds:
         self._pace = _Pace.BUSY
         delay = RETRY_INTERVAL
         try:
+            await self._announcements.record()
             delay = await self._take_turn()
         finally:
             self._timer.set_within(delay if self._pace is _Pace.BUSY else 0)
@@ -257,6 +266,8 @@ class Rounds:
         return max(REACTION_TIME, min(ROUND_INTERVAL, look.next_due, changes.next_end))
 
     async def _compare(self) -> tuple[ProblemSnapshot, Changes]:
+        if unmuted := self._findings.unmuted(self.told.open):
+            self.told.amend(unmuted)
         look = await self._look()
         now = self._agent.wall_clock()
         return look, changes_of(self.told.open, look.found, look.is_unknown, now)

@@ -1,0 +1,58 @@
+"""`Announcements`: enters into the log of problems what accepted posts of events have told.
+
+A table may have `problems` beside `member-failed` or `service-changed`. The post of an event then
+tells of an outage, but it may be given up, or be lost in a restart. So an outage counts as told
+only once the receiver has accepted that post, and the reporter posts any other as a problem.
+"""
+
+from msgspec.structs import replace
+
+from serfd.hooks import Agent
+
+from ..alert import ALERTS_MAX, Alert
+from ..reports import Report
+from .alert_rules import AlertRules
+from .notification_log import NotificationLog
+from .sender_choice import SenderChoice
+
+
+class Announcements:
+    """Collects what this node's posts of events have told, until a round records it."""
+
+    def __init__(
+        self, agent: Agent, rules: AlertRules, told: NotificationLog, duty: SenderChoice
+    ) -> None:
+        self._agent = agent
+        self._rules = rules
+        self._told = told
+        self._duty = duty
+        self._waiting: dict[str, Alert | None] = {}
+        """By key, the notice whose beginning an event has told; None if it has told its end."""
+
+    def accepted(self, report: Report) -> bool:
+        """Take an event that the receiver has accepted; return whether a round must record it."""
+        if len(self._waiting) < ALERTS_MAX:
+            self._waiting |= self._rules.of_event(report)
+        return bool(self._waiting)
+
+    async def record(self) -> None:
+        """Bring the log up to date, and pass it to the reporter, which may be another member."""
+        if not self._waiting:
+            return
+        reporter = await self._duty.reporter()
+        others = self._duty.standbys() if reporter in ("", self._agent.name) else [reporter]
+        # A notice that was posted as a problem must stay as it is, so that its end is posted too.
+        await self._told.exchange(others)
+        waiting, self._waiting = self._waiting, {}
+        now = self._agent.wall_clock()
+        changed = []
+        for key, notice in waiting.items():
+            known = self._told.open.get(key)
+            if notice is not None and (known is None or known.is_held):
+                changed.append(replace(notice, began=now))
+            elif notice is None and known is not None and known.is_muted:
+                # The receiver has heard the all-clear, so a relapse must be told anew.
+                changed.append(replace(known, ended=now))
+        if changed:
+            self._told.amend(changed)
+            await self._told.exchange(others)
