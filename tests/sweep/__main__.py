@@ -67,10 +67,12 @@ def main():
 def sweep(options):
     shares, kinds, failed, cpu, done = Shares(), Counter(), 0, 0.0, 0
     outages = {True: [], False: []}
+    posts = Counter()
     with get_context("fork").Pool(options.jobs) if options.jobs > 1 else nullcontext() as pool:
         results = (pool.imap if pool else map)(partial(_one_of_many, options), options.seeds)
         for seed, result in zip(options.seeds, results, strict=True):
-            complaints, judged, seconds, longest = result
+            complaints, judged, seconds, longest, posted = result
+            posts += posted
             for has_quorum, outage in longest.items():
                 outages[has_quorum].append((outage, seed))
             for at, what in complaints.values():
@@ -87,6 +89,8 @@ def sweep(options):
         if found:
             outage, seed = max(found)
             print(f"{'with' if has_quorum else 'without'} a quorum, seed {seed}: {_told(outage)}")
+    if posts:
+        print("posts:", ", ".join(f"{count} to {name}" for name, count in sorted(posts.items())))
     print(f"{done} seeds, {failed} failed, {cpu:.0f} s of CPU")
     if failed:
         print(", ".join(f"{kind}: {count}" for kind, count in kinds.most_common()))
@@ -161,7 +165,8 @@ def _one_of_many(options, seed):
     run = _played(_plan(options, seed))
     seconds = time.process_time() - started_at
     longest = {run.plan.has_quorum: run.outage} if isinstance(run, Run) else {}
-    return _by_kind(run, options), run.shares, seconds, longest
+    posts = run.fleet.posts if isinstance(run, OutageRun) else Counter()
+    return _by_kind(run, options), run.shares, seconds, longest, posts
 
 
 def _told(outage):

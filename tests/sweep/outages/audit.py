@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from math import inf
 
 from tests.sweep.audits import Complaint
+from tests.sweep.outages.plan import POOL
 from tests.sweep.outages.truth import LINK, QUEUE, Thing
 
 PATIENCE = 120.0
@@ -119,12 +120,30 @@ class Audit:
             is_judged = can_post and not _tells(excused, thing)
             if self._shares.judges(f"seconds {state}: the chat's last word", is_judged):
                 is_told = _tells(told, thing) or self._is_explained(thing, told | excused)
+                is_told |= spell.is_down and _is_in_a_wave(thing, told | excused)
                 self._compare(thing, spell, "message", is_told=is_told)
         if self.is_all_well and can_post:
             for post in still_open:
                 if post["severity"] == "critical" and post not in unknown:
                     self._complain(f"false message: all is well, but not for {post['summary']}")
         self._judge_warnings([it for it in still_open if it not in unknown], can_post=can_post)
+
+    def feed(self, still_open, unknown=()):
+        """Judge that an event or a problem covers each outage of a member, service or instance.
+
+        The event that ends one may be given up, so what is well is not judged.
+        """
+        told = {thing for post in (*still_open, *unknown) for thing in _things_of_feed(post)}
+        can_post = len(self._without_reporter) <= BRIEF
+        for thing, spell in self._due():
+            has_events = thing.kind in ("member", "service", "instance", "link")
+            if (
+                spell.is_down
+                and has_events
+                and self._shares.judges("seconds down: the feed", can_post)
+            ):
+                is_told = _tells(told, thing) or _is_in_a_wave(thing, told)
+                self._compare(thing, spell, "post in the feed", is_told=is_told)
 
     def _is_explained(self, thing, told):
         """Whether messages about its failed voters stand for a resource that is down.
@@ -191,6 +210,17 @@ class Audit:
 
 def _tells(told, thing):
     return any(each.kind == "member" for each in told) if thing == LINK else thing in told
+
+
+def _is_in_a_wave(thing, told):
+    """Whether an open message about another instance of `pool` stands for this one."""
+    return thing.name in POOL and any(other.name in POOL for other in told)
+
+
+def _things_of_feed(post):
+    """The event about an instance also says how many healthy ones its service has left."""
+    is_change = post["event"] == "service-changed"
+    return [_thing_of_post(post), *([Thing("service", post["service"])] if is_change else [])]
 
 
 def _thing_of_post(post):

@@ -55,6 +55,7 @@ def plan_of(seed):
     if method == "fail_database":
         site = replace(site, apps=site.names)
     # The chat must not depend on the host that fails.
+    site = replace(site, events=[], pool="")
     plan = replace(site, chat="slack", reporters=site.names, backup_every=every, steps=steps)
     return plan, step in planned
 

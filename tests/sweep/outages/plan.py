@@ -14,7 +14,17 @@ RETURN_TIMEOUT = 150.0
 STORY = 360.0
 """Seconds within which all faults begin."""
 CHAT = "chat.test"
-_FIELDS = "key state severity kind subject cause name service instance summary"
+FEED = "feed.test"
+"""The receiver of a table that has events beside `problems`."""
+POOL = [f"pool-{number}" for number in range(1, 8)]
+"""The instances of the service `pool`: more than a receiver is told of at a time."""
+_TABLES = (
+    ["member-failed"],
+    ["service-changed"],
+    ["member-failed", "service-changed"],
+    ["member-failed", "member-join", "service-changed"],
+)
+_FIELDS = "key state severity kind subject cause name service instance summary event health"
 JUDGED = json.dumps({name: f"${name}" for name in _FIELDS.split()})
 _ABSENCES = ("crash", "reboot", "pause", "restart_daemon", "cut_off")
 
@@ -50,6 +60,10 @@ class OutagePlan:
     """The hosts whose `expected_instances` has all instances of `web` and of `app`."""
     chat: str = "judged"
     """`judged`: the chat gets a post for each problem, with its fields; `slack`: as people do."""
+    events: list[str] = field(default_factory=list)
+    """What the feed gets beside `problems`; without any, there is no feed."""
+    pool: str = ""
+    """The host with the instances of `pool`, if any."""
     regions: list[list[str]] = field(default_factory=list)
     """The hosts of each region; without any, all are in one LAN."""
     steps: list[Action] = field(default_factory=list)
@@ -95,6 +109,13 @@ class OutagePlan:
             at, seconds = rng.uniform(0, STORY), rng.uniform(250, 450)
             victims = rng.sample(plan.candidates, rng.choice((2, 3, 3)))
             plan.steps.append(Action(at, "fail_queue", (seconds, *victims)))
+        if rng.random() < 0.25:
+            plan.pool = rng.choice(names)
+            plan.steps.append(Action(rng.uniform(0, STORY), "fail_pool", (rng.uniform(300, 450),)))
+        if rng.random() < 0.6:
+            plan.events = rng.choice(_TABLES)
+            at = max(0.0, rng.choice(plan.steps).at - rng.uniform(0, 10))
+            plan.steps.append(Action(at, "stop_feed", (rng.uniform(30, 120),)))
         plan.steps.sort()
         return plan
 
@@ -189,13 +210,20 @@ class OutagePlan:
                 "plugin": "webhook", "url": f"http://{CHAT}/", "events": ["problems"], "once": True,
                 "once_tags": {"alerts": "yes"},
             } | ({"format": "slack"} if self.chat == "slack" else {"body": JUDGED})  # fmt: skip
+            if self.events:
+                events = ["problems", *self.events]
+                plugins["feed"] = plugins["chat"] | {"url": f"http://{FEED}/", "events": events}
         expected = {"web": len(self.engines), "app": len(self.apps)}
         roles = {"db": self.candidates, "alerts": self.reporters}
         app = {"port": 81, "check": {"command": ["app"], "interval": "10s"}}
+        services = {"app": app} if name in self.apps else {}
+        for id_ in POOL if name == self.pool else ():
+            check = {"command": [id_], "interval": "10s"}
+            services[id_] = {"name": "pool", "port": 8000 + POOL.index(id_), "check": check}
         return {
             "node_name": name, "retry_join": self.names, "retry_interval": "5s",
             "tags": {tag: "yes" for tag, hosts in roles.items() if name in hosts},
-            "services": {"app": app} if name in self.apps else {},
+            "services": services,
             "expected_instances": expected if name in self.expecting else {},
             "return_timeout": f"{RETURN_TIMEOUT}s", "plugin_dirs": [bundled_plugins()],
             "state_dir": str(folder), "enable_compression": False, "plugins": plugins,

@@ -29,6 +29,7 @@ class OutageRun:
     def __init__(self, plan):
         self.plan, self.shares = plan, Shares()
         self._audit = Audit(self.shares)
+        self._feed_audit = Audit(self.shares)
         with TemporaryDirectory(prefix="sweep-", dir=IN_MEMORY) as folder:
             self.fleet = site = Site(plan, Path(folder))
             self._truth = Truth(site)
@@ -41,6 +42,7 @@ class OutageRun:
                 for daemon in filter(None, (one.daemon for one in site.hosts.values())):
                     daemon.end()
         self._audit.count_outages()
+        self.complaints += self._feed_audit.complaints
         for at, record in site.log:
             if "Traceback" in (details := details_of(record) or ""):
                 self._complain(at, f"error: {record.name}: {record.getMessage()}\n{details}")
@@ -70,11 +72,18 @@ class OutageRun:
         site.deploys.tick()
         reporters = [site.hosts[key] for key in self.plan.reporters]
         has_reporter = any(one.is_in_touch and not one.faults["receiver"] for one in reporters)
-        audit.take(site.now, self._truth.states(), has_reporter=has_reporter)
+        states = self._truth.states()
+        audit.take(site.now, states, has_reporter=has_reporter)
         audit.alerts(site.alertmanager.firing())
         if self.plan.chat == "judged":
             site.chat.tick()
             audit.chat(site.chat.still_open(), site.chat.unknown(BRIEF, PATIENCE))
+        if self.plan.events:
+            site.feed.tick()
+            self._feed_audit.take(
+                site.now, states, has_reporter=has_reporter and not site.feed.stops
+            )
+            self._feed_audit.feed(site.feed.still_open(), site.feed.unknown(BRIEF, PATIENCE))
         askers = sorted(site.hosts.keys() - self._unsettled())
         if askers and second % ASK_EVERY == 0:
             site.spawn(self._ask(askers[second // ASK_EVERY % len(askers)]))

@@ -1,10 +1,7 @@
-"""Simulated hosts that really break, and the receivers that their daemons post to."""
+"""Simulated hosts that really break."""
 
-import json
-from bisect import bisect
 from collections import Counter
 from contextlib import ExitStack
-from datetime import datetime
 from math import inf
 from random import Random
 
@@ -23,7 +20,8 @@ from serfd.testing.virtual_machine import EPOCH, VirtualMachine, VirtualThreads
 from tests.plugins.containers.mock_engine import MockEngine
 from tests.sweep import links
 from tests.sweep.outages.deploys import Deploys
-from tests.sweep.outages.plan import CHAT
+from tests.sweep.outages.plan import CHAT, FEED, POOL
+from tests.sweep.outages.receivers import Alertmanager, Chat, Feed
 from tests.sweep.stand_ins import QuietDriver, TickingReactor
 
 CONTAINER = "web-1"
@@ -32,75 +30,6 @@ PROGRAM_TIME = 0.05
 """Seconds that each program runs."""
 SHUTDOWN_TIME = 3.0
 """Seconds from the beginning of a reboot to the stop of the daemon."""
-
-
-class Alertmanager:
-    """An alert fires until the `endsAt` of its latest post."""
-
-    def __init__(self, site):
-        self._site = site
-        self._ends, self._causes = {}, {}
-
-    def firing(self):
-        """Return the labels of the alerts that fire now, each with the annotation `cause`."""
-        firing = (labels for labels, end in self._ends.items() if end > self._site.wall_clock())
-        return [dict(labels, cause=self._causes[labels]) for labels in firing]
-
-    def post(self, reporter, body):
-        now = self._site.wall_clock()
-        for alert in json.loads(body):
-            labels = tuple(sorted(alert["labels"].items()))
-            end = datetime.fromisoformat(alert["endsAt"]).timestamp()
-            if (end > now) != (self._ends.get(labels, 0) > now):
-                verb = "raises" if end > now else "resolves"
-                self._site.record.note(reporter, verb, " ".join(value for _, value in labels))
-            self._ends[labels], self._causes[labels] = end, alert["annotations"]["cause"]
-
-
-class Chat:
-    """Keeps all that is posted, and the last word about each key."""
-
-    def __init__(self, site):
-        self._site = site
-        self.messages = []
-        """The texts, if the plan's chat is `slack`."""
-        self._last = {}
-        self._knowing, self._unknown_at = {}, {}
-        """For each last word: the reporters that can know of it, and the seconds in which none
-        of those was in touch."""
-
-    def tick(self):
-        """Let the reporters that are in touch with each other share what they have posted."""
-        site = self._site
-        there = {key for key in site.plan.reporters if site.hosts[key].is_in_touch}
-        for key, knowing in self._knowing.items():
-            if knowing.isdisjoint(there):
-                self._unknown_at.setdefault(key, []).append(site.now)
-            for side in (there & site.side, there - site.side):
-                knowing |= side if knowing & side else set()
-
-    def unknown(self, longer_than, within):
-        """Return the last words that no reporter could know of for so many of the last seconds."""
-        since = self._site.now - within
-        return [
-            self._last[key]
-            for key, seconds in self._unknown_at.items()
-            if len(seconds) - bisect(seconds, since) > longer_than
-        ]
-
-    def still_open(self):
-        """Return the last post about each key whose end has not been posted."""
-        return [post for post in self._last.values() if post["state"] == "firing"]
-
-    def post(self, reporter, body):
-        post = json.loads(body)
-        self._site.record.note(reporter, "tells the chat", post.get("summary") or post["text"])
-        if "text" in post:
-            self.messages.append(post["text"])
-        else:
-            key = post["key"]
-            self._last[key], self._knowing[key] = post, {reporter}
-            self._unknown_at.pop(key, None)
 
 
 class Host:
@@ -217,6 +146,9 @@ class Site(Cluster):
         links.lay_out(self, plan.regions)
         self.hosts = {name: self.new_host(name, folder / name) for name in plan.names}
         self.alertmanager, self.chat = Alertmanager(self), Chat(self)
+        self.feed = Feed(self)
+        self.posts = Counter()
+        """How many posts each receiver has accepted."""
         self.link = "whole"
         """Between two parts of the site: `whole`, `flapping` or `broken`."""
         self.side = set()
@@ -351,6 +283,12 @@ class Site(Cluster):
         for key in self.plan.apps:
             self.fail_check(seconds, key, "app")
 
+    def fail_pool(self, seconds):
+        """Five instances of `pool` fail, and then a sixth, which stays down for longer."""
+        for id_ in POOL[:5]:
+            self.fail_check(seconds / 3, self.plan.pool, id_)
+        self.after(25.0, self.fail_check, seconds - 25.0, self.plan.pool, POOL[5])
+
     def fail_job(self, seconds):
         self._break(seconds, self.hosts[self.plan.worker], "backup")
 
@@ -435,6 +373,15 @@ class Site(Cluster):
 
     def block_receiver(self, seconds, key):
         self._break(seconds, self.hosts[key], "receiver")
+
+    def stop_feed(self, seconds):
+        def resume():
+            self.record.note(FEED, "is up")
+            self.feed.stops -= 1
+
+        self.record.note(FEED, "is down")
+        self.feed.stops += 1
+        self.after(seconds, resume)
 
     # Steps.
 
@@ -549,6 +496,10 @@ class _NoThreads(VirtualThreads):
             return succeed(HttpReply("ConnectionRefusedError(111, 'Connection refused')"))
         if function.__name__ == "reach":
             return succeed(None)
-        is_chat = function.__self__._connection.host == CHAT
-        (self._site.chat if is_chat else self._site.alertmanager).post(self._host.name, args[0])
+        site, address = self._site, function.__self__._connection.host
+        if address == FEED and site.feed.stops:
+            return succeed(HttpReply("status 503", 503))
+        receiver = {CHAT: site.chat, FEED: site.feed}.get(address, site.alertmanager)
+        receiver.post(self._host.name, args[0])
+        site.posts[address] += 1
         return succeed(HttpReply("status 200", 200))

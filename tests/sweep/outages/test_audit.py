@@ -9,7 +9,7 @@ from serfd.sim.truth import Shares
 from tests.sweep import plan_files
 from tests.sweep.outages.audit import BRIEF, PATIENCE, Audit
 from tests.sweep.outages.plan import OutagePlan
-from tests.sweep.outages.site import Chat
+from tests.sweep.outages.receivers import Chat, Feed
 from tests.sweep.outages.truth import LINK, QUEUE, WELL, State, Thing
 
 WEB = Thing("service", "web")
@@ -171,6 +171,46 @@ def test_a_resource_that_works_nowhere_needs_exactly_one_warning(members, compla
     warning = {"alertname": "SerfProblem", "kind": "owner", "subject": "owner queue", "cause": ""}
     audit.alerts([warning | {"member": name} for name in members])
     assert "".join(what.partition(":")[0] for _, what in audit.complaints) == complaint
+
+
+@pytest.mark.parametrize(
+    ("thing", "words", "is_covered"),
+    [
+        (Thing("member", "n2"), ["member-failed"], True),
+        (Thing("member", "n2"), ["member-failed", "member-join"], False),
+        (Thing("member", "n2"), ["member-failed", "resolved"], False),
+        (Thing("member", "n2"), ["firing"], True),
+        (Thing("service", "pool"), ["critical"], True),
+        (Thing("instance", "pool-6", "n2"), ["critical"], True),
+        (Thing("instance", "pool-6", "n2"), ["critical", "passing"], False),
+        (Thing("instance", "app", "n2"), ["critical"], False),
+    ],
+)
+def test_an_event_or_a_problem_must_cover_an_outage(thing, words, is_covered):
+    feed = Feed(SimpleNamespace(record=SimpleNamespace(note=lambda *_: None)))
+    for word in words:
+        post = {"event": word, "name": "n2", "instance": "", "health": "", "summary": ""}
+        if word in ("firing", "resolved"):
+            post |= {
+                "event": "problems",
+                "state": word,
+                "kind": "member",
+                "subject": "n2",
+                "key": "k",
+            }
+        elif word in ("critical", "passing"):
+            post |= {
+                "event": "service-changed",
+                "health": word,
+                "service": "pool",
+                "instance": "pool-1",
+            }
+        feed.post("n1", json.dumps(post))
+    audit = Audit(Shares())
+    for now in 0, PATIENCE:
+        audit.take(now, {thing: DOWN}, has_reporter=True)
+    audit.feed(feed.still_open())
+    assert (not audit.complaints) == is_covered
 
 
 def test_a_plan_can_be_stored(tmp_path):

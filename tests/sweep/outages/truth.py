@@ -4,7 +4,7 @@ from math import inf
 from typing import NamedTuple
 
 from serfd.agent.outages.rules import STARTING_TIME
-from tests.sweep.outages.plan import RETURN_TIMEOUT
+from tests.sweep.outages.plan import POOL, RETURN_TIMEOUT
 from tests.sweep.outages.site import CONTAINER
 
 
@@ -80,6 +80,8 @@ class Truth:
             found[Thing("service", service)] = self._as_expected(
                 hosts, service, self._service(hosts, service)
             )
+        for id_ in POOL if plan.pool else ():
+            found[Thing("instance", id_, plan.pool)] = self._instance(site.hosts[plan.pool], id_)
         found[Thing("check", "disk")] = self._check()
         found[Thing("resource", "db")] = self._resource()
         found[QUEUE] = self._queue()
@@ -110,7 +112,7 @@ class Truth:
             return WELL
         if not self._is_there(host) or self._may_be_withdrawn(host, service):
             return None
-        if host.faults["app"] if service == "app" else host.container in ("crashed", "looping"):
+        if host.container in ("crashed", "looping") if service == "web" else host.faults[service]:
             return State(is_down=True, limit=self._time_to_return(host), hosts=(host.name,))
         return None if host.faults["disk"] else State(is_down=False, hosts=(host.name,))
 
