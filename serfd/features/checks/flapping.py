@@ -8,7 +8,7 @@ from serfd.problems import NodeProblem, ProblemSlot
 
 FALLS = 3
 FALLS_TIME = 600.0
-"""A check whose status has become worse this often within that many seconds is flapping."""
+"""A check that has turned critical this often within that many seconds is flapping."""
 
 
 class Flapping:
@@ -22,7 +22,7 @@ class Flapping:
         self._end = Timer.in_plugin(agent, self.stop)
 
     def fell(self, note: str) -> None:
-        """Note that the check's status has become worse; `note` is its output."""
+        """Note that the check has turned critical; `note` is its output."""
         now = self._agent.reactor.seconds()
         self._falls.append(now)
         left = self._falls[0] + FALLS_TIME - now

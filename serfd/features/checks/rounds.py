@@ -215,8 +215,8 @@ class Rounds:
             text = _described(name, finding)
             log("%s", text)
             self._agent.record("check", text)
-        # A greater status is a worse one. `Flapping` counts how often the check has become worse.
-        if before is not None and verdict.status > before and not self.is_in_maintenance(name):
+        has_failed = verdict.health is Health.CRITICAL and before not in (None, Health.CRITICAL)
+        if has_failed and not self.is_in_maintenance(name):
             if name not in self._flapping:
                 self._flapping[name] = Flapping(self._agent, name)
             self._flapping[name].fell(finding.note)

@@ -178,8 +178,10 @@ class Checks:
         """Take a program's report for a check with a `ttl`, as `Registry.report` describes."""
         if status not in _STATUSES:
             raise ValueError(f"status is {status[:40]!r}, expected {', '.join(_STATUSES)}")
-        # An instance's only unnamed check is `service:ID` by default, so the instance's id will do.
-        name = check if check in self._defined else f"service:{check}"
+        # An instance's id stands for the check `service:ID`, or else for its only check.
+        of_instance = () if check == NODE else self._instances.checks.get(check, ())
+        names = [check, f"service:{check}", *(of_instance if len(of_instance) == 1 else ())]
+        name = next((name for name in names if name in self._defined), check)
         if self._rounds is None or name not in self._defined:
             raise LookupError(f"this node has no check {one_line(check)!r}")
         if not self._rounds.is_reported(name):

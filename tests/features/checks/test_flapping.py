@@ -40,3 +40,14 @@ def test_failures_during_maintenance_do_not_count(serf_cluster, withdrawn):
         agent.registry.report("web")
         _ = agent.registry.set_maintenance(withdrawn, enable=False)
     assert agent.problems() == []
+
+
+@pytest.mark.parametrize("statuses", [["warning"] * FALLS, ["warning critical"] * (FALLS - 1)])
+def test_a_warning_is_no_failure(serf_cluster, statuses):
+    agent = agent_in(serf_cluster(1))
+    _ = agent.registry.register("web", {"check": {"ttl": "1h"}})
+    agent.registry.report("web")
+    for spell in statuses:
+        for status in (*spell.split(), "passing"):
+            agent.registry.report("web", status)
+    assert agent.problems() == []
