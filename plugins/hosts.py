@@ -61,7 +61,8 @@ class Block:
         """Return the content of the file with the current block. Raises RenderError."""
         before, after = self._around(old or b"")
         lines = self._lines(members, names_in(before + after))
-        if not (lines or self._allow_empty):
+        # The block is rightly empty if its names have lines outside it, as Debian gives this host.
+        if not (self._allow_empty or any(map(self._has_host_name, members))):
             raise RenderError("no member has a usable host name")
         block = b"\n".join([self._begin, *(line.encode() for line in lines), self._end, b""])
         # A last line without a line break would run into the block.
@@ -110,6 +111,10 @@ class Block:
                 self._log.warning("leaving out %r, which %s", name, why)
         self._logged = set(left_out)
         return lines
+
+    def _has_host_name(self, member: Member) -> bool:
+        is_valid = len(member.addr) in (4, 16) and is_host_name(self._full(member.name))
+        return is_valid and bool(self._names(member.name))
 
     def _full(self, name: str) -> str:
         is_inside = name.lower().endswith(f".{self._domain.lower()}")

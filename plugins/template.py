@@ -25,7 +25,7 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -49,7 +49,7 @@ from serfd.hooks import (
     later_fields,
     read_text,
 )
-from serfd.hooks._bundled import note_template
+from serfd.hooks._bundled import follow_reloads, note_template
 
 try:
     from jinja2 import (
@@ -75,6 +75,9 @@ NUMBER_BITS_MAX = 1 << 17
 """Bits of a number that a template computes by multiplication or as a power."""
 POLL_INTERVAL = 5.0
 """Seconds between two checks whether the template itself, or a backend's address, has changed."""
+LOOKUP_WAIT_MAX = 15.0
+"""Seconds for which the first rendering after a start leaves the file alone while a name server has
+not answered. The addresses in the old file are likely to be right."""
 
 WORD_MAX = 100
 """The most characters that the filter `word` returns, not counting a number that it appends."""
@@ -273,6 +276,9 @@ class Plugin(FilePlugin):
 
     def __init__(self, agent: Agent, settings: Settings) -> None:
         super().__init__(agent, settings)
+        self._awaits_lookups = True
+        self._lookups_end = math.inf
+        """The reactor time until which the first rendering waits for the name servers."""
         self._problems = ProblemSet(agent.report_problem)
         self._disk = DiskDeadline(agent.reactor, self._report_hanging)
         # After each rendering, warn of *unnamed* services: those that the template uses, but that
@@ -303,20 +309,47 @@ class Plugin(FilePlugin):
             backends=self._backends,
             has_digest=bool(settings.verify),
         )
-        return self._template.render
+        return partial(self._render, self._template)
+
+    def _render(
+        self, template: "Template", members: Sequence[Member], me: Member, old: bytes | None
+    ) -> bytes:
+        content = template.render(members, me, old)
+        # A daemon of 0.15.0 may have loaded this file.
+        lacks_answers = getattr(self._backends, "_lacks_answers", False)
+        if old and lacks_answers and self._awaits_lookups:
+            now = self.agent.reactor.seconds()
+            self._lookups_end = min(self._lookups_end, now + LOOKUP_WAIT_MAX)
+            raise RenderError(
+                f"no name server has answered for a backend; waiting up to {LOOKUP_WAIT_MAX:g} s"
+            )
+        self._awaits_lookups = False
+        return content
 
     @hookimpl
     def start(self) -> None:
         """Render the template, and check regularly whether the template has changed."""
         super().start()
         self.agent.every(POLL_INTERVAL, self._poll)
+        follow_reloads(self.agent, self._daemon_reloaded)
+
+    def _daemon_reloaded(self) -> None:
+        self.agent.later(0, self._check_included)
+
+    async def _check_included(self) -> None:
+        with suppress(TimeoutError):  # `_report_hanging` has been called
+            if await self._disk.run(self.agent.in_thread, self._template.loader.take_changes):
+                self.file.changed()
 
     async def _poll(self) -> None:
         before = self._seen
         with suppress(TimeoutError):  # `_report_hanging` has been called
             self._seen = await self._disk.run(self.agent.in_thread, version, self._path)
+        is_held = self._awaits_lookups and self._lookups_end < math.inf
+        if self.agent.reactor.seconds() + POLL_INTERVAL > self._lookups_end:
+            self._awaits_lookups = False
         # `refresh` is true if a backend's host name now resolves to another address.
-        if self._backends.refresh() or self._seen != before:
+        if self._backends.refresh() or self._seen != before or is_held:
             self.file.changed()
         problem = None
         if left_out := self._template.left_out:
@@ -338,14 +371,25 @@ class Loader(FileSystemLoader):
 
     def __init__(self, folder: str) -> None:
         super().__init__(folder, encoding="latin-1")  # accepts every byte
+        self._loaded: dict[str, tuple[int, ...]] = {}
+        """The version of each template that was read, by its path."""
+
+    def take_changes(self) -> bool:
+        """Return whether a template has changed since it was read, once for each change."""
+        changed = [path for path, seen in self._loaded.copy().items() if version(path) != seen]
+        for path in changed:
+            self._loaded.pop(path, None)
+        return bool(changed)
 
     def get_source(
         self, environment: Environment, template: str
     ) -> tuple[str, str, Callable[[], bool]]:
         """Return a template's text, its path, and a function that says whether it is unchanged."""
-        _, path, is_unchanged = super().get_source(environment, template)
+        _, path, _ = super().get_source(environment, template)
+        seen = version(path)  # Jinja2's own test compares only the date
+        self._loaded[path] = seen
         try:
-            return read_text(path, size_max=RENDERED_MAX), path, is_unchanged
+            return read_text(path, size_max=RENDERED_MAX), path, lambda: version(path) == seen
         except ValueError as error:
             raise RenderError(f"{path}: {error}") from None
 
@@ -501,9 +545,10 @@ class Template:
         """The values that the test `port` has refused in this rendering."""
         self._logged: set[str] = set()
         folder, self._name = os.path.split(path)
+        self.loader = Loader(folder)
         # In a sandbox: the names and tags of members must not reach Python's internals.
         self._environment = Sandbox(
-            loader=Loader(folder),
+            loader=self.loader,
             undefined=StrictUndefined,
             trim_blocks=True,
             lstrip_blocks=True,
@@ -766,4 +811,4 @@ def version(path: str) -> tuple[int, ...]:
         stat = os.stat(path)
     except OSError:
         return ()
-    return stat.st_ino, stat.st_size, stat.st_mtime_ns
+    return stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns

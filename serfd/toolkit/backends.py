@@ -66,6 +66,11 @@ class Backends:
                 self.left_out.add(f"{instance.service.id!r} on {instance.member.name!r}: {why}")
         return _weighted(found)
 
+    @property
+    def _lacks_answers(self) -> bool:
+        """Whether the last rendering has left out a name for which no name server has answered."""
+        return self._names.lacks_answers
+
     def refresh(self) -> bool:
         """Call this every few seconds; it returns whether an address in the file has changed."""
         return self._names.refresh()

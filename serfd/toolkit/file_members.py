@@ -16,6 +16,8 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from serfd.agent.view.may_act import is_usual_distrust
 from serfd.agent.view.selection import Selection
 from serfd.events import Member, Trust
@@ -26,6 +28,7 @@ from serfd.toolkit.file_settings_view import SettingsView
 from serfd.toolkit.file_verdict import FileFacts, FileVerdict, judge
 from serfd.toolkit.kept_list import KeptList
 from serfd.toolkit.remembered import Remembered
+from serfd.toolkit.run_progress import service_names
 from serfd.toolkit.runs import Runs, watch_served
 
 
@@ -84,7 +87,11 @@ class FileMembers:
         """Return the members that the settings select now."""
         members = self._watch.members
         if self._remembered is not None:
-            members = tuple(self._remembered.added_to(members, selection_of(self._settings())))
+            listed = {member.name for member in members}
+            members = tuple(
+                member if member.name in listed else _as_before_failure(member)
+                for member in self._remembered.added_to(members, self._selects_remembered)
+            )
         return Selected(members, self._agent.trust, self._watch.is_complete)
 
     async def to_write(
@@ -152,19 +159,26 @@ class FileMembers:
         settings = self._settings()
         follow = self._runs.follow
         service = settings.service
+        self._selection = selection_of(settings)
         needs_trust = not settings.allow_empty
         # With `trusted`, the watch keeps its last trusted members while the list is not trusted.
         self._watch = watch_served(
-            agent, selection_of(settings), follow, service=service, trusted=needs_trust
+            agent, self._selection, follow, service=service, trusted=needs_trust
         )
-        # A member that has failed has no healthy instance, so `service` never selects it.
-        has_failed = "failed" in settings.statuses and not service
+        has_failed = "failed" in settings.statuses
         self._remembered = Remembered(agent, follow) if has_failed else None
         """The failed members that the member list lacks since a restart, if the file lists such."""
         self._kept = KeptList(
             agent, self._follow_kept, tags=settings.tags, exclude=settings.exclude, service=service
         )
         """The members that were last written to the file from a complete member list."""
+
+    def _selects_remembered(self, member: Member) -> bool:
+        names = service_names(self._settings().service)
+        catalog = self._agent.catalog
+        offered = (service for name in names for service in catalog.services_of(member, name))
+        is_offering = not names or any(service.health != "maint" for service in offered)
+        return is_offering and self._selection(member)
 
     def _close_lists(self) -> None:
         self._watch.close()
@@ -213,3 +227,15 @@ class FileMembers:
         cause = f"{target} keeps an outdated list: {objection}"
         remedy = "bring a member back; allow_empty = true would write the file all the same"
         self._problem.set(NodeProblem("file", cause, remedy) if verdict.is_problem else None)
+
+
+def _as_before_failure(remembered: Member) -> Member:
+    """Return the member with healthy instances, as the member list had it before the restart.
+
+    A failed member that is listed keeps its instances' last health, but that is not stored.
+    """
+    services = tuple(
+        replace(service, health="passing") if service.health == "critical" else service
+        for service in remembered.services
+    )
+    return replace(remembered, services=services)

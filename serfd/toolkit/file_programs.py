@@ -173,7 +173,9 @@ class FilePrograms:
             self.is_reload_due = True
             self._runs.repeat()
 
-    async def _run(self, what: str, command: Command, timeout: float, path: str = "") -> None:
+    async def _run(
+        self, what: str, command: Command, timeout: float, path: str | None = None
+    ) -> None:
         """Run the `check` or `reload` command; if it fails, log its output and raise."""
         result = await self._agent.run(argv_of(command, path), timeout=timeout)
         if result.status == 0 and not result.timed_out:

@@ -40,13 +40,19 @@ class HostNames:
         """When to look each name up again; missing while a lookup is under way."""
         self._given: dict[str, str] = {}
         """What the current or last rendering was told."""
+        self._unanswered: set[str] = set()
+        """The names in use for which no name server has given an address, or denied one."""
+        self.lacks_answers = False
+        """Whether the current or last rendering has asked for such a name."""
 
     def begin(self) -> None:
         """A rendering begins: forget the names that the last one did not need."""
         with self._lock:
             for name in self._due.keys() - self._given.keys():
                 del self._addresses[name], self._due[name]
+                self._unanswered.discard(name)
             self._given = {}
+            self.lacks_answers = False
 
     def addresses(self, names: Iterable[str]) -> dict[str, str]:
         """Return an IP address for each name, or an empty string. Blocks if a name is new."""
@@ -57,12 +63,14 @@ class HostNames:
             room = NAMES_MAX - len(self._addresses)
             new = [name for name in names if name not in self._addresses][:room]
             self._addresses |= dict.fromkeys(new, "")
+            self._unanswered.update(new)
         deadline = time.monotonic() + FIRST_LOOKUP_TIME_MAX
         for thread in [self._start(name) for name in new]:
             thread.join(max(0.0, deadline - time.monotonic()))
         with self._lock:
             found = {name: self._addresses.get(name, "") for name in names}
             self._given |= found
+            self.lacks_answers |= not self._unanswered.isdisjoint(names)
         return found
 
     def refresh(self) -> bool:
@@ -95,6 +103,8 @@ class HostNames:
             is_nonexistent = getattr(error, "errno", None) in (socket.EAI_NONAME, socket.EAI_NODATA)
             ips = [] if is_nonexistent else None
         with self._lock:
+            if ips is not None:
+                self._unanswered.discard(name)
             if ips is not None and self._addresses[name] not in ips:
                 # The same choice whatever the order of the answer, or each lookup would reload.
                 usable = filter(is_reachable_ip, ips)

@@ -164,6 +164,11 @@ def test_a_name_outside_the_block_is_not_used_again(caplog):
     assert "'localhost', which is already in the file" in caplog.text
 
 
+def test_the_last_other_member_is_dropped_although_this_host_has_its_own_line():
+    old = new_content("127.0.1.1 me\n", ME, member("db"))
+    assert new_content(old, ME) == "127.0.1.1 me\n# BEGIN serfd hosts\n# END serfd hosts\n"
+
+
 def test_an_empty_block_is_written_only_with_allow_empty():
     with pytest.raises(RenderError, match="no member has a usable host name"):
         new_content("", member("_"))

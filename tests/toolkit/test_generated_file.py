@@ -382,6 +382,13 @@ def test_a_check_that_cannot_be_started_is_logged(generated, caplog):
     assert (one.content, one.others) == (None, set())
 
 
+@pytest.mark.parametrize("reload", [("curl", "-d", "{}"), "curl -d '{}'"])
+def test_the_reload_command_keeps_its_braces(generated, reload):
+    one = generated(reload=reload)
+    one.start()
+    assert "{}" in one.programs.one().argv[-1]
+
+
 def test_after_a_change_the_program_is_reloaded_once(generated, caplog):
     caplog.set_level("INFO")
     one = generated(reload=RELOAD, reload_timeout=Seconds(7))

@@ -137,6 +137,14 @@ def test_each_render_numbers_its_words_from_the_start(render):
         assert render(constant, member("a_b")) == "a_b a_b_2"
 
 
+def test_a_missing_tag_is_skipped_only_with_get(render):
+    members = member("with", 1, {"port": "80"}), member("without", 2, {})
+    text = "{% for m in members if m.tags.get('port') is port %}{{ m.name }}{% endfor %}"
+    assert render(text, *members) == "with"
+    with pytest.raises(RenderError, match="prot"):
+        render(text.replace("get('port')", "prot"), *members)
+
+
 @pytest.mark.parametrize("port", ["99999", "0", "", "-1", "80x", " 80", "8080.0", "8" * 400, "٣"])
 def test_a_template_can_leave_out_a_member_with_an_invalid_port(port, tmp_path, caplog):
     path = tmp_path / "t.j2"
