@@ -47,7 +47,7 @@ class KeyResult(NamedTuple):
     keys: dict[str, int]
     """By key in base64: how many nodes have it. Empty unless keys were listed."""
     nodes: int
-    """How many members were alive when the command started."""
+    """How many members were alive when the query was sent, plus any others that answered."""
     errors: int
     """How many nodes reported failure."""
     responses: int
@@ -124,16 +124,24 @@ class KeyChange:
     """Counts the answers to one key query of this node; it is the query's `Asker`."""
 
     def __init__(
-        self, query: str, key: bytes, nodes: int, report: Callable[[KeyResult], None]
+        self,
+        query: str,
+        key: bytes,
+        nodes: int,
+        report: Callable[[KeyResult], None],
+        *,
+        is_awaited: Callable[[str], bool] = lambda name: True,
     ) -> None:
         """`nodes`: how many members are alive, each of which should answer.
 
-        `report` is called with the result when the query has ended.
+        `is_awaited` says whether a member is one of those. `report` is called with the result when
+        the query has ended.
         """
         self.query = query
         self.key = key
         self._nodes = nodes
         self._report = report
+        self._is_awaited = is_awaited
         self._messages: dict[str, str] = {}
         self._keys: dict[str, int] = {}
         self._errors = 0
@@ -142,6 +150,9 @@ class KeyChange:
     def answered(self, answer: QueryAnswer) -> None:
         """A node answered."""
         self._responses += 1
+        if not self._is_awaited(answer.sender):
+            # The answer of a leaving or new member must not stand in for one that is missing.
+            self._nodes += 1
         try:
             response = decode(answer.payload, [KEY_RESPONSE])
         except WireError as error:
