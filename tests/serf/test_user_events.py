@@ -190,6 +190,46 @@ def test_of_events_that_may_coalesce_the_newest_is_emitted_when_it_is_quiet() ->
 
 
 @pytest.mark.parametrize(
+    ("name", "emitted"), [("deploy", [b"v1", b"v2"]), ("other", [b"v2", b"v1"])]
+)
+def test_an_event_from_a_state_overtakes_no_held_event_of_its_name(
+    name: str, emitted: list[bytes]
+) -> None:
+    one = OneNode("n2")
+    one.hear_serf(UserEventMessage(1, "deploy", b"v1", coalesce=True))
+    one.node.layer.event_receiver.fetched(UserEvent(2, name, b"v2", coalesce=False))
+    one.run_until(1.1)
+    assert [event.payload for event in one.user_events()] == emitted
+
+
+@pytest.mark.parametrize(
+    ("events", "logged"),
+    [
+        ("a=1 b=2", ""),
+        ("a=1 a=1", ""),
+        ("a=1 a=2 a=3 b=1", "2 user event(s) with newer ones of the same name: 'a'."),
+        (
+            "a=1 a=2 b=1 b=2 c=1 c=2 d=1 d=2 d=3",
+            "5 user event(s) with newer ones of the same name: 'd', 'a', 'b', and 1 more.",
+        ),
+    ],
+)
+def test_the_log_has_one_line_for_the_payloads_that_coalescing_has_dropped(
+    events: str, logged: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO")
+    one = OneNode("n2")
+    for sent in events.split():
+        name, payload = sent.split("=")
+        one.node.user_event(one.now, name, payload.encode(), coalesce=True)
+    one.run_until(1.1)
+    one.node.user_event(one.now, "alone", b"", coalesce=True)
+    one.run_until(2.2)
+    lines = [line for line in caplog.messages if line.startswith("Coalescing replaced")]
+    assert [logged in line for line in lines] == ([True] if logged else [])
+
+
+@pytest.mark.parametrize(
     ("period", "quiet", "emitted_at"), [(0.0, 1.0, 0.0), (3.0, 0.2, 0.2), (0.5, 1.0, 0.5)]
 )
 def test_the_configuration_decides_how_long_events_are_held_back(
