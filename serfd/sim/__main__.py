@@ -38,11 +38,11 @@ def main(arguments: list[str] | None = None, *, play: Callable[..., Outcome] = p
         logging.getLogger("serfd").setLevel(logging.CRITICAL + 1)
     else:
         logging.basicConfig(level=logging.DEBUG, format="%(name)s %(message)s", stream=sys.stdout)
+    seed = SEED_DEFAULT if options.seed is None else options.seed
     if options.scenario is not None:
-        seeds = options.seeds or [options.seed or SEED_DEFAULT]
+        seeds = options.seeds or [seed]
         return _try(options.scenario, seeds, until_failure=options.until_failure)
     if options.seeds is None:
-        seed = SEED_DEFAULT if options.seed is None else options.seed
         outcome = _play(play, options, seed)
         _print_timeline(outcome)
         return 1 if outcome[0].failure is not None else 0

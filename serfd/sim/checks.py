@@ -25,6 +25,8 @@ NAME_SIZE_MIN = 6
 """Shorter names are not searched for in encrypted bytes, where they occur by chance."""
 EXCHANGE_SLACK = 2.0
 """Seconds for round trips, retransmissions and merging, which the bounds do not count."""
+AFTER_FAREWELL = "after-farewell"
+"""The tag that a node sets when it has already declared itself as left."""
 
 _plain = PacketCodec(Envelope())
 
@@ -363,6 +365,15 @@ def revivals(process: Process, started: Sequence[Process], *, grace: float) -> s
                         f"{process.key} revived {name} at {time:.3f} s, though it had reported "
                         f"its end at {since:.3f} s"
                     )
+    return None
+
+
+def farewells(process: Process) -> str | None:
+    """A member announces nothing after its farewell, so no other node learns `AFTER_FAREWELL`."""
+    for time, event in process.events:
+        for member in event.members if isinstance(event, MemberEvent) else ():
+            if AFTER_FAREWELL in member.tags and member.name != process.name:
+                return f"{process.key} heard {member.name} after its farewell, at {time:.3f} s"
     return None
 
 

@@ -173,6 +173,10 @@ class Kind(Enum):
     TWIN = "has a twin of the same name"
     NEW_KEY = "replaces the key"
     STORM = "sends a storm of events"
+    LAST_TAG = "changes a tag while it leaves, and comes back"
+    EARLY_PRUNE = "crashes, is pruned at once and comes back"
+    LATE_PRUNE = "crashes, is pruned when it has failed and comes back"
+    MISSED_DEPLOY = "is cut off between two events of one name"
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,7 +192,7 @@ class Fault:
     """Seconds."""
     much: float = 0.0
     """The fault's size, by its kind: the share of packets or of a snapshot that is lost, the
-    seconds by which packets are delayed, or those by which the clock is set."""
+    seconds by which packets are delayed or the clock is set, or those from a leave to its tag."""
 
     @property
     def extent(self) -> str:
@@ -219,6 +223,10 @@ _KINDS: dict[Kind, tuple[int, float, float]] = {
     Kind.TWIN: (1, 2.0, 30.0),
     Kind.NEW_KEY: (2, 0.0, 0.0),
     Kind.STORM: (1, 0.0, 0.0),
+    Kind.LAST_TAG: (2, 0.5, 60.0),
+    Kind.EARLY_PRUNE: (2, 0.1, 20.0),
+    Kind.LATE_PRUNE: (2, 10.0, 60.0),
+    Kind.MISSED_DEPLOY: (2, 0.2, 0.8),
 }
 _FOR_GOOD = {Kind.CRASH, Kind.LEAVE}
 """The kinds after which a node does not come back."""
@@ -261,6 +269,8 @@ def draw_faults(
             case Kind.JUMBLE:
                 count = 0
                 much = rng.uniform(0.01, 0.5)
+            case Kind.LAST_TAG:
+                much = rng.uniform(0.0, 0.6)
             case Kind.STALE_DISK:
                 much = rng.random()
             case Kind.MASS_RESTART:

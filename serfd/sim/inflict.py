@@ -6,13 +6,16 @@ keys of their *places*: positions in the cluster, such as `n0`, that outlast res
 
 from base64 import b64encode
 from contextlib import AbstractContextManager, ExitStack, nullcontext
+from dataclasses import replace
 from functools import partial
 from random import Random
 
+from serfd.events import Status
 from serfd.serf.keys import INSTALL, REMOVE, USE
+from serfd.sim.checks import AFTER_FAREWELL
 from serfd.sim.cluster import EPOCH, Cluster
 from serfd.sim.faults import Fault, Kind
-from serfd.sim.process import End, IssuedCommand
+from serfd.sim.process import End, IssuedCommand, Process
 from serfd.sim.traffic import Traffic
 
 STORM_EVENTS = 60
@@ -21,6 +24,10 @@ KEY_STEP = 4.0
 """Seconds between two commands of an operator who replaces a key."""
 KEY_COMMANDS_MAX = 10
 """Commands after which the operator gives up."""
+PRUNE_STEP = 2.0
+"""Seconds between two looks of an operator who waits for a failure."""
+DEPLOY_GAP = 0.15
+"""Seconds between two deploys. With the outage, that is less than a node holds the first back."""
 
 
 def inflict(cluster: Cluster, fault: Fault, traffic: Traffic) -> None:
@@ -49,11 +56,14 @@ def inflict(cluster: Cluster, fault: Fault, traffic: Traffic) -> None:
         case Kind.LEAVE:
             cluster.leave(key)
         case Kind.RETURN:
-
-            def left(issued: IssuedCommand) -> None:
-                cluster.after(fault.lasts, cluster.restart, key)
-
-            cluster.leave(key).on_finish.append(left)
+            _leave_and_restart(cluster, fault)
+        case Kind.LAST_TAG:
+            _leave_and_restart(cluster, fault)
+            cluster.after(fault.much, _set_last_tag, cluster, cluster.processes[key])
+        case Kind.EARLY_PRUNE | Kind.LATE_PRUNE:
+            _prune_and_restart(cluster, fault, traffic)
+        case Kind.MISSED_DEPLOY:
+            _miss_deploy(cluster, fault, traffic)
         case Kind.TAG:
             cluster.update_tags(key, {"changed": f"{cluster.now:.3f}"})
         case Kind.JUMBLE:
@@ -82,6 +92,57 @@ def _crash_and_restart(cluster: Cluster, fault: Fault) -> None:
             del lines[int(len(lines) * (1 - fault.much)) :]
         again = partial(cluster.restart, key, new_address=fault.kind is Kind.MOVE)
         cluster.after(fault.lasts, again)
+
+
+def _leave_and_restart(cluster: Cluster, fault: Fault) -> None:
+    def left(issued: IssuedCommand) -> None:
+        cluster.after(fault.lasts, cluster.restart, issued.process.key)
+
+    cluster.leave(fault.who[0]).on_finish.append(left)
+
+
+def _set_last_tag(cluster: Cluster, process: Process) -> None:
+    if process.is_running and not process.is_paused:
+        name = AFTER_FAREWELL if process.machine.table.leaving else "leaves"
+        cluster.update_tags(process.key, {name: "yes"})
+
+
+def _prune_and_restart(cluster: Cluster, fault: Fault, traffic: Traffic) -> None:
+    """Replace a host as a script does. If it has a snapshot, it returns through that alone."""
+    victim = cluster.processes[fault.who[0]]
+    cluster.kill(victim.key)
+
+    def prune() -> None:
+        operator = traffic.choose_node()
+        if operator is None or cluster.processes[victim.key] is not victim:
+            return
+        member = operator.node.member(victim.name)
+        has_failed = member is not None and member.status is Status.FAILED
+        if has_failed or fault.kind is Kind.EARLY_PRUNE:
+            cluster.force_leave(operator.key, victim.name, prune=True)
+        else:
+            cluster.after(PRUNE_STEP, prune)
+
+    prune()
+    has_snapshot = victim.key in cluster.interpreter.snapshots
+    cluster.after(fault.lasts, partial(cluster.restart, victim.key, rejoin=not has_snapshot))
+
+
+def _miss_deploy(cluster: Cluster, fault: Fault, traffic: Traffic) -> None:
+    """Let a node get one deploy by gossip, and the next in a state exchange after an outage."""
+    victim = cluster.processes[fault.who[0]]
+
+    def cut_off() -> None:
+        inflict(cluster, replace(fault, kind=Kind.PARTITION), traffic)
+        cluster.after(fault.lasts, exchange_state)
+
+    def exchange_state() -> None:
+        if victim.is_running and not victim.is_paused:
+            ask_any = partial(victim.machine.state_requests.ask_any, is_urgent=True)
+            cluster.issue(victim, victim.node.call(cluster.now, ask_any))
+
+    cluster.after(DEPLOY_GAP / 2, cut_off)
+    traffic.deploy_twice(DEPLOY_GAP)
 
 
 def _for_a_time(cluster: Cluster, fault: Fault, disturbance: AbstractContextManager[None]) -> None:

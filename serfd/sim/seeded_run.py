@@ -134,6 +134,8 @@ def play(
         for process in cluster.running:
             cluster.record.fail_on(checks.reports(process, coalesced=coalesced))
             cluster.record.fail_on(checks.revivals(process, cluster.started, grace=grace))
+            cluster.record.fail_on(checks.farewells(process))
+        cluster.record.fail_on(traffic.overtaken)
         _count_judged(cluster, traffic, shares)
         _check_service(cluster, traffic, shares)
     except CheckFailed as failed:
@@ -197,7 +199,7 @@ def _end(fault: Fault, config: Config) -> float:
 
     A node that leaves and comes back must finish its leave before its absence begins.
     """
-    leaving = 2 * config.broadcast_timeout if fault.kind is Kind.RETURN else 0.0
+    leaving = 2 * config.broadcast_timeout if fault.kind in (Kind.RETURN, Kind.LAST_TAG) else 0.0
     return fault.at + leaving + fault.lasts + FADING
 
 

@@ -122,6 +122,11 @@ def test_invalid_options_are_refused(
     assert "python -m serfd.sim: error:" in capsys.readouterr().err
 
 
+def test_a_scenario_runs_with_the_seed_0(capsys: pytest.CaptureFixture[str]) -> None:
+    main(["--scenario", "leave", "--seed", "0"])
+    assert capsys.readouterr().out.startswith("seed 0")
+
+
 @pytest.mark.parametrize("option", ["--scenario", "--trial"])
 def test_the_command_runs_a_scenario(option: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main([option, "leave", "--seed", "1"]) == 0
