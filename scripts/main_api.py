@@ -40,7 +40,7 @@ NAMES = {
 
 EXPLAINED = {
     "keep_in_step": "Call this in the plugin's `__init__`; the plugin needs no hook. "
-    "[Keep something in step](../guides/plugins.md#keep-something-in-step) explains it.",
+    "[Keep something in step](../guides/keep-in-step.md) explains it.",
 }
 """Functions that a guide explains. Their entries have a link to it, and their arguments."""
 
