@@ -136,13 +136,13 @@ def test_an_accepted_event_is_not_repeated_even_if_a_later_one_is_given_up(
     assert told(2 * END_DELAY) == ["service-changed"]
 
 
-@pytest.mark.parametrize("has_failed_first", [False, True])
+@pytest.mark.parametrize("healths", [("passing", None), ("passing", "critical", None)])
 def test_an_expected_service_without_an_instance_is_posted_beside_service_changed(
-    serf_cluster, receiver, table, has_failed_first
+    serf_cluster, receiver, table, healths
 ):
     cluster = serf_cluster(2, expected_instances={"worker": 1})
     cluster.load("webhook", **table("service-changed"))
-    for health in ("passing", "critical", None) if has_failed_first else ():
+    for health in healths:
         cluster.set_service("n2", "worker", health)
         cluster.run(SOON)
     cluster.run(3 * PASSING_TIME)
