@@ -76,14 +76,16 @@ class Maintenance:
         instance = id_of(call) if call.values else ""
         enable = call.request.method == "PUT"
         reason = call.body(MaintenanceBody).reason
-        asked: dict[str, Any] = {name: call.flag(name) for name in ("until_restart", "until_gone")}
+        asked: dict[str, Any] = {
+            name: _flag(call, name) for name in ("until_restart", "until_gone")
+        }
         asked["by"] = call.caller.user and f"{call.caller.user} on {self._agent.name}"
         times = {
             name: seconds_of(call.option(name), inf)
             for name in ("timeout", "delay")
             if name in call.options
         }
-        if not call.flag("wait"):
+        if not _flag(call, "wait"):
             if times:
                 raise Refused(400, f"{min(times)} needs wait=1")
             with refusals():
@@ -108,5 +110,12 @@ class Maintenance:
         """Drain for PUT, or else undrain; `times` and `asked` are further keyword arguments."""
         if call.request.method != "PUT":
             return await self._agent.undrain(instance, **times)
-        force = call.flag("force")
+        force = _flag(call, "force")
         return await self._agent.drain(instance, reason=reason, force=force, **times, **asked)
+
+
+def _flag(call: Call, name: str) -> bool:
+    value = call.option(name, "0")
+    if value not in ("", "1", "true", "0", "false"):
+        raise Refused(400, f"{name} is {value!r}, expected 1 or 0")
+    return value in ("", "1", "true")

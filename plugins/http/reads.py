@@ -153,7 +153,7 @@ class Reads:
         """Return instances, immediately or when they differ from the client's list."""
         name = "".join(call.values)  # the service in the path; empty for all services
         index = call.option("index")
-        wants_all = not call.flag("healthy")
+        wants_all = call.option("healthy", "0").lower() in ("0", "false")
 
         def encode(member: Member) -> bytes:
             # `[1:-1]` strips the brackets, since the listing joins all members' parts into one
@@ -249,7 +249,7 @@ class Reads:
         wanted = types(call.option("types"))
         form = format_for(call.request)
         since = call.request.headers.get("last-event-id") or call.option("since")
-        has_snapshot = call.flag("snapshot", if_empty=False)
+        has_snapshot = call.option("snapshot").lower() not in ("", "0", "false")
         history = call.number("history", 0, digits=4)
 
         def respond(snapshot: bytes | None) -> HttpAnswer:

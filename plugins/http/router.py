@@ -15,9 +15,6 @@ T = TypeVar("T")
 JSON = "application/json"
 BODY_TYPES = (JSON, "application/merge-patch+json")
 
-_TRUE = ("1", "t", "true", "y", "yes", "on")
-_FALSE = ("0", "f", "false", "n", "no", "off")
-
 
 class Refused(Exception):
     """A request that is refused, with the answer for its client."""
@@ -45,15 +42,6 @@ class Call(NamedTuple):
         if len(values) > 1:
             raise Refused(400, f"{name} is given {len(values)} times, expected once")
         return values[0] if values else default
-
-    def flag(self, name: str, *, if_empty: bool = True) -> bool:
-        """Return an option that is true or false; false if it is absent. Raises Refused."""
-        text = self.option(name, "0")
-        if not text:
-            return if_empty
-        if text.lower() not in (*_TRUE, *_FALSE):
-            raise Refused(400, f"{name} is {text!r}, expected 1 or 0")
-        return text.lower() in _TRUE
 
     def number(self, name: str, default: int, *, digits: int = 9) -> int:
         """Return an option that is a number of at most so many digits. Raises Refused."""

@@ -194,8 +194,6 @@ def test_tags_are_merged(cluster):
             "payload",
         ),
         ("POST /v1/events", {"name": "a", "payload_base64": "AA==\xa0"}, 400, "payload_base64 is"),
-        ("GET /v1/services/web?healthy=maybe", None, 400, "healthy is 'maybe', expected 1 or 0"),
-        ("GET /v1/events?snapshot=maybe", None, 400, "snapshot is 'maybe', expected 1 or 0"),
         ("POST /v1/query", {"name": "a" * 2000}, 409, ""),
         ("POST /v1/query", {"name": "a", "timeout": "soon"}, 400, "'soon' is not a duration"),
         ("POST /v1/join", {"addresses": []}, 400, "addresses is empty"),
@@ -436,11 +434,11 @@ def test_the_limits_in_the_docs_are_the_real_ones():
         assert route.path.replace("{name}", "NAME") in page, route.path
 
 
-def test_an_option_is_true_or_false_as_programs_spell_that(serf_cluster):
+def test_healthy_is_true_unless_it_is_0_or_false(serf_cluster):
     cluster = serf_cluster(1, services={"web": {"port": 80}})
     cluster.load("http", anonymous="write")
-    assert ask(cluster, "PUT", "/v1/maintenance/web?wait=False").status == 200
-    for text in "0", "false", "False", "no", "off":
+    assert ask(cluster, "PUT", "/v1/maintenance/web").status == 200
+    for text in "0", "false", "False":
         assert len(get(cluster, f"/v1/services/web?healthy={text}")["instances"]) == 1
-    for text in "", "1", "true", "True", "yes", "on":
+    for text in "", "1", "true", "True", "yes", "2", "passing":
         assert get(cluster, f"/v1/services/web?healthy={text}")["instances"] == []

@@ -113,6 +113,11 @@ def test_a_client_that_wants_no_list_gets_none(cluster, text):
     assert kinds(follow(cluster, f"/v1/events?snapshot={text}")) == []
 
 
+@pytest.mark.parametrize("text", ["1", "True", "2", "members"])
+def test_any_other_value_asks_for_the_list(cluster, text):
+    assert kinds(follow(cluster, f"/v1/events?snapshot={text}")) == ["snapshot"]
+
+
 def test_a_new_client_can_begin_with_past_events(cluster):
     for name in ("one", "two", "three"):
         cluster.user_event(name)
