@@ -11,8 +11,12 @@ from itertools import groupby
 
 # Words that may precede a program: keywords of the shell, and assignments such as `LANG=C`.
 _BEFORE_PROGRAM = re.compile(r"if|then|elif|else|while|until|do|[!{]|\w+=.*", re.DOTALL)
+_ENCLOSED = r"`[^`]*`|\$\{[^}]*\}"
+_SUBSTITUTION = r"\$\((?:[^()]|\([^()]*\))*\)"
+# In "$(echo "a #b")", the second quote does not end the first.
+_DOUBLE_QUOTED = rf'"(?:\\.|{_ENCLOSED}|{_SUBSTITUTION}|[^"\\])*+"'
 _COMMENT_OR_WORD = re.compile(
-    r"""\\\n|#[^\n]*|(?P<word>(?:'[^']*'|"(?:\\.|[^"\\])*"|\\.|\$\{[^}]*\}|[^ \t\n;&|(<>])+)""",
+    rf"\\\n|#[^\n]*|(?P<word>(?:'[^']*'|{_DOUBLE_QUOTED}|\\.|{_ENCLOSED}|[^ \t\n;&|(<>])+)",
     re.DOTALL,
 )
 """Only a `#` that begins a word begins a comment. shlex would also find one in `a#b` and `$#`."""

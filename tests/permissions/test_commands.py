@@ -35,6 +35,12 @@ def needed_to_run(command, arguments):
         ("systemctl reload a \\\n# b", ["reload a.service"]),
         ('echo \' # \' " \\" # " \\ # \\# a#b; systemctl reload a', ["reload a.service"]),
         ("echo $# ${#x} ${x%% #*} $(date)#1; systemctl reload a", ["reload a.service"]),
+        ('echo "$(printf "deploy #%s" 1)" && systemctl reload a', ["reload a.service"]),
+        ('echo "$(echo "$(date) #1")" && systemctl reload a', ["reload a.service"]),
+        ('echo "`printf "deploy #%s" 1`"; systemctl reload a', ["reload a.service"]),
+        ('echo "${NOTE:-"deploy #1"}"; systemctl reload a', ["reload a.service"]),
+        ("echo `date # now`; systemctl reload a", ["reload a.service"]),
+        ('echo "$(date)" "${x}" "`date`"; systemctl reload a # `b` "c)}', ["reload a.service"]),
         (("sh", "-c", "systemctl reload a # isn't b"), ["reload a.service"]),
     ],
 )
