@@ -6,7 +6,8 @@ from twisted.internet.defer import Deferred
 from serfd.config.load import load
 from serfd.errors import ConfigError
 from serfd.events import UserEvent
-from tests.agent.network import Network
+from serfd.serf.snapshot import COMPACTION_SIZE_MIN
+from tests.agent.network import Network, SnapshotLines
 
 HOST = "10.0.0.2"
 
@@ -25,8 +26,8 @@ class Site:
         }
         self.handled = []
 
-    def start(self, **changed):
-        self.agent, joining = self.network.agent("n2", HOST, **{**self.settings, **changed})
+    def start(self, name="n2", **changed):
+        self.agent, joining = self.network.agent(name, HOST, **{**self.settings, **changed})
         self.agent.subscribe(self.note)
         Deferred.fromCoroutine(joining.in_background())
         self.network.run(10)
@@ -102,6 +103,68 @@ def test_a_leave_prevents_the_replay_only_until_the_member_is_back(rejoin_after_
     site.send("missed")
     site.start()
     assert site.handled == ["missed"]
+
+
+@pytest.mark.parametrize("retry_join", [[], ["10.0.0.7"]])
+def test_a_rejoin_through_the_snapshot_replays_nothing_after_a_leave(retry_join):
+    site = Site(rejoin_after_leave=True)
+    site.start()
+    site.leave()
+    site.send("while it had left")
+    site.start(retry_join=retry_join)
+    site.send("new")
+    assert site.handled == ["new"]
+
+
+def test_a_leave_outlasts_a_compaction_of_the_snapshot():
+    site = Site(rejoin_after_leave=True)
+    site.start()
+    site.leave()
+    site.send("while it had left")
+    file = site.network.snapshots["snapshot"]
+    file.lines.append("#" * COMPACTION_SIZE_MIN)
+    driver = site.network.drivers.pop("10.0.0.1")
+    site.start()
+    site.kill()
+    assert max(map(len, file.lines)) < COMPACTION_SIZE_MIN
+    site.network.drivers["10.0.0.1"] = driver
+    site.start()
+    site.send("new")
+    assert site.handled == ["new"]
+
+
+@pytest.mark.parametrize("restarts_before_its_join", [False, True])
+@pytest.mark.parametrize("builders", [["builder"], ["n1"], ["builder", "tester"]])
+def test_a_host_from_a_disk_image_runs_no_old_event(builders, restarts_before_its_join):
+    site = Site()
+    site.send("old")
+    image = site.network.snapshots["snapshot"] = SnapshotLines()
+    image.lines += [f"alive: {name} 10.0.0.9:7946" for name in builders]
+    if restarts_before_its_join:
+        site.start(retry_join=["10.0.0.7"])
+        site.kill()
+    site.start()
+    site.send("first")
+    site.kill()
+    site.send("missed")
+    site.start()
+    assert site.handled == ["first", "missed"]
+
+
+@pytest.mark.parametrize("way", ["snapshot", "join list"])
+def test_a_container_with_its_old_volume_and_a_new_name_gets_what_it_has_missed(way):
+    site = Site()
+    site.send("old")
+    site.start()
+    site.send("first")
+    site.kill()
+    site.send("missed")
+    if way == "snapshot":
+        site.settings["retry_join"] = []
+    else:
+        site.network.snapshots["snapshot"].lines.append("alive: n1 10.0.0.8:7946")
+    site.start("4f1c9e02ab77")
+    assert site.handled == ["first", "missed"]
 
 
 def test_another_string_is_refused_with_the_possible_values():
