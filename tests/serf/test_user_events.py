@@ -202,6 +202,16 @@ def test_an_event_from_a_state_overtakes_no_held_event_of_its_name(
     assert [event.payload for event in one.user_events()] == emitted
 
 
+def test_a_fetched_event_stays_behind_an_earlier_one_when_both_have_waited_for_a_gap() -> None:
+    one = OneNode("n2")
+    one.hear_serf(UserEventMessage(1, "first", b"", coalesce=False))
+    one.hear_serf(UserEventMessage(3, "deploy", b"v1", coalesce=True))
+    one.node.layer.event_receiver.fetched(UserEvent(4, "deploy", b"v2", coalesce=False))
+    one.hear_serf(UserEventMessage(2, "missing", b"", coalesce=False))
+    one.run_until(1.1)
+    assert [event.ltime for event in one.user_events()] == [1, 2, 3, 4]
+
+
 @pytest.mark.parametrize(
     ("events", "logged"),
     [
