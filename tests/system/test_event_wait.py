@@ -154,7 +154,8 @@ def test_a_timeout_points_to_the_list_which_has_the_process_but_no_argument(agen
     second.join(first)
     all_see_exactly([first, second], {"n1": "alive", "n2": "alive"})
     slow = wait(first, "-timeout=1s deploy v1")
-    group = int(until(lambda: (tmp_path / "group").read_text(), "the script has begun"))
+    path = tmp_path / "group"
+    group = int(until("the script has begun", lambda: path.exists() and path.read_text()))
     try:
         listed = serfctl(first, "deliveries -all").stdout
     finally:
@@ -184,4 +185,4 @@ def test_handlers_that_wait_for_an_idle_list_wait_neither_for_themselves_nor_eac
     ended = tmp_path / "ended"
     ended.touch()
     (tmp_path / "address").write_text(agent.rpc_addr)
-    until(lambda: sorted(ended.read_text().split()) == list("aabc"), "all handlers have ended")
+    until("all handlers have ended", lambda: sorted(ended.read_text().split()) == list("aabc"))

@@ -244,6 +244,16 @@ def test_a_failure_stays_if_its_next_attempt_never_comes(deploys, step, durable)
     assert (fleet.states(), FAILED_NOTE in fleet.notes) == ([("0", "failed")], True)
 
 
+def test_a_failure_stays_if_serfd_is_killed_during_the_events_next_script(deploys):
+    fleet = deploys(FAILS, Plan(3), has_folder=True)
+    fleet.deploy()
+    fleet.toggle_scripts("n2")
+    fleet.restart("kill")
+    fleet.run(2)
+    assert (fleet.states(), FAILED_NOTE in fleet.notes) == ([("0", "failed")], True)
+    assert fleet.row("0")["error"].endswith("output-0")
+
+
 def test_the_replay_of_an_older_deploy_does_not_outdate_one_that_fails_again(deploys):
     good, bad = [Plan(), Plan()], [FAILS, Plan()]
     fleet = deploys(*good, *bad, *good, *bad, has_snapshots=False, joining="replay")

@@ -2,9 +2,9 @@
 
 import pytest
 
-from serfd.host import delivery_options
-from serfd.host.delivery import outcome_lookup
+from serfd.features.overview.outcome_tally import OutcomeTally, WaitResult
 from serfd.host.delivery.logbook import Logbook
+from serfd.host.delivery.script_runs import Attempt
 from serfd.host.triage import reminders
 from tests.plugins.script.stories import ScriptStory
 
@@ -18,12 +18,13 @@ def test_the_invariants_hold(seed):
     assert story.play() == {}, story.diary
 
 
-@pytest.mark.series
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("judge", "owner", "name", "stand_in"),
     [
-        ("unlisted_scripts", delivery_options, "left_runs", lambda *_: []),
-        ("wrong_answers", outcome_lookup._Lookup, "among", lambda *_: None),
+        ("unlisted_scripts", Logbook, "running", lambda _: []),
+        ("wrong_answers", OutcomeTally, "result", lambda *_, **__: WaitResult.SUCCEEDED),
+        ("foreign_output", Attempt, "error", "output-0"),
         ("missing_notes", reminders, "_keeps_event_waiting", lambda *_: False),
         ("needless_notes", reminders, "_keeps_event_waiting", lambda *_: True),
         ("hidden_failures", Logbook, "give_up", lambda *_, **__: None),
