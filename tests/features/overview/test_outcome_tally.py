@@ -94,8 +94,9 @@ def test_a_list_that_is_not_trusted_gives_no_success():
     assert after({"n1": HANDLED}).result(is_list_trusted=False) == "unknown"
 
 
-def test_a_run_that_waits_again_and_then_disappears_is_unknown():
-    answers = says(State.RUNNING), says(State.WAITING), [], []
+@pytest.mark.parametrize("between", [State.WAITING, State.MISSED])
+def test_a_run_that_waits_again_or_is_forgotten_and_then_disappears_is_unknown(between):
+    answers = says(State.RUNNING), says(between), [], []
     assert result(after(*({"n1": HANDLED, "n2": answer} for answer in answers))) == "unknown"
 
 
