@@ -94,7 +94,9 @@ class Dispatcher:
             if why := await slot.verdict or may_act.why_no_turns(situation_of(agent)):
                 agent.logger.warning("Job %r (%s) is not run: %s", run.name, run.id, why)
             outcome = {"skipped": why} if why else await self._programs.carry_out(run)
-            run.answer(**outcome)
+            # `gave_up` makes serfctl fail where no other member's failure does.
+            more = {"gave_up": True} if why and not slot.failed_on else {}
+            run.answer(**outcome, **more)
             # Overdue means that no member has reported for longer than the job may take. Then the
             # others give up too, and need no report.
             if not slot.is_overdue:
