@@ -8,7 +8,7 @@ A *problem* is an entry in `serfctl status`. A job is a rolling *deploy* if its 
 names a service. An *occurrence* is a time at which a scheduled job is due.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -136,10 +136,10 @@ class Outcomes:
         if self[name].running == run:
             self._update(name, running="", running_at=0.0)
 
-    def deploy_succeeded(self, name: str) -> None:
+    def deploy_succeeded(self, name: str, *, besides: Collection[str] = ()) -> None:
         """End the problems of all jobs that deploy this service: a rollback ends a deploy's too."""
         for other, job in self._jobs.items():
-            if job.drain.lower() == self._jobs[name].drain.lower():
+            if job.drain.lower() == self._jobs[name].drain.lower() and other not in besides:
                 self.resolve(
                     other, "has succeeded" if other == name else f"was superseded by {name!r}"
                 )

@@ -6,7 +6,8 @@ rotation while it runs. `Outcomes` stores each job's last success, its failure a
 way; `KeptRuns` stores the output of ended runs.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from functools import partial
 from logging import ERROR, INFO
 from typing import Any
@@ -20,6 +21,7 @@ from .jobs import Job, job_file
 from .lost_runs import LOST, LostRun
 from .outcomes import Outcomes
 from .run import Run, RunState
+from .timing import MARGIN
 
 StartProgram = Callable[..., Deferred[ProcessResult]]
 """A function like `Agent.run`."""
@@ -70,6 +72,19 @@ class Programs:
         adopt = bool(self._jobs[name].drain)
         pid_file = str(job_file(self._agent, name, "pid"))
         return self._agent.running_for(pid_file, adopt=adopt) is not None
+
+    async def running_unit(self, names: Collection[str]) -> str:
+        """Return the `unit_pattern` of one of these jobs whose unit is at work, or "".
+
+        A job's `timeout` ends only `systemctl start`, and serfd has no permission to stop the unit.
+        """
+        start = self._start or self._agent.run
+        for pattern in sorted({self._jobs[name].unit_pattern for name in names} - {""}):
+            argv = ["systemctl", "list-jobs", "--no-legend", "--", pattern]
+            with suppress(OSError):  # the job's own call of systemctl reports that
+                if (await start(argv, timeout=MARGIN)).stdout.strip():
+                    return pattern
+        return ""
 
     async def carry_out(self, run: Run) -> dict[str, Any]:
         """Run a job's program now; return its outcome, in which `exit` is 0 after a success."""

@@ -57,6 +57,11 @@ class Run:
     """While the run is held for the job's lease, the timer that ends this wait."""
     is_answered: bool = False
 
+    @property
+    def is_scheduled(self) -> bool:
+        """Whether a timer has begun the run. A job with a schedule may be requested too."""
+        return self.job.runs_by_itself and not self.request.payload
+
     def answer(self, **outcome: Any) -> None:
         """Send the outcome with the run's id. Only the first answer is sent."""
         if not self.is_answered:

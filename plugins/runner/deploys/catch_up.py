@@ -118,6 +118,11 @@ class CatchUp:
 
     def position(self, deploy: str) -> RepairPosition:
         """Return this member's answer to one that wants the deploy with this id."""
+        asked = self._store.get(deploy)
+        wanted = self._store.wanted(self._service)
+        # A canary rightly has a later deploy than the others, and so answers for that one.
+        if asked and wanted and asked.job != wanted.job and asked.order < wanted.order:
+            deploy = wanted.id
         standing = self.standing(deploy)
         # To claim is to tell the others "I am about to begin" while asking them. A member that
         # serves shows its claim as the standing CLAIMING, and any other as `is_repairing`. A
@@ -421,8 +426,13 @@ class CatchUp:
     def _members_for(self, job: Job) -> set[str]:
         """Return the members that may catch up, even if a deploy has cost them their instances."""
         deployed = {name for record in self._store.of(self._service) for name in record.parts}
-        selected = {member.name for member in self._agent.members(tags=job.tags)}
-        return {*self._deployer.roster(job), *(deployed & selected)}
+        names: set[str] = set()
+        # A canary goes back to its own job's deploy, in turn with the members of its other jobs.
+        for own in self._jobs.values():
+            if own is job or (own.converge and Selection(tags=own.tags)(self._agent.me)):
+                selected = {member.name for member in self._agent.members(tags=own.tags)}
+                names.update(self._deployer.roster(own), deployed & selected)
+        return names
 
     def _serves(self) -> bool:
         agent = self._agent

@@ -20,7 +20,7 @@ from typing import Final
 from msgspec import field
 from msgspec.structs import replace
 
-from serfd.hooks import Agent, StateFile, Struct, Timer
+from serfd.hooks import Agent, Selection, StateFile, Struct, Timer
 from serfd.hooks._bundled import is_outdated
 
 from ..jobs import Job
@@ -63,6 +63,7 @@ class DeployStore:
         self, agent: Agent, jobs: Mapping[str, Job], directory: Path, now: Callable[[], float]
     ) -> None:
         """Read the file in the plugin's `directory`. `now` returns the seconds since 1970."""
+        self._agent = agent
         self._me = agent.name
         self._jobs = jobs
         self._now = now
@@ -95,9 +96,17 @@ class DeployStore:
         return sorted(records, key=lambda record: record.order, reverse=True)
 
     def wanted(self, service: str) -> StoredDeploy | None:
-        """Return the newest deploy that has installed a version of a service with success."""
-        succeeded = (record for record in self.of(service) if record.result == "succeeded")
-        return next(filter(self.installs, succeeded), None)
+        """Return the newest successful deploy that installs a version for this member.
+
+        A service may have a job for each region, or one for a canary. The deploy of a job for other
+        members counts only while it is the installed one, as after a change of this member's tags.
+        """
+        for_others = self._jobs_for_others(service)
+        for record in self.of(service):
+            counts = record.job not in for_others or record.id == self.installed(service).id
+            if counts and record.result == "succeeded" and self.installs(record):
+                return record
+        return None
 
     def rollback_of(self, record: StoredDeploy) -> StoredDeploy | None:
         """Return the deploy to which members go back by themselves if this one fails, or None."""
@@ -123,21 +132,21 @@ class DeployStore:
         return job is not None and job.everywhere and job.converge
 
     def installs(self, record: StoredDeploy) -> bool:
-        """Whether a deploy installs a version, unlike a rolling restart of the same service.
-
-        If any job of the service has `version` or `converge`, only such jobs do. Otherwise all do
-        that have no schedule.
-        """
-        job = self._jobs.get(record.job)
-        if job is None:
+        """Whether a deploy installs a version, unlike a rolling restart of the same service."""
+        if record.job not in self._jobs:
             # This member lacks the job, so only the record shows whether it had either setting.
             return bool(record.version or record.request)
-        jobs = [
-            sibling for sibling in self._jobs.values() if sibling.drain.lower() == record.service
-        ]
-        if any(sibling.version or sibling.converge for sibling in jobs):
-            return bool(job.version or job.converge)
-        return not job.runs_by_itself
+        return record.job in self.installing_jobs(record.service)
+
+    def installing_jobs(self, service: str) -> set[str]:
+        """Return the names of the jobs that install a version of a service.
+
+        If any of its jobs has `version` or `converge`, only such jobs do. Otherwise all do that
+        have no schedule.
+        """
+        jobs = {name: job for name, job in self._jobs.items() if job.drain.lower() == service}
+        versioned = {name for name, job in jobs.items() if job.version or job.converge}
+        return versioned or {name for name, job in jobs.items() if not job.runs_by_itself}
 
     def installed(self, service: str) -> Installed:
         """Return what this member has installed of a service; its id is empty if unknown."""
@@ -215,6 +224,12 @@ class DeployStore:
         if self._stored.records:
             self._stored.stopped_at = self._now()
             self.file.save_soon()
+
+    def _jobs_for_others(self, service: str) -> set[str]:
+        """Return the installing jobs whose `tags` leave this member out; none if all of them do."""
+        jobs = self.installing_jobs(service)
+        own = {name for name in jobs if Selection(tags=self._jobs[name].tags)(self._agent.me)}
+        return jobs - own if own else set()
 
     def _gist(self, record: StoredDeploy) -> object:
         """Return a record without other members' entries, and whether any part is unfinished."""

@@ -92,6 +92,8 @@ class HostRollout:
         needs_job = bool(self._left_before) or job.everywhere
         self._served_nothing = not any(instance.is_healthy for instance in own)
         self._is_repair = needs_job and self._served_nothing
+        self._is_too_early = reporter.is_ahead_of_others
+        """Whether the members that are still at the previous deploy will refuse this one."""
         self._result: dict[str, Any] = {}
         """The outcome of the job's program, such as its exit status; empty until the program has
         ended."""
@@ -267,7 +269,9 @@ class HostRollout:
             slot.check()
             if agent.reactor.seconds() >= patient_until:
                 fewer = f"fewer than {job.healthy_min} healthy instances"
-                raise CommandError(f"not run: {job.drain} would have {fewer}")
+                failed = self._reporter.unrepaired
+                since = f" since {failed.label} has failed" if failed else ""
+                raise CommandError(f"not run: {job.drain} would have {fewer}{since}")
             await agent.sleep(ASK_INTERVAL)
         slot.check()
         # `newer` is a later deploy of the service that has succeeded, perhaps during the waits
@@ -393,7 +397,7 @@ class HostRollout:
         why = "a deploy goes first"
         # Before the job, this attempt has not changed what is installed: nothing to undo.
         if self._step not in (Step.RUNNING, Step.CHECKING):
-            self.abort(why)
+            self.stop(why)
             return
         if self._current() is not None:
             self._withdrawals.put(at_step(self._withdrawal, Step.RUNNING))
@@ -431,7 +435,9 @@ class HostRollout:
             if faults := list(self._stability.faults().items())[-UNHEALTHY_MAX:]:
                 outcome["unhealthy"] = {name[:64]: fault for name, fault in faults}
             self._reporter.install(is_complete=True)
-            self._outcomes.deploy_succeeded(self.run.name)
+            # A restart that nobody has asked for does not make up for a failed deploy.
+            unrepaired = self._reporter.installing_instead if self.run.is_scheduled else ()
+            self._outcomes.deploy_succeeded(self.run.name, besides=unrepaired)
         else:
             outcome |= self._record_failure(last, text)
             is_at_fault = last in (Step.RUNNING, Step.CHECKING) and not self._objection
@@ -450,6 +456,7 @@ class HostRollout:
             was_stopped=bool(self._objection),
             is_withdrawn=bool(self._withdrawals.of(self._service)),
             is_superseded=bool(self._job.converge and self._reporter.newer),
+            is_refused=self._is_too_early and last is Step.WAITING and not self._finished(),
         )
         consequence = consequence_of(failure)
         if consequence is Consequence.NONE:

@@ -119,6 +119,29 @@ class Reporter:
             return None
         return wanted if wanted.order > record.order else None
 
+    @property
+    def installing_instead(self) -> set[str]:
+        """For a mere restart, the jobs that install the service's versions; otherwise empty."""
+        jobs = self._store.installing_jobs(self.record.service)
+        return set() if self.record.job in jobs else jobs
+
+    @property
+    def unrepaired(self) -> StoredDeploy | None:
+        """For a mere restart, the last deploy of a version if that has failed; otherwise None."""
+        jobs = self.installing_instead
+        records = (record for record in self._store.of(self.record.service) if record.job in jobs)
+        last = next(records, None)
+        return last if last and last.result == "failed" else None
+
+    @property
+    def is_ahead_of_others(self) -> bool:
+        """Whether this member is done with a deploy of the service that others are still at."""
+        return any(
+            record.result == "running"
+            and record.parts.get(self._agent.name, EXPECTED).step is Step.DONE
+            for record in self._store.of(self.record.service)
+        )
+
     def _current_record(self) -> StoredDeploy:
         """Return the deploy's record with all that was heard since, if the store still has it."""
         return self._store.get(self.record.id) or self.record

@@ -27,6 +27,7 @@ from ..outcomes import Outcomes
 from ..programs import Programs
 from ..run import Run, RunState
 from ..slots import REPORTS_MAX, Slots
+from ..timing import HOLD_TIME
 from .aftermath import Aftermath
 from .announcer import Announcer, entry_of
 from .catch_up import CatchUp
@@ -105,10 +106,10 @@ class Deploys:
             withdrawals=self._withdrawals,
         )
         self._catch_ups = {service: catch_up(service) for service in store.services}
-        # `stop` hands True over, which reaches this plugin only in a reload. Otherwise the member
-        # was away, so `hold_back` may withdraw a service until the others have said whether it has
-        # missed a deploy.
-        if not agent.take_over():
+        # A member that was away may have missed a deploy. It was not if a reload has replaced the
+        # plugin, or has added it for the first time to a member that has been serving.
+        is_added = agent.uptime > HOLD_TIME and not any(map(store.of, store.services))
+        if not (agent.take_over() or is_added):
             for service_catch_up in self._catch_ups.values():
                 service_catch_up.hold_back()
         self._aftermath = Aftermath(agent, jobs, outcomes, self._catch_ups)
@@ -273,7 +274,6 @@ class Deploys:
         self._status_poll.close()
         self._withdrawals.close()
         self._store.close()
-        self._agent.hand_over(value=True)
 
     async def take_part(self, run: Run) -> None:
         """Carry out a deploy on this member, or answer why this member skips or refuses it."""
@@ -285,7 +285,7 @@ class Deploys:
         elif job.converge and record is not None and self._is_over_for_me(record):
             # With `converge`, `CatchUp` decides what a member installs after a deploy's end.
             run.answer(skipped="the request has come after the end of its deploy")
-        elif not self.refuse_if_busy(run):
+        elif not (self.refuse_if_busy(run) or self._pass_over_if_half_done(run)):
             # A `count` above 0 means that this member has had a part under this id before, as when
             # a clock that was set back repeats the id of a scheduled run.
             if record is not None and record.parts.get(self._agent.name, EXPECTED).count:
@@ -328,6 +328,11 @@ class Deploys:
         """Catch up with a deploy that this member has missed; return why that has failed, or ""."""
         agent = self._agent
         job = self._jobs[record.job]
+        installing = self._store.installing_jobs(record.service)
+        if unit := await self._programs.running_unit(installing):
+            return f"a unit {unit} is still running, and must end or be stopped first"
+        if self.is_busy(record.service):  # a deploy has begun while systemctl ran
+            return ""
         outcome: dict[str, Any] = {}
         agent.logger.info("Catching up with deploy %s (job %r)", record.id, record.job)
         reporter = Reporter(agent, self._store, self._store.get(record.id) or record, None)
@@ -346,6 +351,21 @@ class Deploys:
         return str(outcome.get("error", ""))
 
     # Steps.
+
+    def _pass_over_if_half_done(self, run: Run) -> bool:
+        """Skip a scheduled restart that would return a failed version; return whether it did."""
+        service = run.job.drain.lower()
+        installed = self._store.installed(service)
+        is_half_done = installed.id and not installed.is_complete
+        is_restart = run.is_scheduled and run.name not in self._store.installing_jobs(service)
+        if not (is_restart and is_half_done and self._withdrawals.is_kept_out(service)):
+            return False
+        why = f"{run.job.drain} stays in maintenance after deploy {installed.id}"
+        self._agent.logger.warning("Job %r (%s) is not run: %s", run.name, run.id, why)
+        run.answer(skipped=why)
+        # Any other end would stop the restart on the other members.
+        self._reporter(run).say(Step.DONE, f"not run: {why}")
+        return True
 
     async def _go_through(self, rollout: HostRollout) -> None:
         self._rollouts.append(rollout)
@@ -452,8 +472,8 @@ class Deploys:
         if run in self._interrupted:
             return DeployState.FAILED
         job = self._jobs.get(name)
-        # The asker waits a while for an UNAWARE member, whose request may be late, and goes on
-        # without an ABSENT one.
+        # The asker waits a while for an UNAWARE member, whose request may be late, but not for an
+        # ABSENT one.
         has_part = job is not None and job.drain and self._agent.name in self.roster(job)
         return DeployState.UNAWARE if has_part else DeployState.ABSENT
 

@@ -28,6 +28,8 @@ class PartFailure:
     """The service stays in maintenance on this member."""
     is_superseded: bool = False
     """The job has `converge`, and a newer deploy exists."""
+    is_refused: bool = False
+    """The deploy has changed nothing, because the previous one was still running elsewhere."""
 
 
 class Consequence(Enum):
@@ -45,6 +47,8 @@ def consequence_of(failure: PartFailure) -> Consequence:
         return Consequence.NONE  # nothing has changed here, and no other member waits for it
     if failure.is_catch_up or failure.is_superseded:
         return Consequence.RECORD  # `CatchUp` has a problem if this member's version differs
+    if failure.is_refused:
+        return Consequence.RECORD  # as on the members that refuse it, the other's result counts
     if failure.is_withdrawn:
         return Consequence.RECORD  # the withdrawal is a problem already
     if failure.last is Step.RETURNING and not failure.was_stopped:

@@ -197,9 +197,10 @@ class RolloutSlot:
         """Update the slot from a member's answer to the poll; `state` is None if it was silent."""
         if state is DeployState.ABSENT:
             # It was in the roster by its instance or tags, but lacks the job. It is reported as
-            # failed, so that the operator hears of it, and yet the deploy goes on.
+            # failed, so that the operator hears of it, and yet the deploy goes on. With `converge`
+            # it stops, because all members would roll a failed deploy back.
             why = f"{self._why_chosen(member)}, but not this job with `drain`"
-            self._end_for(member, why, ok=True)
+            self._end_for(member, why, ok=not self._run.job.converge)
             return
         now = self._agent.reactor.seconds()
         doubted_for = now - self._doubted_since.setdefault(member, now)

@@ -63,6 +63,14 @@ def named(instances: Iterable[str]) -> str:
     return ", ".join(instance or "the node" for instance in instances)
 
 
+def end_orphaned_holds(agent: Agent, jobs: Mapping[str, Job]) -> None:
+    """End the holds whose jobs have left the settings, so that no `CatchUp` may end them."""
+    for withdrawal in agent.registry.withdrawals():
+        job = jobs.get(withdrawal.job)
+        if withdrawal.step == HELD and not (job and job.drain):
+            _ = agent.registry.release(withdrawal).addErrback(lambda _: None)
+
+
 class Withdrawals:
     """Manages the withdrawals with which deploys take this member's services out of use.
 
@@ -182,11 +190,7 @@ class Withdrawals:
         """
         found: dict[str, list[str]] = {}
         for withdrawal in self._all():
-            if withdrawal.step == HELD:
-                if withdrawal.job not in self._services:
-                    # The job has left the settings, so there may be no `CatchUp` to end this hold.
-                    self.release(withdrawal)
-            elif withdrawal.step not in ENDINGS:
+            if withdrawal.step != HELD and withdrawal.step not in ENDINGS:
                 found.setdefault(withdrawal.run, []).append(withdrawal.scope.name)
                 self.put(at_step(withdrawal, INTERRUPTED))
         return found

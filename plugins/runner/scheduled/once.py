@@ -252,9 +252,9 @@ class OnceJob:
         lease = self._lease
         dates = self._dates
         # `voting_since` is infinite on a member that is no voter. Only voters know `lease.holder`;
-        # the others ask `owners` who probably holds it.
+        # the others go by whether a candidate can get it.
         is_voter = lease.voting_since < math.inf
-        has_owner = lease.holder if is_voter else self.owners.owner(self._name) is not None
+        has_owner = lease.holder if is_voter else lease.view.order and self._has_living_quorum()
         # A holder that gets no votes starts no run, so it does not count as serving the job.
         is_unheard = lease.is_held and self._is_unfit
         if self._is_unfit:
@@ -279,11 +279,14 @@ class OnceJob:
         """Whether another member may be running the job, being alive but not answering."""
         lease = self._lease
         view = self._lease.view
-        # Another member can hold the lease only if a quorum of voters lives. `view.order` has the
-        # candidates for holding it, and `uptimes` the voters that answer this member.
-        living = [name for name in view.voters if name not in view.failed]
+        # `view.order` has the candidates, and `uptimes` the voters that answer this member.
         silent = set(view.order) - {self._agent.name, *lease.uptimes}
-        return len(living) >= lease.terms.quorum and any(name not in view.unfit for name in silent)
+        return self._has_living_quorum() and any(name not in view.unfit for name in silent)
+
+    def _has_living_quorum(self) -> bool:
+        view = self._lease.view
+        living = [name for name in view.voters if name not in view.failed]
+        return len(living) >= self._lease.terms.quorum
 
     def _review_fitness(self) -> None:
         """Declare this member unfit for the job while it gets no votes, and fit when it does.

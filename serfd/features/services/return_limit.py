@@ -19,7 +19,7 @@ from serfd.events import Service
 from serfd.features.services.definitions import NODE
 from serfd.features.services.maintenance import Maintenance
 from serfd.features.services.returns import Returns
-from serfd.features.services.withdrawals import WHOLE_NODE, Scope, Withdrawal
+from serfd.features.services.withdrawals import VERSION_UNKNOWN, WHOLE_NODE, Scope, Withdrawal
 from serfd.net.timer import Timer
 from serfd.problem_ids import problem_id
 from serfd.problems import NodeProblem, ProblemSet
@@ -124,8 +124,14 @@ class ReturnLimit:
                 _key(withdrawal), of_reboot if withdrawal.is_from_node else now
             )
             for withdrawal in self._maintenance.withdrawals
-            if withdrawal.is_unattended
+            if withdrawal.is_unattended and not self._holds_nothing(withdrawal)
         }
+
+    def _holds_nothing(self, withdrawal: Withdrawal) -> bool:
+        """Whether a service is withdrawn only in case an instance with an old version appears."""
+        if withdrawal.step != VERSION_UNKNOWN or not withdrawal.service:
+            return False
+        return not self._maintenance.withdrawals.instances_in(withdrawal.scope)
 
     def _overdue_problems(self, announced: Iterable[Service]) -> Iterator[NodeProblem]:
         critical = {service.id for service in announced if service.health == "critical"}

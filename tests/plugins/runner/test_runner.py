@@ -289,6 +289,28 @@ def test_a_second_request_does_not_start_a_job_before_all_have_finished(serf_clu
 
 
 @pytest.mark.slow
+def test_a_member_that_gives_up_its_turn_says_so(serf_cluster):
+    cluster = serf_cluster(2)
+    jobs = {"work": {"command": ["true"], "at_once": 1, "timeout": "1s", "unsigned": True}}
+    cluster.load(Runner, jobs=jobs, on="n2")
+    answer = answers(cluster, b'{"job": "work"}', timeout=60)["n2"]
+    assert (answer["skipped"], answer["gave_up"]) == ("n1 has not reported its end", True)
+
+
+@pytest.mark.slow
+def test_a_bystander_misses_no_run_while_unwell_voters_elect_the_only_candidate(serf_cluster):
+    cluster = serf_cluster(4)
+    for name in "n1", "n2", "n3":
+        cluster.update_tags(name, pool="db", health="passing" if name == "n3" else "critical")
+    job = {"command": ["true"], "every": "20s", "catch_up": "10s", "once": True}
+    job |= {"quorum": "majority of 3", "tags": {"pool": "db", "health": "passing"}}
+    runners = cluster.load(Runner, jobs={"work": job}, on=cluster.names)
+    cluster.run(120)
+    assert len(runners[2].spans) >= 5
+    assert cluster.problems(on="n4") == []
+
+
+@pytest.mark.slow
 def test_members_give_up_if_one_before_them_does_not_report(serf_cluster):
     cluster = serf_cluster(4)
     jobs = {"work": {"command": ["true"], "at_once": 1, "timeout": "1m"}}

@@ -1,0 +1,229 @@
+"""Deploys beside other jobs of their service, and while the settings change."""
+
+import pytest
+from twisted.internet.defer import succeed
+
+from serfd.ctl.commands.run import request
+from serfd.hooks import ProcessResult
+from tests.plugins.runner.deploy_brakes import last_deploy, run_until
+from tests.plugins.runner.recording_site import JOB, PASSWORD, RESTART, SECRET, Site
+
+pytestmark = pytest.mark.slow
+
+CONVERGING = JOB | {"converge": True}
+SCHEDULED = RESTART | {"every": "100s"}
+
+
+def configure(site, on=None, **jobs):
+    site.jobs = jobs
+    site.cluster.reload("runner", on=on or site.webs, secret=SECRET, jobs=jobs)
+
+
+def run(site, job, version=None, seconds=25):
+    arguments = {} if version is None else {"version": str(version), "password": PASSWORD}
+    site.runs.clear()
+    site.agent("n1").user_event("run", request(job, arguments, SECRET), coalesce=False)
+    site.cluster.run(seconds)
+
+
+def restart(site, name, **tags):
+    site.cluster.stop(name)
+    site.cluster.run(10)
+    site.cluster.restart(name, tags=tags)
+    site.cluster.run(25)
+
+
+def causes(site):
+    return [found.cause for name in site.webs for found in site.cluster.problems(on=name)]
+
+
+def is_held(site, name):
+    return any(found.author == "deploy" for found in site.agent(name).registry.withdrawals())
+
+
+@pytest.fixture
+def site(serf_cluster):
+    """n2, n3 and n4 have version 1, from a job with `converge`."""
+    cluster = serf_cluster(4, return_timeout="1m")
+    with cluster.errors_allowed():
+        made = Site(cluster, converge=True)
+        made.deploy(1)
+        yield made
+
+
+@pytest.fixture
+def slots(site):
+    """n2 is live, and the others are standbys; each kind has its own job."""
+    for name in site.webs:
+        site.cluster.update_tags(name, slot="live" if name == "n2" else "standby")
+    jobs = {slot: CONVERGING | {"tags": {"slot": slot}} for slot in ("live", "standby")}
+    configure(site, **jobs)
+    run(site, "standby", 1)
+    run(site, "live", 1)
+    return site
+
+
+def test_a_deploy_for_other_members_is_not_missed(slots):
+    run(slots, "standby", 2)
+    restart(slots, "n2", slot="live")
+    assert (slots.served(), causes(slots)) == ({"n2": 1, "n3": 2, "n4": 2}, [])
+
+
+def test_a_member_catches_up_with_its_own_job_although_another_has_run_later(slots):
+    slots.cluster.fail("n4")
+    run(slots, "standby", 2)
+    run(slots, "live", 3)
+    slots.cluster.restart("n4", tags={"slot": "standby"})
+    slots.cluster.run(25)
+    assert (slots.served(), causes(slots)) == ({"n2": 3, "n3": 2, "n4": 2}, [])
+
+
+def test_promoted_members_keep_their_version_until_the_next_deploy_fails(slots):
+    slots.cluster.fail("n4")
+    run(slots, "standby", 2)
+    slots.cluster.restart("n4", tags={"slot": "standby"})
+    slots.cluster.run(25)
+    for name in "n3", "n4":
+        restart(slots, name, slot="live")
+    assert (slots.served(), causes(slots)) == ({"n2": 1, "n3": 2, "n4": 2}, [])
+    slots.broken = {("n4", 3)}
+    run(slots, "live", 3, seconds=70)
+    assert (slots.served(), causes(slots)) == ({"n2": 1, "n3": 1, "n4": 1}, [])
+
+
+def test_each_member_rolls_back_to_its_own_last_deploy_one_at_a_time(site):
+    site.cluster.update_tags("n3", ring="canary")
+    configure(site, deploy=CONVERGING, canary=CONVERGING | {"tags": {"ring": "canary"}})
+    run(site, "canary", 2)
+    site.broken = {("n4", 3)}
+    run(site, "deploy", 3, seconds=70)
+    assert (site.served(), causes(site)) == ({"n2": 1, "n3": 2, "n4": 1}, [])
+    assert site.most_at_once == 1
+
+
+@pytest.mark.parametrize(("converges", "runs"), [(True, []), (False, [("n2", 2), ("n3", 2)])])
+def test_a_member_without_the_job_stops_only_a_deploy_that_would_roll_back(site, converges, runs):
+    configure(site, deploy=JOB | {"converge": converges})
+    site.cluster.unload("runner", on="n4")
+    site.deploy(2, seconds=50)
+    assert site.runs == runs
+    assert "not this job" in last_deploy(site).members["n4"].text
+
+
+def test_a_deploy_that_is_refused_leaves_no_warning_on_a_member_that_had_finished(site):
+    configure(site, deploy=JOB)
+    site.deploy(2, seconds=0)
+    run_until(site, lambda: ("n4", 2) in site.runs)
+    site.deploy(3)
+    assert (site.served(), causes(site)) == (dict.fromkeys(site.webs, 2), [])
+
+
+def test_a_catch_up_that_gives_way_while_it_drains_is_skipped(site):
+    configure(site, on="n4", deploy=CONVERGING | {"drain_delay": "8s"})
+    site.miss("n4")
+    site.cluster.restart("n4")
+    run_until(site, lambda: "Catching up" in site.cluster.log)
+    site.deploy(3, seconds=40)
+    missed = site.listing().services[0].deploys[1]
+    assert (missed.catch_ups["n4"].step, site.served()["n4"]) == ("skipped", 3)
+
+
+def fail_on_the_first_member(site, **restart):
+    configure(site, deploy=JOB, restart=SCHEDULED | restart)
+    site.broken = {("n2", 2)}
+    site.deploy(2, seconds=10)
+    assert site.served() == {"n3": 1, "n4": 1}
+
+
+def test_a_scheduled_restart_neither_returns_a_failed_version_nor_ends_its_problems(site):
+    fail_on_the_first_member(site)
+    before = causes(site)
+    site.cluster.run(100)
+    restarted = last_deploy(site)
+    assert (restarted.job, restarted.result) == ("restart", "succeeded")
+    assert site.served() == {"n3": 1, "n4": 1}
+    assert (len(before), set(before) - set(causes(site))) == (3, set())
+
+
+def test_a_scheduled_restart_that_lacks_instances_names_the_failed_deploy(site):
+    fail_on_the_first_member(site, healthy_min=2)
+    site.cluster.run(100)
+    (problem,) = (found for found in site.problems("n3") if found.subject == "restart")
+    assert "fewer than 2 healthy instances since deploy" in problem.cause
+    assert "of version v2 has failed" in problem.cause
+
+
+def test_a_restart_on_request_returns_a_failed_member_even_if_its_job_has_a_schedule(site):
+    fail_on_the_first_member(site)
+    run(site, "restart")
+    assert (site.served(), causes(site)) == ({"n2": 2, "n3": 1, "n4": 1}, [])
+
+
+def miss_a_deploy_without_an_instance(site):
+    _ = site.agent("n4").registry.deregister("web")
+    site.cluster.run(2)
+    site.cluster.fail("n4")
+    site.deploy(2)
+    site.cluster.restart("n4")
+    site.cluster.run(25)
+    assert is_held(site, "n4")
+
+
+def test_a_removed_service_is_no_outage_and_catches_up_if_it_comes_back(site):
+    miss_a_deploy_without_an_instance(site)
+    site.cluster.run(100)
+    assert causes(site) == []
+    _ = site.agent("n4").registry.register("web", {"port": 80})
+    while "n4" not in site.served():
+        assert "return" not in [found.kind for found in site.cluster.problems(on="n4")]
+        assert site.cluster.now < 300
+        site.cluster.run(0.5)
+    assert site.served()["n4"] == 2
+
+
+def test_a_hold_ends_when_the_last_job_with_drain_is_removed(site):
+    miss_a_deploy_without_an_instance(site)
+    configure(site, on="n4", other={"command": ["true"]})
+    assert not is_held(site, "n4")
+
+
+@pytest.mark.parametrize("had_the_plugin", [False, True])
+def test_a_reload_that_adds_a_job_with_converge_withdraws_nothing(serf_cluster, had_the_plugin):
+    cluster = serf_cluster(2)
+    for name in cluster.names:
+        cluster.set_service(name, "web", port=80)
+    if had_the_plugin:
+        cluster.load("runner", secret=SECRET)
+    else:
+        cluster.run(60)
+    heard = len(cluster.heard("n2"))
+    add = cluster.reload if had_the_plugin else cluster.load
+    add("runner", secret=SECRET, jobs={"deploy": CONVERGING})
+    cluster.run(15)
+    assert cluster.heard("n2")[heard:] == []
+
+
+def test_a_rollback_waits_for_the_unit_of_a_job_that_has_timed_out(site):
+    units, started = set(), []
+
+    def systemctl(agent, argv):
+        if argv[1] == "list-jobs":
+            assert argv[-1] == "deploy@*.service"
+            listed = "".join(f"7 {unit} start running\n" for unit in units)
+            return succeed(ProcessResult(0, listed.encode(), b"", False, 0.0))
+        started.append((agent.name, argv[-1]))
+        hangs = argv[-1] == "deploy@3.service"
+        if hangs:
+            units.add(argv[-1])
+        return succeed(ProcessResult(-15 if hangs else 0, b"", b"", hangs, 0.0))
+
+    site.program = systemctl
+    configure(site, deploy=CONVERGING | {"command": [], "unit": "deploy@{version}.service"})
+    site.deploy(2)
+    started.clear()
+    site.deploy(3, seconds=50)
+    assert started == [("n2", "deploy@3.service")]
+    assert any("deploy@*.service is still running" in found.remedy for found in site.problems("n2"))
+    units.clear()
+    site.cluster.run(40)
+    assert (started[1:], causes(site)) == ([("n2", "deploy@2.service")], [])
