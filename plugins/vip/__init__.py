@@ -81,7 +81,11 @@ class Plugin:
     @hookimpl
     async def stop(self) -> None:
         """Release all addresses."""
-        await self._addresses.release()
+        try:
+            await self._addresses.release()
+        finally:  # `linger` may outlast this hook, and serfd may end before it does
+            for address in self._addresses.values():
+                address.start_lost()
 
     @hookimpl
     async def reload(self, settings: Settings) -> None:

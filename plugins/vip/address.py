@@ -167,6 +167,11 @@ class VirtualAddress:
         """Wait until the steps and programs in progress have ended."""
         await self._resource.settled()
 
+    def start_lost(self) -> None:
+        """Run `lost` unless it has run, even if the address still lingers."""
+        if self._programs is not None:
+            self._programs.want(is_wanted=False)
+
     def _follow(self) -> None:
         self._holder.want(is_wanted=self._resource.is_wanted)
 
@@ -220,7 +225,9 @@ class VirtualAddress:
         self._agent.metrics.gauge(f"held.{self._name}", float(is_held))
         self._renewal.set(self._lifetime / RENEWALS if is_held else math.inf)
         self.announce()
-        if self._programs is not None:
+        # `lost` may stop the server, so it waits for the connections; `_release` starts it.
+        is_lingering = self.settings.linger and self._holder.state == "releasing"
+        if self._programs is not None and not is_lingering:
             self._programs.want(is_wanted=is_held)
 
     # Steps.
@@ -262,6 +269,7 @@ class VirtualAddress:
         finally:
             self._lingering.cancel()
             linger.end()
+            self.start_lost()
 
     def _prolong(self) -> None:
         """Renew an address that lingers, or remove it as soon as another member may take it.

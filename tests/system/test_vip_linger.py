@@ -61,6 +61,23 @@ def test_old_connections_end_first_and_new_ones_reach_the_next_owner(
     until("the rule is gone", lambda: not first.host.run("nft", "list", "tables"))
 
 
+def test_lost_runs_when_the_last_connection_has_ended(nodes, tmp_path):
+    first, second, client = nodes
+    asked, lost = tmp_path / "asked", tmp_path / "lost"
+    start(
+        [first, second], lifetime="20s", linger="9s", close_connections=["touch", str(asked)],
+        lost=f"test ! -e {asked} || touch {lost}",
+    )  # fmt: skip
+    with (
+        first.host.call(listener) as server,
+        client.host.call(connect, ADDRESS),
+        server.accept()[0],
+    ):
+        first.agent.signal(signal.SIGUSR2)
+        until("the server is asked to close its connections", asked.exists)
+    until("`lost` has run", lost.exists)
+
+
 def test_by_default_an_address_lingers_although_its_lease_has_expired(nodes, tmp_path):
     first, *voters = nodes
     asked = tmp_path / "asked"
