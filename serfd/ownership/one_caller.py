@@ -101,6 +101,8 @@ class OneCaller:
         self._giving_up = GivingUp(agent, give_up_after, self._judge_fitness)
         self._is_failing = False
         """Whether this node holds, and its last call has failed."""
+        self._has_succeeded = False
+        """Whether a call has succeeded since this node began to hold."""
         self.awaits_recovery = False
         """Whether this node has given up, and knows of no call that has succeeded since."""
         self._recovery = _Answer("")
@@ -136,6 +138,7 @@ class OneCaller:
     def note_run(self, *, has_succeeded: bool = False, has_failed: bool = False) -> None:
         """Record how a run has ended; neither flag is set without a call, or for `RetryLater`."""
         self._is_failing = has_failed
+        self._has_succeeded |= has_succeeded
         self.awaits_recovery &= not has_succeeded
         self._judge_fitness(has_succeeded=has_succeeded)
 
@@ -177,6 +180,7 @@ class OneCaller:
         if self.is_held is self._was_held:
             return
         self._was_held = self.is_held
+        self._has_succeeded = False
         # A failure belongs to one holding, so `give_up_after` counts anew in the next.
         self.note_run()
         # While the outside system is down, the members give up in turn. That needs no INFO lines.
@@ -257,8 +261,8 @@ class OneCaller:
             self._recovery = _Answer("")
             return
         last = self._recovery
-        # A question about no member is confirmed once the holder has had a run with its current
-        # list that has not failed. The digest of an unknown member is 0 on every node.
+        # A question about no member is confirmed once the holder has had a successful call, and a
+        # run with its current list. The digest of an unknown member is 0 on every node.
         question = _Question(
             "", "", is_withdrawn=False, digest=0, session=last.session, needed=last.needed
         )
@@ -325,6 +329,9 @@ class OneCaller:
         if not (trust := self._agent.trust):
             # If the holder itself is being drained, a forced drain must not wait for its trust.
             return _Answer(trust.reason, is_stuck=question.member == self._agent.name)
+        # A run that refuses its list makes no call, and so shows no recovery.
+        if not (question.member or self._has_succeeded):
+            return _Answer("no call has succeeded yet")
         # Until gossip has brought the change here, no call can have had it.
         if question.digest != self._digest(question.member, question.instance):
             return _Answer("the change has not reached it")

@@ -844,6 +844,23 @@ def test_an_outage_for_all_is_told_once_and_ends_when_any_member_gets_through(
     outside.unreachable_from.clear()
 
 
+def test_a_new_holder_that_refuses_its_list_shows_no_recovery(web, outside):
+    first = giving_up(web, outside)
+    outside.error = OSError("503")
+    with web.errors_allowed():
+        web.set_service("n2", "web", "critical")
+        while outside.caller == first:
+            web.run(1)
+        for name in web.names:
+            web.set_service(name, "web", "critical")
+        web.run(30)
+        assert any("503" in cause for cause in problems(web, first))
+        outside.error = None
+        web.set_service("n2", "web")
+        web.run(40)
+    assert failing(web) == []
+
+
 # Arguments.
 
 
