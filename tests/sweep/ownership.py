@@ -268,15 +268,17 @@ class Ownership:
             elif self._has_successor(held) and judges(
                 "orderly moves are handovers", self._is_undisturbed(held, at)
             ):
-                yield from self._handover(held)
+                yield from self._handover(held, at)
 
-    def _handover(self, held):
+    def _handover(self, held, at):
         later = [one for one in self._fleet.holdings if one.until > held.until]
         successor = min(later, key=lambda one: one.since, default=Span("", "", self._end))
         if (gap := successor.since - held.until) > HANDOVER:
             yield Complaint(held.until, f"slow handover: {gap:.2f} s after {held.who}")
         elif successor.who == held.who and self._has_reloaded(held.who, held.until):
             return  # a reload restarts a resource where it is, and compares no scores
+        elif self._plan.scores and not self._has_cause_to_move(held.who, at):
+            yield Complaint(held.until, f"a reload moves it from {held.who} to {successor.who}")
         elif (scores := self._plan.scores) and not self._is_moved(held.until):
             times = held.until - REACTION, held.until
             able = [key for key in self._voters if all(self._is_able(key, at) for at in times)]
@@ -293,10 +295,12 @@ class Ownership:
         return any(one.who == key and at - TIMEOUT <= one.time <= at for one in self._reloads)
 
     def _is_ordered_to_stop(self, key, at):
+        return self._has_reloaded(key, at) or self._has_cause_to_move(key, at)
+
+    def _has_cause_to_move(self, key, at):
         takes_to_start = self._plan.takes["gained"]  # `lost` waits for it
         return (
             key in self._truth.ailing(at - REACTION, at, DOWN)
-            or self._has_reloaded(key, at)
             or any(self._mishap(MAINTENANCE, key, time) for time in (at - TIMEOUT, at))
             or self._mishap(PROGRAM, key, at)
             or self._fitness.may_be_unfit(key, at - takes_to_start, at)

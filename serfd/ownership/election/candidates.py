@@ -151,7 +151,7 @@ class Candidates:
         # elected one is not among them. It must be a voter to be able to hold.
         if elected:
             voters.add(elected)
-        # A quorum of 0 or 1 does not rely on overlapping votes, so there this node may add two
+        # A quorum of 0 or 1 does not rely on overlapping votes, so there this node may add
         # voters from its own knowledge. The first is the last owner, which may be the only one that
         # knows its request. n1 loses its tags and is still stopping when n2 gets them: unless n2
         # asks n1, it starts too early (leases.md §3, "Without a majority").
@@ -161,6 +161,10 @@ class Candidates:
         # The second is the target of a move, which may come too late in the order to be a voter.
         if self._terms.quorum < 2 and chosen in self._index.candidates:
             voters.add(chosen)
+        # However many of the first are in maintenance, a holder needs a successor that votes.
+        away = self._index.in_maintenance
+        if self._terms.quorum < 2 and not voters.isdisjoint(away):
+            voters.update(nlargest(2, self._index.candidates - away, key=order))
         candidates = voters & self._index.candidates
         # A drain sets `health=maint`, which can make the holder unwell. It stays a candidate in its
         # own view, so that it lets go only when it has a successor (`Overrides.apply`).

@@ -137,6 +137,7 @@ class OwnedResource:
                 self._lease,
                 program=settings.rank,
                 timeout=settings.rank_timeout,
+                tags=settings.tags,
                 decided=self._update,
             )
         # With `wait_for_restart`: has the voters reserve the lease while this node restarts.
@@ -148,6 +149,9 @@ class OwnedResource:
         self._fitness = Fitness(
             agent, name, self._update, requires=common.requires, give_up_after=common.give_up_after
         )
+        if not common.give_up_after:
+            self._groups.given_up.discard(_key(self))
+        self._hold_back()
         self._tell_fitness()
 
     def holder(
@@ -316,7 +320,7 @@ class OwnedResource:
 
     def _lease_changed(self) -> None:
         if self._scores is not None:
-            self._scores.lease_changed()
+            self._scores.lease_changed(was_comparing=_key(self) in self._groups.comparing)
         # A node asks the voters for `start_max` more seconds while it bids, but as the holder only
         # while the resource is said to be starting. Say so now: `_update` may only queue its step,
         # and the lease would ask for the shorter time meanwhile. `_use_lease` corrects this later.
@@ -378,6 +382,10 @@ class OwnedResource:
             )
         if self._supervision is not None:
             self._lease._set_condition(self._supervision.condition, self._supervision.fault)
+        if self._scores is not None and self._scores.is_comparing:
+            self._groups.comparing.add(_key(self))
+        elif self._lease.is_held:
+            self._groups.comparing.discard(_key(self))
         # The followers go first, because `_report` and `_use_lease` ask whether they still run. The
         # list is copied, because a follower's step may detach it.
         for follower in list(self._followers):
@@ -525,15 +533,23 @@ class OwnedResource:
         has_failed_start = any(
             holder.has_failed_start for part in parts for holder in part._holders
         )
+        has_started = all(part._has_started() and part._is_working() for part in parts)
         fitness.note_start(
             is_held=lease.is_held,
-            has_started=all(part._has_started() and part._is_working() for part in parts),
+            has_started=has_started,
             has_failed=has_failed_start or any(part._is_working() is False for part in parts),
             is_retried=any(part._has_fruitless_retries() for part in parts),
         )
         fitness.report(lease.view, is_held=lease.is_held, strangers=lease.strangers)
-        # A node that has given up must not take the resource from one on which it works.
-        self.owners.hold_back(self.name, is_held_back=fitness.has_given_up)
+        if fitness.has_given_up:
+            self._groups.given_up.add(_key(self))
+        elif has_started:
+            self._groups.given_up.discard(_key(self))
+        self._hold_back()
+
+    def _hold_back(self) -> None:
+        """A node that has given up must not take the resource from one on which it works."""
+        self.owners.hold_back(self.name, is_held_back=_key(self) in self._groups.given_up)
 
     def _tell_fitness(self) -> None:
         """Tell `Owners` whether this node can serve the resource and all that follow it."""

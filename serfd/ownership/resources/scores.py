@@ -12,7 +12,7 @@ writes that only n3 has received would be lost.
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from decimal import Decimal
 from functools import partial
 from typing import Annotated, Any
@@ -21,6 +21,7 @@ from msgspec import Meta, Struct
 from twisted.internet.defer import CancelledError, Deferred
 
 from serfd.agent.asking import Encoding, NoAnswer, Topic
+from serfd.events import HEALTH_TAG, UNFIT, Status
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
 from serfd.net.wakeup import Wakeup
@@ -85,6 +86,7 @@ class Scores:
         *,
         program: Command,
         timeout: float,
+        tags: Mapping[str, str],
         decided: Callable[[], None],
     ) -> None:
         """`decided` is called when `is_comparing` ends because this node is to start."""
@@ -93,8 +95,10 @@ class Scores:
         self._lease = lease
         self._program = program
         self._timeout = timeout
+        self._tags = tags
         self._decided = decided
         self._comparison: _Comparison | None = None
+        self._was_held = False
         self._timer = Timer.in_plugin(agent, self._go_on)
         self._runs: dict[str, _Run] = {}
         """By the voter that has asked, the last one."""
@@ -107,10 +111,19 @@ class Scores:
         """Whether this node holds the lease, but does not know yet that it should start."""
         return self._comparison is not None
 
-    def lease_changed(self) -> None:
-        """Begin a comparison if this node has won the lease, unless a move has brought it here."""
+    def lease_changed(self, *, was_comparing: bool) -> None:
+        """Begin a comparison if this node has won the lease, unless by a move or in a reload.
+
+        `was_comparing`: this node's last holding has ended before the scores had decided.
+        """
+        lease = self._lease
+        if self._was_held and lease.is_held:  # a confirmation, as before a repeated start
+            return
+        self._was_held = lease.is_held
         self._end_comparison()
-        if self._lease.is_held and not self._lease.is_chosen:
+        # In a reload, the replaced lease has kept the resource from all other members.
+        is_kept = lease.view.is_reserved and not (lease.last_holder or was_comparing)
+        if lease.is_held and not (lease.is_chosen or is_kept):
             until = self._agent.reactor.seconds() + self._timeout
             self._comparison = _Comparison(self._agent.random.getrandbits(48), until)
             self._timer.set(0.0)
@@ -181,7 +194,19 @@ class Scores:
         is_any_willing = any(
             name not in heard or heard[name].vote.role is not Role.VOTER for name in fit
         )
-        return fit if is_any_willing else list(view.order)
+        return [*(fit if is_any_willing else view.order), *self._non_voters()]
+
+    def _non_voters(self) -> list[str]:
+        """Return the fit candidates that do not vote, if an offer can make a voter of them."""
+        if self._lease.terms.quorum > 1:
+            return []
+        return [
+            member.name
+            for member in self._agent.members(status=Status.ALIVE, tags=self._tags)
+            if member.name not in self._lease.view.voters
+            and member.tags.get(HEALTH_TAG) != "maint"
+            and UNFIT + self._name not in member.tags
+        ]
 
     def _unanswered(self, comparison: _Comparison) -> list[str]:
         return [name for name in self._candidates() if name not in comparison.scores]
@@ -239,7 +264,8 @@ class Scores:
         heard = self._lease.heard.get(member)
         # `STRANGER` is the role of a voter on which no plugin has the resource, or not yet.
         is_other = member not in (self._agent.name, self._lease.last_holder)
-        return is_other and (heard is None or heard.vote.role is Role.STRANGER)
+        is_voter = member in self._lease.view.voters
+        return is_other and is_voter and (heard is None or heard.vote.role is Role.STRANGER)
 
     # Each candidate.
 
@@ -247,7 +273,9 @@ class Scores:
         """Answer the lease's winner with this node's score, or accept its offer of the lease."""
         view = self._lease.view
         run = self._runs.get(winner)
-        if self._agent.name not in view.order or winner not in view.voters:
+        is_voter = self._agent.name in view.voters
+        candidates = view.order if is_voter else self._non_voters()
+        if self._agent.name not in candidates or winner not in view.voters:
             return NoAnswer.ABSENT
         # This node, n1, has given up starting the resource, and n2 has given up after it. Now n3
         # has won the lease. If n1 answered with a higher score, it would get the resource back, and
@@ -263,8 +291,9 @@ class Scores:
                     self._forget(member)
             run = self._runs[winner] = _Run(ask.comparison)
             run.task = self._agent.as_task(self._run(run))
-        elif ask.offered_for and self._lease.holder == winner:
+        elif ask.offered_for and (self._lease.holder == winner or not is_voter):
             # Accept the offer, by asking the winner for the lease as the target of a move does.
+            # Only voters know the holder.
             self._lease.choose(ask.offered_for)
             return NoAnswer.SILENT
         # If the program takes longer, the answer is `SILENT`, and the winner asks again.

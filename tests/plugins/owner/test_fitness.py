@@ -294,6 +294,23 @@ def test_those_that_have_not_given_up_go_first_then_the_one_that_did_longest_ago
 
 
 @either_way
+@either_reload
+def test_a_reload_returns_nothing_to_a_member_that_has_given_up(serf_cluster, voting, host_keys):
+    cluster = serf_cluster(3)
+    programs = Programs(cluster)
+    programs.failing = {"+db@n1"}
+    with cluster.errors_allowed():
+        programs.load("owner", {"db": table("db", give_up_after="5s", **voting)})
+        cluster.run(100)
+        assert programs.running == {"db@n2"}
+        programs.story()
+        things = {"db": table("db", give_up_after="6s", **voting)}
+        cluster.reload("owner", things=things, **host_keys)
+        cluster.run(60)
+    assert programs.story() == ""
+
+
+@either_way
 @pytest.mark.parametrize(("back_for", "successor"), [(3, "n3"), (50, "n2")])
 def test_at_a_failover_a_settled_candidate_goes_first(serf_cluster, voting, back_for, successor):
     cluster = serf_cluster(3)

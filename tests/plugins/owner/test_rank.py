@@ -191,3 +191,76 @@ def test_a_candidate_whose_plugin_is_about_to_start_is_waited_for(cluster, progr
     programs.load("owner", things, on="n3")
     cluster.run(3)
     assert programs.story() == "+db@n3"
+
+
+def reload(cluster, node, **settings):
+    things = {"db": table("db", rank=["?", "db"], timeout="20s", **{**MAJORITY, **settings})}
+    cluster.reload("owner", on=node, things=things)
+
+
+@pytest.mark.parametrize("quorum", [2, 0])
+def test_a_reload_compares_no_scores_but_a_later_failover_does(cluster, programs, quorum):
+    ranked(cluster, programs, quorum=quorum)
+    score(programs, n2=9)
+    for node in NODES:
+        reload(cluster, node, quorum=quorum)
+    cluster.run(15)
+    assert programs.story() == "-db@n1 +db@n1"
+    cluster.plugin("owner").agent.resources.move("owner:db", "n2")
+    cluster.run(15)
+    assert programs.story() == "-db@n1 +db@n2"
+    score(programs, n3=5)
+    programs.crash("n2")
+    cluster.run(30)
+    assert programs.story() == "+db@n3"
+
+
+def test_a_reload_during_a_comparison_does_not_decide_it(cluster, programs):
+    ranked(cluster, programs, rank_timeout="10s")
+    score(programs, n3=9)
+    programs.seconds["?db"] = 5
+    cluster.stop("n1")
+    cluster.run(1)
+    reload(cluster, "n2", rank_timeout="10s")
+    cluster.run(30)
+    assert programs.story() == "-db@n1 +db@n3"
+
+
+def test_a_failing_check_repeats_the_start_and_stops_nothing(cluster, programs):
+    ranked(cluster, programs, check=["?", "health"])
+    score(programs, n2=9)
+    programs.failing.add("?health@n1")
+    cluster.run(100)
+    assert set(programs.story().split()) == {"+db@n1"}
+
+
+@pytest.fixture
+def seven(serf_cluster):
+    cluster = serf_cluster(7)
+    with cluster.errors_allowed():
+        yield cluster, Programs(cluster)
+
+
+def test_without_a_quorum_the_score_of_the_last_of_seven_counts(seven):
+    cluster, programs = seven
+    ranked(cluster, programs, on=cluster.names, quorum=0, prefer=cluster.names)
+    score(programs, n7=9)
+    cluster.stop("n1")
+    cluster.run(60)
+    assert (programs.story(), programs.overlaps) == ("-db@n1 +db@n7", [])
+
+
+@pytest.mark.parametrize("rank", [[], ["?", "db"]], ids=["plain", "ranked"])
+def test_without_a_quorum_drains_reach_the_sixth_candidate(seven, rank):
+    cluster, programs = seven
+    score(programs, **dict.fromkeys(cluster.names, 0))
+    things = {"db": table("db", rank=rank, prefer=cluster.names)}
+    programs.load("owner", things, on=cluster.names)
+    cluster.run(15)
+    for node in cluster.names[:5]:
+        cluster.drain(node)
+    cluster.run(15)
+    assert programs.running == {"db@n6"}
+    _ = cluster.plugin("owner").agent.undrain()
+    cluster.run(30)
+    assert (programs.running, programs.overlaps) == ({"db@n6" if rank else "db@n1"}, [])
