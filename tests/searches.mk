@@ -1,7 +1,7 @@
 # Searches for faults, and measurements; docs/internals/how-we-test.md describes them.
 # The Makefile includes this file, so paths are relative to the repository.
 
-.PHONY: sim sim-nightly sweep sweep-outages sweep-shop lease-search experiments mutants bench bench-release \
+.PHONY: sim sim-nightly sweep sweep-outages sweep-shop sweep-steady lease-search experiments mutants bench bench-release \
 	storm nemesis soak fuzz
 
 sim: .venv/dev  ## run SEEDS=200 simulated clusters and 10 scripted runs, or repeat one cluster with SEED=4711
@@ -19,6 +19,9 @@ sweep-outages: .venv/dev  ## alerts and status -all during real outages, in SEED
 
 sweep-shop: .venv/dev  ## whether the example site serves after its faults, in SEEDS=30 simulated clusters; SEED=14 shows one run
 	$(BIN)/python -m tests.sweep --shop $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),30))
+
+sweep-steady: .venv/dev  ## whether every two settings of jobs, deploys and resources come to rest; SEED=2 draws other tables
+	$(BIN)/python -m tests.sweep.steady --seed $(or $(SEED),1)
 
 lease-search: .venv/dev  ## every placement of two faults on three voters of a lease
 	$(BIN)/python -m tests.lease_search
