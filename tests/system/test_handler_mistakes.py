@@ -14,7 +14,6 @@ pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
 DEPLOY = """\
 read -r version
-echo $$ > $version.pid
 sh -c 'trap "" TERM; echo $$ > $0.child; while [ $0 = v2 ]; do sleep 0.1; done' $version
 echo $version >> installed
 """
@@ -65,6 +64,7 @@ def test_the_guides_command_ends_all_that_a_hung_script_has_started(
     assert child.exists()
     running = "$(serfctl deliveries script | awk '$3 == \"running\" { print $2 }')"
     reader.type(f"serfctl event deploy v1; serfctl deliveries -skip {running} script")
-    reader.type(kill.replace("PID", "$(cat v2.pid)"))
+    listed = "$(serfctl deliveries script | grep -oP 'as process \\K[0-9]+')"
+    reader.type(kill.replace("PID", listed))
     until("the script's child has ended", lambda: not child.exists())
     reader.see("$ cat installed\nv1\n")
