@@ -167,6 +167,18 @@ def test_a_container_with_its_old_volume_and_a_new_name_gets_what_it_has_missed(
     assert site.handled == ["first", "missed"]
 
 
+def test_a_renamed_container_catches_up_although_a_newcomer_answers_first():
+    site = Site()
+    site.send("old")
+    site.start()
+    site.send("first")
+    site.kill()
+    site.send("missed")
+    site.network.agent("9b30d1c47e52", "10.0.0.3")
+    site.start("4f1c9e02ab77", retry_join=["10.0.0.3", "10.0.0.1"])
+    assert site.handled == ["first", "missed"]
+
+
 def test_another_string_is_refused_with_the_possible_values():
     with pytest.raises(ConfigError, match='must be true, false or "restart", not the string'):
         load([], flags={"replay_on_join": "true"})
