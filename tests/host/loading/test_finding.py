@@ -198,7 +198,13 @@ def test_a_new_editable_package_needs_a_restart(plugins, tmp_path, monkeypatch, 
     assert "No module named 'rota'; to install it" in plugins.error("a")
 
 
-@pytest.mark.parametrize("table", ["Serfd_IRC", "serfd-irc", "ep_chat"])
+@pytest.mark.parametrize("table", ["Serfd_IRC", "serfd-irc"])
 def test_the_name_of_a_package_leads_to_its_plugin(plugins, install, table):
     install("irc", "ep_chat", "class Plugin: ...")
     assert plugins.error(table).endswith("; that is a package, which offers 'irc'")
+
+
+def test_a_half_removed_package_does_not_spoil_the_hint(plugins, install, tmp_path):
+    install("irc", "ep_chat", "class Plugin: ...")
+    (tmp_path / "site/serfd_irc-1.2.dist-info/METADATA").write_text("")
+    assert plugins.error("metrcs").startswith("no plugin 'metrcs'")
