@@ -10,9 +10,10 @@ from tests.plugins.script.stories import ScriptStory
 
 FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 5)]
 FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(5, 60)]
+FOUND = [pytest.param(seed, marks=pytest.mark.slow) for seed in (10010, 20011, 30364)]
 
 
-@pytest.mark.parametrize("seed", [*FIRST, *FURTHER])
+@pytest.mark.parametrize("seed", [*FIRST, *FURTHER, *FOUND])
 def test_the_invariants_hold(seed):
     story = ScriptStory(seed)
     assert story.play() == {}, story.diary
