@@ -2,7 +2,8 @@
 
 import pytest
 
-from serfd.config.load import load
+from serfd.config import files
+from serfd.config.load import check, load
 from serfd.config.outside import OutsideText
 from serfd.config.outside_secrets import without_outside_secrets
 from serfd.config.redaction import redacted, remember_secrets
@@ -170,3 +171,30 @@ def test_the_arguments_of_a_seed_command_from_a_file_are_hidden_in_any_output(tm
     (tmp_path / "a.toml").write_text('from_file.retry_join = "seeds"')
     remember_secrets("n1", hidden_values(load([tmp_path])))
     assert without_outside_secrets(f"seed.example.org {TOKEN}") == "seed.example.org <hidden>"
+
+
+@pytest.fixture
+def logged(tmp_path):
+    """Returns what the log shows of a text, if a setting has its value from a variable."""
+
+    def logged(key, value, text):
+        (tmp_path / "a.toml").write_text(f'from_env.{key} = "VALUE"')
+        config = check(files.read([tmp_path], variables={"VALUE": value}.get))
+        remember_secrets("n1", hidden_values(config))
+        return without_outside_secrets(text)
+
+    return logged
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "text"),
+    [
+        ("retry_join", "auth-server-1:7946,exec=seeds a", "auth-server-1 has joined"),
+        ("advertise", "authserver:7946", "authserver has joined"),
+        ("tags.mode", "auth=kerberos", "kerberos is down"),
+        ("retry_join", "exec=aws ec2 describe-instances", "2 instances"),
+        ("plugins.webhook.url", f"https://a.example/services/{TOKEN}", "2 services"),
+    ],
+)
+def test_a_public_word_from_a_variable_stays_in_the_log(logged, key, value, text):
+    assert logged(key, value, text) == text
