@@ -57,8 +57,9 @@ def _unless_part_of_secret(found: re.Match[str]) -> str:
     word = found[0]
     if len(word) < LENGTH_MIN or not any(word in secret for secret in _longest_first):
         return word
-    # An ordinary word may be in a secret by chance, as "instances" is in "describe-instances".
+    # A secret may have an ordinary word by chance, as Slack's URLs and "describe-instances" do.
+    # Any other word of small letters may be a token, such as the topic in a URL of ntfy.
     is_ordinary = re.fullmatch("[a-z]+", word) and not any(
-        re.search(rf"[^\W_]{word}|{word}[^\W_]", secret) for secret in _longest_first
+        re.search(rf"(?<!-){word}|{word}[^\W_]", secret) for secret in _longest_first
     )
-    return word if is_ordinary else HIDDEN
+    return word if is_ordinary or word == "services" else HIDDEN

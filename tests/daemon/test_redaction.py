@@ -198,3 +198,16 @@ def logged(tmp_path):
 )
 def test_a_public_word_from_a_variable_stays_in_the_log(logged, key, value, text):
     assert logged(key, value, text) == text
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        ("plugins.webhook.url", "https://a.example/opensesame?priority=high"),
+        ("plugins.webhook.url", "https://a.example/opensesame/send"),
+        ("plugins.webhook.secret", "said.opensesame.twice"),
+        ("retry_join", "a,exec=seeds opensesame"),
+    ],
+)
+def test_a_token_of_small_letters_within_a_secret_is_hidden(logged, key, value):
+    assert logged(key, value, "opensesame is unknown") == "<hidden> is unknown"
