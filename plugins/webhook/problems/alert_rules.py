@@ -71,6 +71,8 @@ class PendingAlert(NamedTuple):
     notice: Alert
     is_due: bool = True
     """False if the receiver is not to hear of it yet. If it has heard, the notice stays open."""
+    has_event: bool = False
+    """Whether the post of an event should tell of it."""
 
 
 class ProblemSnapshot(NamedTuple):
@@ -126,7 +128,7 @@ class AlertRules:
         for notice in told.values():
             if notice.name == INSTANCE and notice.began > recent:
                 recent_failures[notice.labels.get("service", "")] += 1
-        for notice, _ in found:
+        for notice, *_ in found:
             if notice.name == INSTANCE and recent_failures[notice.labels["service"]] >= PLACES_MAX:
                 notice.is_muted = True
         return found
@@ -170,7 +172,7 @@ class AlertRules:
         for member in report.what:
             if report.event == "member-failed" and not is_withdrawn(member):
                 notice = self._of_member(member).notice
-                told[notice.key] = self._as_announced(notice)
+                told[notice.key] = self.as_announced(notice)
             elif report.event == "member-join" and self._subscriptions[MEMBER].is_muted:
                 told[self._of_member(member).notice.key] = None
         outages = {outage.key: outage for outage in self._agent.outages() or ()}
@@ -191,8 +193,13 @@ class AlertRules:
                 outage = outages.get(subject.key)
                 notice = self._of_outage(outage or subject, None).notice
                 is_told = is_down and outage is not None and _has_event(outage)
-                told[notice.key] = self._as_announced(notice) if is_told else None
+                told[notice.key] = self.as_announced(notice) if is_told else None
         return told
+
+    def as_announced(self, notice: Alert) -> Alert:
+        """Return the notice as one whose beginning an event has told."""
+        is_muted = self._subscriptions[notice.name].is_muted
+        return replace(notice, is_announced=True, is_muted=is_muted)
 
     def unmuted(self, told: Mapping[str, Alert]) -> list[Alert]:
         """Return the notices whose ends were left to an event that `events` no longer selects."""
@@ -285,11 +292,12 @@ class AlertRules:
             return PendingAlert(notice, not outage.is_pending)
         now = self._agent.reactor.seconds()
         age = now - (self._seen_at or {}).get(_spell_of(outage), now)
-        is_early = outage.is_pending or (
-            _has_event(outage) and self._awaits_event(notice.name, age)
-        )
         # The message about a missing member stands for its instances too.
-        return PendingAlert(notice, not (is_early or notice.due_to))
+        if outage.is_pending or notice.due_to:
+            return PendingAlert(notice, is_due=False)
+        if _has_event(outage) and self._subscriptions[notice.name].is_announced and age < math.inf:
+            return PendingAlert(notice, not self._awaits_event(notice.name, age), has_event=True)
+        return PendingAlert(notice)
 
     def _of_member(self, member: Member) -> PendingAlert:
         cause = f"{plain(member.name)} {failure_of(member)}"
@@ -308,10 +316,6 @@ class AlertRules:
         """Whether the post of an event may still tell of an outage that is `age` seconds old."""
         patience = min(self._agent.hook_timeout, EVENT_WAIT_MAX) + ROUND_INTERVAL
         return self._subscriptions[name].is_announced and age < patience
-
-    def _as_announced(self, notice: Alert) -> Alert:
-        is_muted = self._subscriptions[notice.name].is_muted
-        return replace(notice, is_announced=True, is_muted=is_muted)
 
     def _instance_of(self, notice: Alert) -> Instance | None:
         member = self._agent.member(notice.labels["member"])
@@ -379,7 +383,7 @@ class AlertRules:
             for notice in (*told.values(), *(pending.notice for pending in found.values()))
             if notice.name == INSTANCE
         }
-        for notice, _ in found.values():
+        for notice, *_ in found.values():
             if notice.kind == "flapping":
                 check = NodeProblem(notice.kind, "", "", subject=notice.subject)
                 members = filter(None, map(self._agent.member, notice.members))

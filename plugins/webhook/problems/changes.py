@@ -77,8 +77,8 @@ def changes_of(
             if notice.gone_since is None:
                 quiet.append(replace(notice, gone_since=now))
     begun += (replace(notice, began=now) for notice in _released(told, found, ended))
-    news = [notice for notice in begun if not notice.is_muted]
-    quiet += [notice for notice in begun if notice.is_muted]
+    news = [notice for notice in begun if not (notice.is_muted or notice.is_announced)]
+    quiet += [notice for notice in begun if notice.is_muted or notice.is_announced]
     news += [notice for notice in ended if not notice.is_muted]
     quiet += [notice for notice in ended if notice.is_muted]
     return Changes(sorted(news, key=lambda notice: notice.rank), quiet, next_end)
@@ -95,7 +95,7 @@ def _released(
         if notice.name == INSTANCE and not notice.is_held and key not in ended_keys
     }
     released: Counter[str | None] = Counter()
-    for key, (notice, is_due) in found.items():
+    for key, (notice, is_due, _) in found.items():
         service = notice.labels.get("service")
         is_uncovered = key in told and told[key].is_held and service not in covered
         if is_due and is_uncovered and released[service] < PLACES_MAX:

@@ -287,6 +287,7 @@ class Rounds:
             problems = [reported for reported in problems if reported.member == agent.name]
         else:
             listed = [*(self._unheld or ()), *findings.of_outages(outages, told)]
+            listed = await self._announcements.presumed(listed)
         found: dict[str, PendingAlert] = {}
         for pending in (*listed, *findings.of_problems(problems, told)):
             key = pending.notice.key
