@@ -86,7 +86,7 @@ class ScriptStory:
             case "retry" | "skip" if self.waits:
                 states = ("failed",) if step == "retry" else ("failed", "running", "waiting")
                 rows = [row for row in fleet.deliveries("n2") if not row.get("in_background")]
-                if rows := [row for row in rows if row["state"] in states]:
+                if rows := [row for row in rows if row["payload"] and row["state"] in states]:
                     fleet.change_delivery("n2", step, rng.choice(rows))
             case "kill script":
                 for program in fleet.programs:
