@@ -427,6 +427,9 @@ class Deploys:
         # For a plain job, an `at_once` of 0 sets no limit. A deploy always takes turns, and always
         # stops at the first failure.
         in_turn = replace(job, at_once=job.at_once or 1, stop_on_failure=True)
+        # Not `rollback_of`, which differs by member: all must decide alike.
+        records = self._store.of(job.drain.lower())
+        can_go_back = any(record.request and record.result == "succeeded" for record in records)
         slot = RolloutSlot(
             agent,
             run,
@@ -435,6 +438,7 @@ class Deploys:
             status_poll=self._status_poll,
             announcer=self._announcer,
             gate=self._gate,
+            would_roll_back=job.converge and can_go_back,
         )
         return HostRollout(
             agent,

@@ -71,6 +71,7 @@ class RolloutSlot:
         status_poll: StatusPoll,
         announcer: Announcer,
         gate: MessageGate,
+        would_roll_back: bool,
     ) -> None:
         self._agent = agent
         self._run = run
@@ -80,6 +81,7 @@ class RolloutSlot:
         self._slot = slot
         self._status_poll = status_poll
         self._announcer = announcer
+        self._would_roll_back = would_roll_back
         self._doubted_since: dict[str, float] = {}
         """Since when each member has been silent or unaware of the run, on the reactor's clock."""
         # Finds out which members lack the job, among those whose release is too old to be polled.
@@ -197,10 +199,10 @@ class RolloutSlot:
         """Update the slot from a member's answer to the poll; `state` is None if it was silent."""
         if state is DeployState.ABSENT:
             # It was in the roster by its instance or tags, but lacks the job. It is reported as
-            # failed, so that the operator hears of it, and yet the deploy goes on. With `converge`
-            # it stops, because all members would roll a failed deploy back.
+            # failed, so that the operator hears of it, and yet the deploy goes on, unless that
+            # failure would make all members undo their work.
             why = f"{self._why_chosen(member)}, but not this job with `drain`"
-            self._end_for(member, why, ok=not self._run.job.converge)
+            self._end_for(member, why, ok=not self._would_roll_back)
             return
         now = self._agent.reactor.seconds()
         doubted_for = now - self._doubted_since.setdefault(member, now)

@@ -110,6 +110,14 @@ def test_a_member_without_the_job_stops_only_a_deploy_that_would_roll_back(site,
     assert "not this job" in last_deploy(site).members["n4"].text
 
 
+def test_a_member_without_the_job_stops_nothing_while_no_deploy_has_succeeded(serf_cluster):
+    site = Site(serf_cluster(4), converge=True)
+    site.cluster.unload("runner", on="n4")
+    for version in 1, 2:
+        site.deploy(version, seconds=50)
+        assert site.runs == [("n2", version), ("n3", version)]
+
+
 def test_a_deploy_that_is_refused_leaves_no_warning_on_a_member_that_had_finished(site):
     configure(site, deploy=JOB)
     site.deploy(2, seconds=0)
