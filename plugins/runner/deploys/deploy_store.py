@@ -103,9 +103,10 @@ class DeployStore:
         """
         for_others = self._jobs_for_others(service)
         for record in self.of(service):
-            counts = record.job not in for_others or record.id == self.installed(service).id
-            if counts and record.result == "succeeded" and self.installs(record):
-                return record
+            if record.result == "succeeded" and self.installs(record):
+                is_for_others = record.job in for_others or self._was_for_strangers(record)
+                if not is_for_others or record.id == self.installed(service).id:
+                    return record
         return None
 
     def rollback_of(self, record: StoredDeploy) -> StoredDeploy | None:
@@ -230,6 +231,17 @@ class DeployStore:
         jobs = self.installing_jobs(service)
         own = {name for name in jobs if Selection(tags=self._jobs[name].tags)(self._agent.me)}
         return jobs - own if own else set()
+
+    def _was_for_strangers(self, record: StoredDeploy) -> bool:
+        """Whether this member lacks a deploy's job, and its own jobs select none of its members."""
+        if record.job in self._jobs or self._me in (*record.parts, *record.left_out):
+            return False
+        all_tags = (self._jobs[name].tags for name in self.installing_jobs(record.service))
+        own = [tags for tags in all_tags if Selection(tags=tags)(self._agent.me)]
+        if not (own and all(own)):  # a job without tags selects even members that have gone
+            return False
+        peers = (member for tags in own for member in self._agent.members(tags=tags))
+        return not any(member.name in record.parts for member in peers)
 
     def _gist(self, record: StoredDeploy) -> object:
         """Return a record without other members' entries, and whether any part is unfinished."""

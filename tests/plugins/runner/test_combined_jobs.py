@@ -69,6 +69,27 @@ def test_a_deploy_for_other_members_is_not_missed(slots):
     assert (slots.served(), causes(slots)) == ({"n2": 1, "n3": 2, "n4": 2}, [])
 
 
+def test_nor_is_it_missed_by_a_member_that_has_only_its_own_job(slots):
+    configure(slots, on="n2", live=slots.jobs["live"])
+    run(slots, "standby", 2, seconds=100)
+    assert causes(slots) == []
+    slots.broken = {("n2", 3)}
+    run(slots, "live", 3, seconds=70)
+    assert (slots.served(), causes(slots)) == ({"n2": 1, "n3": 2, "n4": 2}, [])
+
+
+@pytest.mark.parametrize("goes", ["fail", "leave"])
+def test_a_deploy_for_its_peers_is_missed_by_a_member_that_lacks_the_job(slots, goes):
+    jobs = slots.jobs
+    getattr(slots.cluster, goes)("n4")
+    configure(slots, on=["n2", "n3"], renamed=jobs["standby"])
+    run(slots, "renamed", 2)
+    slots.cluster.restart("n4", tags={"slot": "standby"})
+    slots.cluster.run(25)
+    (problem,) = slots.problems("n4")
+    assert "has missed deploy" in problem.cause
+
+
 def test_a_member_catches_up_with_its_own_job_although_another_has_run_later(slots):
     slots.cluster.fail("n4")
     run(slots, "standby", 2)
