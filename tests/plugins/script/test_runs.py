@@ -300,3 +300,18 @@ def test_the_status_of_the_cluster_has_the_notes(deploys):
     assert (note.members, FAILED_NOTE in note.text) == (["n2"], True)
     fleet.deploy()
     assert fleet.answer(notes()) == []
+
+
+@pytest.mark.parametrize("has_script", [False, True])
+def test_the_joins_of_a_restart_have_a_note_only_if_a_script_waits_for_them(deploys, has_script):
+    fleet = deploys(HANGS, has_folder=True)
+    fleet.deploy()
+    if has_script:
+        folder = fleet.scripts_of("n2")[0].parents[1] / "member-join"
+        folder.mkdir()
+        (folder / "greet").touch(0o755)
+    fleet.restart("kill")
+    fleet.run(70)
+    assert (WAITING_NOTE in fleet.notes) == has_script
+    fleet.deploy(seconds=62)
+    assert WAITING_NOTE in fleet.notes
