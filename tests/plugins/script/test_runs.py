@@ -315,3 +315,14 @@ def test_the_joins_of_a_restart_have_a_note_only_if_a_script_waits_for_them(depl
     assert (WAITING_NOTE in fleet.notes) == has_script
     fleet.deploy(seconds=62)
     assert WAITING_NOTE in fleet.notes
+
+
+@pytest.mark.parametrize("waits", [False, True])
+def test_a_run_that_is_cut_off_on_the_only_member_with_a_handler_is_unknown(deploys, waits):
+    fleet = deploys(HANGS, waits=waits, durable=False)
+    fleet.toggle_section("n1")
+    fleet.run(2)
+    wait = fleet.deploy()
+    fleet.kill("n2", down_for=None if waits else 1)
+    fleet.run(70)
+    assert wait.result == "unknown"
