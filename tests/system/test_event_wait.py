@@ -186,3 +186,16 @@ def test_handlers_that_wait_for_an_idle_list_wait_neither_for_themselves_nor_eac
     ended.touch()
     (tmp_path / "address").write_text(agent.rpc_addr)
     until("all handlers have ended", lambda: sorted(ended.read_text().split()) == list("aabc"))
+
+
+def test_a_failure_at_the_timeout_points_to_the_handler_that_still_runs(agents, tmp_path):
+    (tmp_path / "deploy.sh").write_text(DEPLOY)
+    (tmp_path / "hold.v1").touch()
+    config = HANDLER | {"plugins": {"other": {"plugin": "script", "handlers": ["user=false"]}}}
+    agent = agents.start("serfd", "n1", config=config)
+    try:
+        answer = wait(agent, "-timeout=5s deploy v1")
+    finally:
+        (tmp_path / "hold.v1").unlink()
+    assert (answer.returncode, "1 running" in answer.stderr) == (1, True)
+    assert answer.stderr.endswith("run serfctl deliveries -all\n")
