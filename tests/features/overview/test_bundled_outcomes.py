@@ -201,3 +201,23 @@ def test_other_members_get_the_exit_status_for_any_kind_of_event(cluster, client
     cluster.run(5)
     (row,) = client.unfinished()["Deliveries"]
     assert row["error"].endswith("script 'echo': exit status 41")
+
+
+def test_having_had_no_handler_for_an_equal_event_does_not_answer_for_a_missed_one(cluster, client):
+    def event_time():
+        return cluster.simulation.processes["n1"].node.layer.event_receiver.clock.time
+
+    cluster.load("script", on="n1", handlers=["user:deploy=true"])
+    cluster.load("script", on="n2", handlers=["user:other=true"])
+    first_time = event_time()
+    assert client.wait().result == "succeeded"
+    cluster.reload("script", on="n2", handlers=["user:deploy=true"])
+    cluster.fail("n2")
+    cluster.restart("n1")
+    cluster.restart("n2")
+    cluster.leave("n2")
+    assert event_time() == first_time
+    wait = client.begin()
+    client.pass_time(5)
+    cluster.restart("n2")
+    assert (wait.finish().result, wait.states["n2"]) == ("unknown", "unknown")
