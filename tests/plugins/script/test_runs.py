@@ -1,5 +1,6 @@
 """What `deliveries`, `event -wait` and `status` say while scripts run, hang and outlast serfd."""
 
+import shutil
 from contextlib import ExitStack
 
 import pytest
@@ -326,3 +327,34 @@ def test_a_run_that_is_cut_off_on_the_only_member_with_a_handler_is_unknown(depl
     fleet.kill("n2", down_for=None if waits else 1)
     fleet.run(70)
     assert wait.result == "unknown"
+
+
+def test_a_copy_of_another_members_state_does_not_vouch_for_a_missed_event(deploys):
+    fleet = deploys()
+    fleet.add()
+    fleet.run(5)
+    fleet.stop("n3")
+    fleet.run(1)
+    wait = fleet.deploy(seconds=3)
+    fleet.stop("n2", down_for=1)
+    fleet.run(0.5)
+    shutil.copytree(fleet._folder / "n2", fleet._folder / "n3", dirs_exist_ok=True)
+    fleet.start("n3")
+    fleet.run(30)
+    assert {program.life.member for program in fleet.programs} == {"n1", "n2"}
+    assert wait.result == "unknown"
+
+
+@pytest.mark.parametrize(("waits", "has_scripts"), [(False, True), (True, False)])
+def test_a_crash_before_any_script_leaves_no_failure_once_repeated(deploys, waits, has_scripts):
+    fleet = deploys(waits=waits, own_process=True, has_folder=True)
+    if not has_scripts:
+        fleet.toggle_scripts("n2")
+    (plugin,) = fleet._daemons["n2"].plugins
+    process = plugin.child.process
+    process.wait = lambda: None  # it takes no more messages
+    fleet.deploy()
+    process.end()
+    fleet.run(20)
+    assert plugin.child.process is not process
+    assert (("0", "failed") in fleet.states(), fleet.notes) == (False, "")
