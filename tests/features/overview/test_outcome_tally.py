@@ -104,3 +104,9 @@ def test_a_run_that_waits_again_or_is_forgotten_and_then_disappears_is_unknown(b
 def test_unreadable_drop_ins_may_hold_the_plugin_unless_it_runs(own, expected):
     answers = {"n1": HANDLED, "n2": [*own, PluginOutcome(FOLDER, State.UNKNOWN)]}
     assert result(after(answers, answers, plugin="job")) == expected
+
+
+def test_an_event_whose_plugin_is_removed_while_it_waits_is_unknown():
+    """A durable mailbox keeps it, and runs it as soon as the section is back."""
+    rounds = [{"n1": HANDLED, "n2": answer} for answer in (says(State.WAITING), [], [])]
+    assert result(after(*rounds)) == "unknown"
