@@ -35,6 +35,8 @@ def wrong_answers(fleet):
     for wait in fleet.record.waits_of_clients:
         runs = [run for run in fleet.programs if run.event is wait.event and run.began < wait.ended]
         for run in runs:
+            if _is_replay_to_new_section(fleet, run, wait):
+                continue
             if wait.result == "succeeded" and not _has_succeeded(fleet, run, wait.ended):
                 yield f"0 at {wait.ended:.2f}, although {run} has not succeeded"
             is_early = wait.result == "failed" and wait.ended < wait.began + WAIT_TIMEOUT - 1
@@ -152,6 +154,13 @@ def _is_new_delivery(fleet, run):
         for other in _programs_on(fleet, member)
         if (other.event, other.script) == (run.event, SCRIPTS[-1])
     )
+
+
+def _is_replay_to_new_section(fleet, run, wait):
+    """Whether the member rightly said that it had no handler, and a later daemon got a replay."""
+    looks = (look for look in fleet.looks if look.life.member == run.life.member)
+    around = [look.has_section for look in looks if abs(look.at - wait.began) <= LOOK_INTERVAL]
+    return around == [False, False] and run.life.began > wait.began
 
 
 def _has_succeeded(fleet, run, moment):
