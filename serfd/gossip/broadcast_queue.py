@@ -13,13 +13,13 @@ from typing import NamedTuple, TypeAlias
 
 from serfd.effects import Address
 
-_Place: TypeAlias = int
+_SortKey: TypeAlias = int
 """A message's sort key: its length in the high bits, and its serial number in the low ones. The
 highest is sent first: longer messages, then newer ones. So a queue of thousands compares only
 integers, and changes mostly at the end of its lists."""
 _NUMBER_BITS = 48
 _age = ((1 << _NUMBER_BITS) - 1).__and__
-"""Sorts places by the time their messages were added, the oldest first."""
+"""Orders sort keys by the time their messages were added, the oldest first."""
 _NOBODY: frozenset[Address] = frozenset()
 """Shared by all new messages, because an empty set takes more memory than a rumour."""
 
@@ -31,7 +31,7 @@ LARGE_CLUSTER = 1000
 TRACKED_MAX = 64
 """Other members up to which the queue remembers the targets of each message."""
 
-PASSED_MAX = 256
+SKIPPED_MAX = 256
 """How many messages that the target already has are skipped before the search for one packet ends.
 With a full queue, each ping would otherwise cost milliseconds."""
 
@@ -47,13 +47,13 @@ class Target(NamedTuple):
 class Broadcast:
     """One message that is being spread."""
 
-    __slots__ = ("came_from", "handle", "message", "name", "place", "sent_to", "transmits")
+    __slots__ = ("came_from", "handle", "message", "name", "sent_to", "sort_key", "transmits")
 
     def __init__(
-        self, message: bytes, place: _Place, name: str | None, handle: Hashable | None
+        self, message: bytes, sort_key: _SortKey, name: str | None, handle: Hashable | None
     ) -> None:
         self.message = message
-        self.place = place
+        self.sort_key = sort_key
         self.name = name
         self.handle = handle
         self.transmits = 0
@@ -92,14 +92,14 @@ class BroadcastQueue:
         """
         self._size_max = size_max
         self._message_max = message_max
-        # For each number of transmits, the sorted places of its messages.
-        self._buckets: list[list[_Place]] = [[]]
-        self._broadcasts: dict[_Place, Broadcast] = {}
-        self.places = self._broadcasts.keys()
+        # For each number of transmits, the sort keys of its messages, in order.
+        self._buckets: list[list[_SortKey]] = [[]]
+        self._broadcasts: dict[_SortKey, Broadcast] = {}
+        self.waiting_keys = self._broadcasts.keys()
         """Has an element for each waiting message; its length costs no call of Python code."""
         self._named: dict[str, Broadcast] = {}
         self._by_message: dict[bytes, Broadcast] = {}
-        self._count = 0
+        self._last_serial = 0
         self.finished: list[tuple[Hashable, bool]] = []
         """Handles of messages that left the queue, and whether they had been sent: often enough, or
         at least once before they were replaced or dropped. The owner removes the handles."""
@@ -107,7 +107,6 @@ class BroadcastQueue:
         """Messages lost because the queue was full, or because they fit no packet."""
 
     def __len__(self) -> int:
-        """The number of waiting messages."""
         return len(self._broadcasts)
 
     def has_news(self, transmits: int) -> bool:
@@ -131,14 +130,14 @@ class BroadcastQueue:
             old = self._named.get(name)
             if old is not None:
                 self._remove(old, was_sent=True)
-        self._count += 1
-        place = len(message) << _NUMBER_BITS | self._count
-        broadcast = Broadcast(message, place, name, handle)
-        self._broadcasts[broadcast.place] = broadcast
+        self._last_serial += 1
+        sort_key = len(message) << _NUMBER_BITS | self._last_serial
+        broadcast = Broadcast(message, sort_key, name, handle)
+        self._broadcasts[broadcast.sort_key] = broadcast
         self._by_message[message] = broadcast
         if name is not None:
             self._named[name] = broadcast
-        insort(self._buckets[0], place)
+        insort(self._buckets[0], sort_key)
         while len(self._broadcasts) > self._size_max:
             self.dropped += 1
             last = self._last()
@@ -171,35 +170,35 @@ class BroadcastQueue:
         queue. `target`: given in small clusters, where all copies of a message in a burst would
         otherwise sometimes miss the same member.
         """
-        known: list[_Place] = []
+        from_target: list[_SortKey] = []
         if target is None:
             taken = self._choose(limit, overhead, count)
         else:
-            taken, known = self._choose_for(target, limit, overhead, count)
+            taken, from_target = self._choose_for(target, limit, overhead, count)
         broadcasts = self._broadcasts
         buckets = self._buckets
-        messages = [broadcasts[place].message for place in sorted(taken, key=_age)]
-        for place in taken + known:
-            broadcast = broadcasts[place]
+        messages = [broadcasts[sort_key].message for sort_key in sorted(taken, key=_age)]
+        for sort_key in taken + from_target:
+            broadcast = broadcasts[sort_key]
             broadcast.transmits += 1
             if broadcast.transmits >= transmits_max:
                 self._forget(broadcast, was_sent=True)
             elif broadcast.transmits < len(buckets):
-                insort(buckets[broadcast.transmits], place)
+                insort(buckets[broadcast.transmits], sort_key)
             else:
-                buckets.append([place])
+                buckets.append([sort_key])
         return messages
 
-    def _choose(self, limit: int, overhead: int, count: int) -> list[_Place]:
+    def _choose(self, limit: int, overhead: int, count: int) -> list[_SortKey]:
         """Take the next messages that fit out of their buckets, all of one length at a time."""
-        taken: list[_Place] = []
+        taken: list[_SortKey] = []
         for bucket in filter(None, self._buckets):
             end = len(bucket)
             # `bucket[start:end]` becomes the newest of the longest messages that still fit.
-            while len(taken) < count and (end := _fitting(bucket, limit - overhead, end)):
+            while len(taken) < count and (end := _count_fitting(bucket, limit - overhead, end)):
                 length = bucket[end - 1] >> _NUMBER_BITS
                 room = min(count - len(taken), limit // (overhead + length))
-                start = max(end - room, _fitting(bucket, length - 1, end))
+                start = max(end - room, _count_fitting(bucket, length - 1, end))
                 taken += reversed(bucket[start:end])
                 del bucket[start:end]
                 limit -= (end - start) * (overhead + length)
@@ -208,40 +207,40 @@ class BroadcastQueue:
 
     def _choose_for(
         self, target: Target, limit: int, overhead: int, count: int
-    ) -> tuple[list[_Place], list[_Place]]:
+    ) -> tuple[list[_SortKey], list[_SortKey]]:
         """Like `_choose`, for one target. Return those to send, and those that came from it."""
-        taken: list[_Place] = []
-        known: list[_Place] = []
-        passed = 0
+        taken: list[_SortKey] = []
+        from_target: list[_SortKey] = []
+        skipped = 0
         for bucket in filter(None, self._buckets):
             at = len(bucket) - 1
-            while at >= 0 and len(taken) < count and passed < PASSED_MAX:
+            while at >= 0 and len(taken) < count and skipped < SKIPPED_MAX:
                 broadcast = self._broadcasts[bucket[at]]
                 if overhead + len(broadcast.message) > limit:
-                    at = _fitting(bucket, limit - overhead, at) - 1
+                    at = _count_fitting(bucket, limit - overhead, at) - 1
                     continue
                 if not broadcast.is_for(target):
-                    passed += 1
+                    skipped += 1
                 else:
                     broadcast.sent_to |= {target.address}
                     if target.address in broadcast.came_from:
-                        known.append(bucket.pop(at))
-                        passed += 1
+                        from_target.append(bucket.pop(at))
+                        skipped += 1
                     else:
                         taken.append(bucket.pop(at))
                         limit -= overhead + len(broadcast.message)
                 at -= 1
-        return taken, known
+        return taken, from_target
 
     def _remove(self, broadcast: Broadcast, *, was_sent: bool) -> None:
         bucket = self._buckets[broadcast.transmits]
-        at = bisect_left(bucket, broadcast.place)
-        assert bucket[at] == broadcast.place
+        at = bisect_left(bucket, broadcast.sort_key)
+        assert bucket[at] == broadcast.sort_key
         del bucket[at]
         self._forget(broadcast, was_sent=was_sent)
 
     def _forget(self, broadcast: Broadcast, *, was_sent: bool) -> None:
-        del self._broadcasts[broadcast.place]
+        del self._broadcasts[broadcast.sort_key]
         if self._by_message.get(broadcast.message) is broadcast:
             del self._by_message[broadcast.message]
         if broadcast.name is not None and self._named.get(broadcast.name) is broadcast:
@@ -252,11 +251,11 @@ class BroadcastQueue:
     def _last(self) -> Broadcast:
         for bucket in reversed(self._buckets):
             if bucket:
-                # The shortest messages have the lowest places; of those, the oldest.
+                # The shortest messages have the lowest keys; of those, the oldest.
                 return self._broadcasts[bucket[0]]
         raise AssertionError("an empty queue has no last message")
 
 
-def _fitting(bucket: list[_Place], length: int, end: int) -> int:
+def _count_fitting(bucket: list[_SortKey], length: int, end: int) -> int:
     """Return how many of the messages before `end` have at most this length."""
     return bisect_left(bucket, (length + 1) << _NUMBER_BITS, 0, end)

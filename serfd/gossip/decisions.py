@@ -1,7 +1,6 @@
 """The decisions of the member table about rumours (spec/gossip 5).
 
-A *rumour* is an alive, suspect or dead message about a member. `MemberTable` returns one of these
-values for each, and `Rumours` carries it out. A member has *ended* if it has failed or left.
+`MemberTable` returns one of these values for each rumour, and `Rumours` carries it out.
 """
 
 from typing import NamedTuple, TypeAlias

@@ -1,8 +1,4 @@
-"""`Delegate`: all that the gossip layer asks of the layer above, and reports to it.
-
-The gossip layer is SWIM, as in HashiCorp's memberlist. The layer above is Serf's, which adds tags,
-events and queries. A *handle* is a value by which it recognizes a message that it has queued.
-"""
+"""`Delegate`: all that the gossip layer asks of the layer above, and reports to it."""
 
 from collections.abc import Collection, Generator, Hashable, Sequence
 from typing import NamedTuple, Protocol

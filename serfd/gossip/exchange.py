@@ -1,7 +1,4 @@
-"""One stream and its purpose: a state exchange, a join, a fetch, or a ping over TCP.
-
-A connection carries one request and at most one answer (spec/gossip 1, 4).
-"""
+"""One stream and its purpose: a state exchange, a join, a fetch, or a ping (spec/gossip 1, 4)."""
 
 from collections.abc import Callable
 from typing import NamedTuple, TypeAlias
@@ -22,24 +19,24 @@ class Inbound:
 class PushPull:
     """This node exchanges its state with a peer's, for a join or at the regular interval."""
 
-    __slots__ = ("join", "member", "tried")
+    __slots__ = ("join", "member", "tried_keys")
 
     def __init__(
-        self, join: JoinRun | None, tried: tuple[bytes, ...] = (), *, member: str | None = None
+        self, join: JoinRun | None, tried_keys: tuple[bytes, ...] = (), *, member: str | None = None
     ) -> None:
         """`join`: the join that this exchange is part of; None for any other exchange.
 
-        `tried`: the encryption keys that the join has tried at this address, the current one last.
+        `tried_keys`: those that the join has tried at this address, the current one last.
         `member`: the name of the member that is asked, if it is known.
         """
         self.join = join
-        self.tried = tried
+        self.tried_keys = tried_keys
         self.member = member
 
     @property
     def other_key(self) -> bytes | None:
         """The key that encrypts, if the peer could not decrypt with the primary key."""
-        return self.tried[-1] if len(self.tried) > 1 else None
+        return self.tried_keys[-1] if len(self.tried_keys) > 1 else None
 
 
 class TcpPing:
@@ -80,8 +77,8 @@ class Exchange:
     """An open stream: its purpose, and what has been read from it."""
 
     __slots__ = (
-        "arrived", "end", "head", "held", "opened_at", "peer", "purpose", "reader", "states",
-        "stream",
+        "bytes_received", "end_reason", "head", "held", "opened_at", "peer", "purpose",
+        "reader", "states", "stream",
     )  # fmt: skip
 
     def __init__(
@@ -97,12 +94,11 @@ class Exchange:
         self.peer = peer
         self.reader = reader
         self.purpose = purpose
-        self.arrived = 0
-        """Bytes received."""
+        self.bytes_received = 0
         self.held = 0
         """Bytes counted as held for this stream (`stream_limits.HeldBytes`)."""
-        self.end: str | None = None
-        """Why the stream has ended, while its buffered input is still being read."""
+        self.end_reason: str | None = None
+        """Set if the stream ends while its buffered input is still being read."""
         # The parts of the peer's push/pull that have been read so far.
         self.head: PushPullHead | None = None
         self.states: list[NodeState] = []

@@ -20,7 +20,7 @@ LEAP_MAX = 2**31
 """The incarnation up to which any jump is believed. No member gets there by itself: it would have
 to change its tags once a second for 68 years."""
 STEP_MAX = 64
-"""How far the incarnation of a member above `LEAP_MAX` may rise in one *step*, or rumour."""
+"""How far the incarnation of a member above `LEAP_MAX` may rise with one rumour."""
 STEP_RATE = 4.0
 """Steps a second that are believed of a member above `LEAP_MAX`."""
 STEP_BURST = 8.0

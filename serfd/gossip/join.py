@@ -28,7 +28,6 @@ class JoinRun:
             f"Failed to join {address.host}: {why}" for address, why in refusals.items() if why
         ]
         self.contacted = 0
-        # The caller's token for this join, which it gets back when the join is over.
         self.handle = handle
 
     @property

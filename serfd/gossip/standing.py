@@ -2,9 +2,8 @@
 
 A node that starts goes through JOINING and MEETING to IN_TOUCH, and the first node of a cluster
 through FOUNDING. Losing the network leads to CUT_OFF, and a suspend to BEHIND. From both, the node
-returns to IN_TOUCH when it merges a *state* that it has asked for: another node's list of members,
-from a push/pull. `serf/trust.py` derives from the standing whether the list of members is trusted
-(spec/membership 3).
+returns to IN_TOUCH when it merges a state that it has asked for. `serf/trust.py` derives from the
+standing whether the list of members is trusted (spec/membership 3).
 """
 
 from enum import Enum, auto

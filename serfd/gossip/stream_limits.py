@@ -1,8 +1,8 @@
 """How many streams peers have open, and how many bytes these hold.
 
-A *stream* is a TCP connection. Each accepted one needs a *place*, and may have to *give way*, that
-is, be closed for another. Places and bytes both have a limit for all hosts together, and a smaller
-one, the *share*, for each host: with the total alone, one host could keep all others out.
+Each accepted stream needs one of a limited number of places, and may be closed to give way to
+another. Places and bytes both have a limit for all hosts together, and a smaller share for each
+host: with the total alone, one host could keep all others out.
 """
 
 from collections import Counter, OrderedDict
@@ -100,7 +100,7 @@ class OpenStream(Protocol):
     """Bytes that it holds."""
 
 
-AnyHolder = TypeVar("AnyHolder", bound=OpenStream)
+AnyStream = TypeVar("AnyStream", bound=OpenStream)
 
 
 class HeldBytes:
@@ -122,7 +122,7 @@ class HeldBytes:
         if not self._by_host[host]:
             del self._by_host[host]
 
-    def giving_way(self, stream: AnyHolder, streams: Iterable[AnyHolder]) -> AnyHolder:
+    def giving_way(self, stream: AnyStream, streams: Iterable[AnyStream]) -> AnyStream:
         """Return the stream to close because `stream`, one of `streams`, exceeds a limit."""
         host = stream.peer.host
         if self._by_host[host] > self._held_share:
@@ -131,7 +131,7 @@ class HeldBytes:
         for owner, held in self._by_host.items():
             networks[network_of(owner)] += held
 
-        def greed(one: AnyHolder) -> tuple[int, int, int]:
+        def greed(one: AnyStream) -> tuple[int, int, int]:
             owner = one.peer.host
             return networks[network_of(owner)], self._by_host[owner], one.held
 
