@@ -5,7 +5,7 @@ from the node's snapshot, and from the member that it joins. A digest is a messa
 and a hash of its content, 8 bytes each, big-endian. An encoded list of digests begins with the
 Lamport time from which it is complete.
 
-A digest is *adopted* if it comes from one of these two sources, and not from a delivery here.
+Digests from these two sources are adopted, as opposed to those of deliveries here.
 """
 
 import math
@@ -52,7 +52,7 @@ class Handled:
         """All messages before this Lamport time count as handled, even without a digest."""
         self._complete_from = 0
         """The Lamport time from which on no handled message lacks its digest."""
-        self.unsaved = 0
+        self.unsaved_count = 0
         """An upper bound of the changes since `take_unsaved`."""
         self._is_restored = False
         """Whether a snapshot has told what this node handled in its earlier life."""
@@ -66,7 +66,7 @@ class Handled:
             return
         digests = self._digests
         digests[digest] = at
-        self.unsaved += 1
+        self.unsaved_count += 1
         # Besides the limit, a digest goes when it is over `RING_SIZE` behind the new one: the
         # ring of recent messages refuses a message of that age anyway.
         while len(digests) > DIGESTS_MAX or _time(next(iter(digests))) < _time(digest) - RING_SIZE:
@@ -85,15 +85,15 @@ class Handled:
                 self.add(digest, at=None)
         # A clock starts at 1, so a snapshot with that time has seen no message.
         self._is_restored = clock > 1
-        self.unsaved = 0
+        self.unsaved_count = 0
 
-    def joined(self, encoded: bytes, *, clock: int, guess: int) -> None:
+    def joined(self, encoded: bytes, *, clock: int, assumed_past: int) -> None:
         """Regard as past what the joined member has handled before `clock`.
 
-        `guess`: the time before which everything is past if the member has sent no digests.
+        If it has sent no digests, that is everything before `assumed_past`.
         """
         if not is_encoding(encoded):
-            encoded = guess.to_bytes(_TIME_SIZE)
+            encoded = assumed_past.to_bytes(_TIME_SIZE)
         # Messages from before the member's list is complete count as handled, unless a snapshot has
         # told which ones this node really handled.
         if not self._is_restored:
@@ -109,8 +109,8 @@ class Handled:
 
     def take_unsaved(self) -> bytes:
         """Return the digests that were added since the last call, encoded."""
-        newest = list(islice(reversed(self._digests), self.unsaved))
-        self.unsaved = 0
+        newest = list(islice(reversed(self._digests), self.unsaved_count))
+        self.unsaved_count = 0
         return self._complete_from.to_bytes(_TIME_SIZE) + b"".join(reversed(newest))
 
     def _add_all_before(self, ltime: int) -> None:
@@ -118,7 +118,7 @@ class Handled:
         if ltime > max(self._floor, 1):
             self._floor = ltime
             self._complete_from = max(self._complete_from, ltime)
-            self.unsaved += 1
+            self.unsaved_count += 1
 
 
 def _digests(encoded: bytes) -> Iterator[bytes]:

@@ -1,8 +1,6 @@
 """The members and their statuses, which follow from gossip and intents (spec/serf 6).
 
-An *intent* is Serf's message that a member joins or leaves; Lamport times order those about one
-member. A *farewell* is the gossip message by which a member that leaves declares itself dead. A
-*real agent* is one of HashiCorp's Serf. `Members` only decides; `Membership` acts on the results.
+`Members` only decides; `Membership` acts on the results.
 """
 
 from collections import Counter
@@ -144,11 +142,8 @@ class Members:
         self._date = date
         self._records: dict[str, MemberRecord] = {}
         self.failed: dict[str, MemberRecord] = {}
-        """The members with status failed."""
         self.left: dict[str, MemberRecord] = {}
-        """The members with status left."""
-        self._leaving: dict[str, float] = {}
-        """When the intents of the members with status leaving arrived."""
+        self._leave_intent_at: dict[str, float] = {}
         self.early_intents: BoundedMap[str, Intent] = BoundedMap(INTENTS_MAX)
         """Intents about members that are not known yet."""
         self._names_size = 0
@@ -179,7 +174,11 @@ class Members:
     def status_counts(self) -> Counter[Status]:
         """Return the number of members in each status."""
         kinds: dict[Status, Sized]
-        kinds = {Status.LEAVING: self._leaving, Status.LEFT: self.left, Status.FAILED: self.failed}
+        kinds = {
+            Status.LEAVING: self._leave_intent_at,
+            Status.LEFT: self.left,
+            Status.FAILED: self.failed,
+        }
         counts = Counter({status: len(records) for status, records in kinds.items()})
         return Counter({Status.ALIVE: len(self) - counts.total()}) + counts
 
@@ -203,7 +202,7 @@ class Members:
                 record.status_ltime = intent.ltime
                 if intent.leaves:
                     record.status = Status.LEAVING
-                    self._leaving[peer.name] = intent.at
+                    self._leave_intent_at[peer.name] = intent.at
         else:
             record.peer = peer
             self._enter(record, Status.ALIVE)
@@ -247,7 +246,7 @@ class Members:
         """An intent claims that a member leaves. `own_leave`: this node itself is leaving."""
         record = self._records.get(name)
         if record is None:
-            return self._remember(name, Intent(leaves=True, ltime=ltime, at=now))
+            return self._keep_early_intent(name, Intent(leaves=True, ltime=ltime, at=now))
         if ltime <= record.status_ltime:
             return _OLD
         if name == self._own_name and record.status is Status.ALIVE and not own_leave:
@@ -257,7 +256,7 @@ class Members:
         if record.status is Status.ALIVE:
             # It has left only when gossip reports it as gone; until then it may refute.
             self._enter(record, Status.LEAVING)
-            self._leaving[name] = now
+            self._leave_intent_at[name] = now
         elif record.status is Status.FAILED:
             # A `force-leave`, or the member's own intent, which the death notice has overtaken.
             self._enter(record, Status.LEFT)
@@ -268,7 +267,7 @@ class Members:
         """An intent claims that a member joins."""
         record = self._records.get(name)
         if record is None:
-            return self._remember(name, Intent(leaves=False, ltime=ltime, at=now))
+            return self._keep_early_intent(name, Intent(leaves=False, ltime=ltime, at=now))
         if ltime <= record.status_ltime:
             return _OLD
         record.status_ltime = ltime
@@ -283,7 +282,7 @@ class Members:
         Such an intent is from an earlier life. If the member came back through a node that had not
         heard of it, its join intent is no later, and a real agent shows it as leaving forever.
         """
-        for name, since in list(self._leaving.items()):
+        for name, since in list(self._leave_intent_at.items()):
             record = self._records[name]
             is_there = record.peer.state is State.ALIVE and name != self._own_name
             if is_there and now - since > LEAVING_MAX:
@@ -320,12 +319,11 @@ class Members:
         self._names_size -= _cost(name)
         self.updated(name)
         del self._records[name]
-        self._leaving.pop(name, None)
+        self._leave_intent_at.pop(name, None)
         self.failed.pop(name, None)
         self.left.pop(name, None)
 
-    def _remember(self, name: str, intent: Intent) -> IntentDecision:
-        """Keep an intent for the time when its member becomes known."""
+    def _keep_early_intent(self, name: str, intent: Intent) -> IntentDecision:
         if name_fault(name) is not None:
             return _OLD
         held = self.early_intents.get(name)
@@ -342,7 +340,7 @@ class Members:
         self.updated(name)
         self.failed.pop(name, None)
         self.left.pop(name, None)
-        self._leaving.pop(name, None)
+        self._leave_intent_at.pop(name, None)
         if status is not record.status:
             record.since = self._date()
         record.status = status

@@ -84,7 +84,6 @@ class NodeView:
     def fail_after(self) -> float | None:
         """This node's setting `fail_after`; None while ordinary detection applies."""
         heartbeats = self._layer.memberlist.heartbeats
-        # `fallback`: too few members watch this node, so ordinary detection applies to it.
         return None if heartbeats.fallback else heartbeats.fail_after
 
     def coordinate(self, name: str = "") -> Coordinate | None:

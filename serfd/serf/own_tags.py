@@ -1,9 +1,7 @@
 """The tags of this node, as a mapping and as the metadata that gossip carries.
 
-Besides the users' tags, the metadata has these parts, each only if it fits: a *mark*, which says
-that maintenance should end by itself; the *signs*, a hidden tag about problems; a full digest of
-the node's services; and a *trailer* after the tags, which says which services the node *reads*,
-that is, routes requests to, so that their drains wait for it.
+Besides the users' tags, the metadata has these parts, each only if it fits, in this order: the mark
+of unattended maintenance, the signs, the full digest of the definitions, and the trailer.
 """
 
 from collections.abc import Mapping, Sequence
@@ -18,8 +16,8 @@ from serfd.wire.maintenance_marks import MARK_SIZE, with_mark
 from serfd.wire.serf_messages import READS_NOTHING, encode_tags
 from serfd.wire.service_messages import READS_WHOLE, with_full_digest
 
-# `unfit-`: this node cannot hold a resource now. `STICKY`: it holds one that has the setting
-# `sticky`. `health-`: a check does not pass.
+# These tags say that this node cannot hold a resource now, that it holds a sticky one, and that a
+# check does not pass.
 _DISPLACEABLE = (
     ("unfit-", ("1", "drained")),
     (STICKY, ("1",)),
@@ -33,7 +31,7 @@ sets it does so again when there is room."""
 class OwnTags:
     """Holds this node's tags: they fit into what a member may announce, and hold no secrets.
 
-    A tag is *essential* if other members have no other way to learn what it says: `health`, and
+    A tag is essential if other members have no other way to learn what it says: `health`, and
     serfd's tags with a tilde, such as those of the services and of deploys.
     """
 
@@ -44,14 +42,12 @@ class OwnTags:
         """The tag `svc~`, which announces this node's services. It is gossiped in `meta`, but kept
         out of `tags`, which users set and store."""
         self._signs = ""
-        self._mark: Unattended = ""
+        self._unattended_mark: Unattended = ""
         self._full_digest = b""
-        """The digest of this node's service definitions including the fields that are newer than
-        0.5.0; empty if no instance sets such a field."""
+        """It covers the later fields too; empty if no instance sets one."""
         self.hides_later_fields = False
-        """Whether the tags leave no room for `_full_digest`. Other members then do not get the
-        fields of this node's instances that are newer than 0.5.0."""
-        self._trailers: Sequence[bytes] = (READS_NOTHING,)
+        """Whether the tags leave no room for `_full_digest`."""
+        self._trailer_choices: Sequence[bytes] = (READS_NOTHING,)
         self.replace(tags)
 
     @property
@@ -67,25 +63,23 @@ class OwnTags:
         """
         result = self._merged(tags, delete)
         if any(_is_essential(tag) and self.tags.get(tag) != tags[tag] for tag in tags):
-            result = self._with_room(result, self._announcement)
+            result = self._displaced_to_fit(result, self._announcement)
         self._encode(result)
         return result
 
     def room(self, tags: Mapping[str, str], *, delete: Sequence[str]) -> int:
         """Return the bytes left for tags after deleting `delete` and setting `tags`; may be < 0."""
-        return self._spare_beside(self._announcement | self._merged(tags, delete))
+        return self._room_for_displaceable(self._announcement | self._merged(tags, delete))
 
     def replace(self, tags: Mapping[str, str]) -> None:
         """Replace all of this node's tags. Raises CommandError if too long or named as a secret."""
-        # Each optional part is added only if the result still fits: first the mark, then the signs,
-        # the full digest and the trailer.
         meta = self._encode(tags)
-        longer = with_mark(meta, self._mark)
+        longer = with_mark(meta, self._unattended_mark)
         if len(longer) <= META_SIZE_MAX:
             meta = longer
         if self._signs:
-            signed = {**self._own(tags), SIGNS_TAG: self._signs}
-            longer = with_mark(encode_tags(signed, protocol=self._protocol), self._mark)
+            signed = {**self._tags_to_encode(tags), SIGNS_TAG: self._signs}
+            longer = with_mark(encode_tags(signed, protocol=self._protocol), self._unattended_mark)
             if len(longer) <= META_SIZE_MAX:
                 meta = longer
         full = with_full_digest(meta, self._full_digest) if self._full_digest else meta
@@ -95,9 +89,11 @@ class OwnTags:
         self.meta = meta = full if fits else meta
         if encode_tags({}, protocol=self._protocol):  # protocol 2 has only a role
             room = META_SIZE_MAX - len(meta)
-            if trailer := next((ending for ending in self._trailers if len(ending) <= room), b""):
-                # `READS_WHOLE` is a last byte, which says that this node accepts service
-                # definitions of any length. It is cut off if only the trailer fits.
+            if trailer := next(
+                (ending for ending in self._trailer_choices if len(ending) <= room), b""
+            ):
+                # The last byte offers to read definitions of any length. It is cut off if only the
+                # trailer fits.
                 self.meta += (trailer + READS_WHOLE)[:room]
         self.tags = dict(tags)
 
@@ -106,7 +102,7 @@ class OwnTags:
         if not encode_tags({SERVICES_TAG: value}, protocol=self._protocol):
             raise CommandError(f"services need tags, which protocol {self._protocol} lacks")
         announcement = {SERVICES_TAG: value}
-        room = self._room_beside(self._with_room(self.tags, announcement) | announcement)
+        room = self._room_beside(self._displaced_to_fit(self.tags, announcement) | announcement)
         if room < 0:
             raise CommandError(
                 f"this node's tags leave no room to announce its services: shorten them by {-room} "
@@ -116,42 +112,42 @@ class OwnTags:
     def announce(self, value: str, full_digest: bytes = b"") -> None:
         """Set the tag `svc~` to a `value` that `check_announcement` accepted; empty removes it.
 
-        `full_digest` identifies the service definitions including their fields newer than 0.5.0. It
-        is announced only if there is room, so that a change of health always fits.
+        `full_digest` is announced only if there is room, so that a change of health always fits.
         """
         self._full_digest = full_digest
         self._announcement = {SERVICES_TAG: value} if value else {}
-        self.replace(self._with_room(self.tags, self._announcement))
+        self.replace(self._displaced_to_fit(self.tags, self._announcement))
 
     def set_trailer(self, choices: Sequence[bytes]) -> None:
         """Append the first of `choices` that fits to the gossiped metadata, after the tags.
 
-        This trailer says which services the node reads. It never takes room from the tags.
+        The trailer never takes room from the tags.
         """
-        self._trailers = choices
+        self._trailer_choices = choices
         self.replace(self.tags)
 
     def set_mark(self, mark: Unattended) -> None:
         """Announce `mark` as this node's `Member.unattended` whenever it has health=maint."""
-        self._mark = mark
+        self._unattended_mark = mark
         self.replace(self.tags)
 
     def _room_beside(self, tags: Mapping[str, str]) -> int:
         return META_SIZE_MAX - len(encode_tags(tags, protocol=self._protocol))
 
-    def _spare_beside(self, tags: Mapping[str, str]) -> int:
-        """Return the bytes left for `_DISPLACEABLE` tags, which also yield to the mark."""
-        is_marked = self._mark and health_in(tags) == "maint"
+    def _room_for_displaceable(self, tags: Mapping[str, str]) -> int:
+        is_marked = self._unattended_mark and health_in(tags) == "maint"
         return self._room_beside(tags) - (MARK_SIZE if is_marked else 0)
 
-    def _with_room(self, tags: Mapping[str, str], announcement: dict[str, str]) -> dict[str, str]:
+    def _displaced_to_fit(
+        self, tags: Mapping[str, str], announcement: dict[str, str]
+    ) -> dict[str, str]:
         """Return `tags`, dropping `_DISPLACEABLE` ones until the rest and `announcement` fit."""
         kept = dict(tags)
         for prefix, values in _DISPLACEABLE:
             for tag in [
                 name for name in reversed(kept) if name.startswith(prefix) and kept[name] in values
             ]:
-                if self._spare_beside(kept | announcement) >= 0:
+                if self._room_for_displaceable(kept | announcement) >= 0:
                     return kept
                 del kept[tag]
         return kept
@@ -161,8 +157,7 @@ class OwnTags:
         self._signs = value
         self.replace(self.tags)
 
-    def _own(self, tags: Mapping[str, str]) -> dict[str, str]:
-        """Return the tags to encode: these without the reserved ones, plus the current `svc~`."""
+    def _tags_to_encode(self, tags: Mapping[str, str]) -> dict[str, str]:
         # Callers may pass back all tags that they have read, the announcement among them.
         own = {key: value for key, value in tags.items() if key not in (SERVICES_TAG, SIGNS_TAG)}
         return own | self._announcement
@@ -176,7 +171,7 @@ class OwnTags:
                 raise CommandError(
                     f"a tag named {name!r} would show this secret setting to the whole cluster"
                 )
-        meta = encode_tags(self._own(tags), protocol=self._protocol)
+        meta = encode_tags(self._tags_to_encode(tags), protocol=self._protocol)
         if len(meta) > META_SIZE_MAX:
             raise CommandError(f"Encoded length of tags exceeds limit of {META_SIZE_MAX} bytes")
         return meta

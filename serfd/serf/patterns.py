@@ -1,7 +1,7 @@
 """Go's regular expressions, in linear time and bounded memory (spec/serf 11, spec/rpc 4).
 
 Patterns, such as a query's filters on tags, may come from the network. RE2 matches them if it is
-installed, and otherwise Rust's engine (`rust_regex`). An *asker* is the sender of a query.
+installed, and otherwise Rust's engine (`rust_regex`).
 """
 
 import re
@@ -77,7 +77,7 @@ class CompileBudget:
         if pattern in self._paid:
             self._paid.move_to_end(pattern)
             return True
-        for cost in _instalments(pattern):
+        for cost in _compile_costs(pattern):
             if not (self._askers.of(asker).take(now, cost) and self._all.take(now, cost)):
                 return False
         self.allow(pattern)
@@ -140,7 +140,7 @@ def _test(pattern: bytes, *, whole: bool) -> Callable[[str], bool]:
     return lambda value: bool(result(value.encode("utf-8", "surrogateescape")))
 
 
-def _instalments(pattern: bytes) -> Iterator[float]:
+def _compile_costs(pattern: bytes) -> Iterator[float]:
     """Yield the seconds that a pattern costs: its `price`, then any more that Rust needs.
 
     Work over `PRICE_MAX` is not done, so it is free.

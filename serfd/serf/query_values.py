@@ -1,7 +1,4 @@
-"""Values of queries: parameters, filters, and which members answered (spec/serf 10 to 12).
-
-A *real agent* is one of HashiCorp's Serf, and the node's *owner* is the program that runs it.
-"""
+"""Values of queries: parameters, filters, and which members answered (spec/serf 10 to 12)."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple

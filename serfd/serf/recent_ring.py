@@ -23,13 +23,13 @@ class RecentRing(Generic[ItemT]):
     Long messages may exceed `KEPT_SIZE_MAX` earlier; then the oldest times are forgotten.
     """
 
-    __slots__ = ("_forgotten", "_size", "_slots")
+    __slots__ = ("_forgotten_up_to", "_size", "_slots")
 
     def __init__(self) -> None:
         self._slots: list[tuple[int, dict[ItemT, int]] | None] = [None] * RING_SIZE
         """A Lamport time, and its messages with their sizes in bytes."""
         self._size = 0
-        self._forgotten = -1
+        self._forgotten_up_to = -1
         """The latest time that was forgotten because of the size."""
 
     def is_new(self, ltime: int, item: ItemT, clock: int, *, size: int = 0) -> bool:
@@ -39,7 +39,7 @@ class RecentRing(Generic[ItemT]):
         """
         # A forgotten time is too old, too: if its messages were new again, they would circulate
         # forever.
-        if (clock > RING_SIZE and ltime < clock - RING_SIZE) or ltime <= self._forgotten:
+        if (clock > RING_SIZE and ltime < clock - RING_SIZE) or ltime <= self._forgotten_up_to:
             return False
         slot = self._slots[ltime % RING_SIZE]
         if slot is None or slot[0] != ltime:
@@ -52,8 +52,8 @@ class RecentRing(Generic[ItemT]):
         seen[item] = size
         self._size += size
         while self._size > KEPT_SIZE_MAX:
-            self._forgotten = min(slot[0] for slot in self._slots if slot is not None)
-            self._clear(self._forgotten % RING_SIZE)
+            self._forgotten_up_to = min(slot[0] for slot in self._slots if slot is not None)
+            self._clear(self._forgotten_up_to % RING_SIZE)
         return True
 
     def __iter__(self) -> Iterator[tuple[int, list[ItemT]]]:

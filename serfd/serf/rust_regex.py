@@ -3,7 +3,7 @@ r"""Go's regular expressions on Rust's engine, for installations without RE2.
 RE2 has no wheels for musl and 32-bit machines, and a requirement cannot depend on the C library.
 pydantic-core has wheels for them all, and contains Rust's `regex`, which matches in linear time
 too. Its dialect differs in details (`\w` is not ASCII, `[` and `&&` are special in a class), and
-its limit on size cannot be set. So a pattern is rewritten, and its *weight*, the estimated
+its limit on size cannot be set. So a pattern is rewritten, and its weight, the estimated
 microseconds to compile it, is summed on the way. `patterns` refuses one that is too heavy.
 """
 

@@ -1,8 +1,6 @@
 """Definitions of services by their digest: one copy, however many members have the same.
 
-A member's tag `svc~` announces that digest, and two bits of health for each instance. `Services`
-fetches the definitions, and keeps them here. *Later fields* are those that serfd 0.5.0 does not
-know; such older members ask for a form without them, which has a digest of its own.
+Older members ask for a form without the later fields, which has a digest of its own.
 """
 
 from collections import Counter
@@ -31,16 +29,16 @@ _STRING_COST = 96
 
 
 class _Entry:
-    """One set of definitions: encoded, decoded, and its estimated `cost` in bytes of memory."""
+    """One set of definitions: encoded, decoded, and an estimate of its memory."""
 
-    __slots__ = ("cost", "data", "faults", "older", "positions", "services", "unwell")
+    __slots__ = ("data", "faults", "memory_bytes", "older_forms", "positions", "services", "unwell")
 
     def __init__(
         self, data: bytes, by_position: Mapping[int, Service], faults: Sequence[str]
     ) -> None:
         self.data = data
         self.faults = tuple(dict.fromkeys(faults))[: NAMED_MAX + 1]
-        self.older = _for_older(data)
+        self.older_forms = _for_older(data)
         self.services = services = tuple(by_position.values())
         self.positions = bytes(by_position)
         """For each valid instance, its position in the health bits of the member's tag `svc~`.
@@ -51,8 +49,10 @@ class _Entry:
             len(service.tags) + 2 * len(service.meta) + len(service.checks) for service in services
         )
         # Beside its encoding, a character can take four bytes.
-        self.cost = 5 * len(data) + _INSTANCE_COST * (1 + len(services)) + _STRING_COST * strings
-        self.cost += sum(map(len, self.older.values()))
+        self.memory_bytes = (
+            5 * len(data) + _INSTANCE_COST * (1 + len(services)) + _STRING_COST * strings
+        )
+        self.memory_bytes += sum(map(len, self.older_forms.values()))
 
     def with_health(self, index: int, health: int) -> Service:
         if (index, health) not in self.unwell:
@@ -69,13 +69,13 @@ class ServiceStore:
 
     def __init__(self, sizes: Sizes) -> None:
         self._entries: dict[bytes, _Entry] = {}
-        self._older: dict[bytes, list[_Entry]] = {}
-        """The stored definitions that have fields newer than 0.5.0, by the digest of their form
-        without those fields, which is what older members ask for."""
-        self._users: Counter[bytes] = Counter()
+        self._by_older_digest: dict[bytes, list[_Entry]] = {}
+        self._retain_counts: Counter[bytes] = Counter()
         self._unused: dict[bytes, None] = {}
-        self._cost = 0
-        sizes.add("definitions of services", self._entries, lambda: len(self._users) + UNUSED_MAX)
+        self._memory_bytes = 0
+        sizes.add(
+            "definitions of services", self._entries, lambda: len(self._retain_counts) + UNUSED_MAX
+        )
 
     def __contains__(self, digest: bytes) -> bool:
         return digest in self._entries
@@ -83,16 +83,19 @@ class ServiceStore:
     @property
     def is_full(self) -> bool:
         """Whether the memory limit leaves no room for a further member's service definitions."""
-        return self._cost - sum(self._entries[digest].cost for digest in self._unused) >= MEMORY_MAX
+        return (
+            self._memory_bytes - sum(self._entries[digest].memory_bytes for digest in self._unused)
+            >= MEMORY_MAX
+        )
 
     def has_room(self, *, is_change: bool) -> bool:
         """Whether more service definitions fit into memory, after dropping unused ones if needed.
 
         With `is_change`, they replace a member's stored ones, and may use the `RESERVE`.
         """
-        while self._unused and self._cost >= MEMORY_MAX:
+        while self._unused and self._memory_bytes >= MEMORY_MAX:
             self._forget_oldest()
-        return self._cost < (MEMORY_MAX * (1 + RESERVE) if is_change else MEMORY_MAX)
+        return self._memory_bytes < (MEMORY_MAX * (1 + RESERVE) if is_change else MEMORY_MAX)
 
     def add(
         self,
@@ -107,9 +110,9 @@ class ServiceStore:
         """
         if digest not in self._entries:
             entry = self._entries[digest] = _Entry(data, services, faults)
-            self._cost += entry.cost
-            for older in entry.older:
-                self._older.setdefault(older, []).append(entry)
+            self._memory_bytes += entry.memory_bytes
+            for older in entry.older_forms:
+                self._by_older_digest.setdefault(older, []).append(entry)
 
     def faults(self, digest: bytes) -> Sequence[str]:
         """Return phrases for the first few parts of stored definitions that could not be read."""
@@ -117,14 +120,14 @@ class ServiceStore:
 
     def retain(self, digest: bytes) -> None:
         """Count one more member that uses the definitions with this digest, so that they stay."""
-        self._users[digest] += 1
+        self._retain_counts[digest] += 1
         self._unused.pop(digest, None)
 
     def release(self, digest: bytes) -> None:
         """Undo one `retain` of a digest; definitions that nobody retains may be dropped."""
-        self._users[digest] -= 1
-        if not self._users[digest]:
-            del self._users[digest]
+        self._retain_counts[digest] -= 1
+        if not self._retain_counts[digest]:
+            del self._retain_counts[digest]
             if digest in self._entries:
                 self._unused[digest] = None
             if len(self._unused) > UNUSED_MAX:
@@ -135,9 +138,9 @@ class ServiceStore:
         return {
             digest: self._entries[digest].data
             if digest in self
-            else self._older[digest][0].older[digest]
+            else self._by_older_digest[digest][0].older_forms[digest]
             for digest in digests
-            if digest in self or digest in self._older
+            if digest in self or digest in self._by_older_digest
         }
 
     def by_row(self, digest: bytes) -> dict[bytes, Service]:
@@ -175,11 +178,11 @@ class ServiceStore:
         digest = next(iter(self._unused))
         del self._unused[digest]
         entry = self._entries.pop(digest)
-        self._cost -= entry.cost
-        for older in entry.older:
-            self._older[older].remove(entry)
-            if not self._older[older]:
-                del self._older[older]
+        self._memory_bytes -= entry.memory_bytes
+        for older in entry.older_forms:
+            self._by_older_digest[older].remove(entry)
+            if not self._by_older_digest[older]:
+                del self._by_older_digest[older]
 
 
 def _for_older(data: bytes) -> dict[bytes, bytes]:

@@ -1,8 +1,7 @@
 """The lines of a snapshot: members and clocks that a node keeps across a restart (spec/serf 15).
 
-*Real agents*, those of HashiCorp's Serf, read the same lines. Information that they do not have is
-written as comments, which they skip: the incarnation, the failed (*lost*) members, and *digests* of
-the user events and queries that this node has handled, so that it does not deliver them again.
+Real agents read the same lines. Information that they do not have is written as comments, which
+they skip: the incarnation, the failed members, and digests of the handled events and queries.
 """
 
 import re
