@@ -4,7 +4,7 @@ A wrong value that gets past the method it was given to fails far from its cause
 members. So it is refused at the call, unless it can mean only one thing: then it is converted.
 
 The classes of the plugin API use this as a decorator. At a method's first call, each annotation is
-turned into a *conversion*: a function that returns the value in the wanted type, or raises.
+turned into a conversion, which returns the value in the wanted type, or raises.
 """
 
 import inspect
@@ -118,7 +118,6 @@ def checked(method: F) -> F:
         if not named:
             positional, named = _parameters(method)
         index = 0
-        # A value of exactly the `usual` type is passed on as it is. Any other is converted.
         for parameter in positional[: len(args)]:
             given = args[index]
             if type(given) is not parameter.usual or (type(given) is str and not given.isascii()):

@@ -2,9 +2,6 @@
 
 The protocol only computes, logs and counts. Everything else leaves it as one of these effects,
 in one ordered list. They are named tuples because a busy node creates thousands of them per second.
-
-The *driver* does the I/O. The node's *owner* is the code that gives it commands and receives its
-events, usually the agent.
 """
 
 from collections.abc import Callable

@@ -1,9 +1,4 @@
-"""Members, events and queries: the values that plugins and RPC clients see.
-
-An *instance* is one member's offer of a service. A *resource* is something that one member at a
-time, its holder, runs. A *last resort* is a critical instance that is served because its service
-has no healthy one.
-"""
+"""Members, events and queries: the values that plugins and RPC clients see."""
 
 import ipaddress
 from collections.abc import Callable, Mapping, Sequence

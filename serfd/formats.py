@@ -49,7 +49,7 @@ class _Part(NamedTuple):
 class Unknowns:
     """The parts of one document that this release could not read.
 
-    A document is a value as JSON or MessagePack decodes it. An *entry* is an element of one of its
+    A document is a value as JSON or MessagePack decodes it. An entry is an element of one of its
     outermost lists or maps; in a map of maps, it is an element of the inner map.
     """
 

@@ -1,8 +1,7 @@
 """Limits on rates, retries, slots and log lines.
 
-A *stranger* is anybody who can send this node packets or connect to it. A limit on what strangers
-can make grow applies twice: to a single source and to all sources together. With only the total,
-one source could use it up and lock out all others.
+A limit on what strangers can make grow applies twice: to a single source and to all sources
+together. With only the total, one source could use it up and lock out all others.
 """
 
 import logging

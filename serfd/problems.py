@@ -1,7 +1,7 @@
 """What the operator is told: current problems, and entries of the history.
 
-A component *lists* a `NodeProblem` for as long as it lasts, usually through a `ProblemSlot` or a
-`ProblemSet`. `serfctl status` and alerts show the listed problems.
+A component lists a `NodeProblem` through a `ProblemSlot` or a `ProblemSet`, as a rule. `serfctl
+status` and alerts show the listed problems.
 """
 
 from collections.abc import Callable, Hashable, Iterable, MutableMapping

@@ -3,7 +3,6 @@
 `Node` takes the inputs, and `SerfLayer` connects the components to `serfd.gossip`, whose words
 apply here too. In addition:
 
-    owner         the program that runs the node: it gives commands, and carries out the effects
     intent        Serf's message that a member joins or leaves; Lamport times order them
     to reap       to forget a failed or left member after a timeout; to prune is to do so at once
     lost          looked for, but not listed: reaped after a failure, or known before a restart
