@@ -1,8 +1,8 @@
 """`python -m serfd.sim`: run clusters with faults, and print what happened.
 
 With one seed it prints the run's timeline; with `--seeds`, a line for each run. It also prints the
-*shares*: for each check, how many of its cases it has judged rather than exempted. A series of at
-least `SEEDS_MIN` runs fails if a share is too low, because that check has proved too little.
+share of its cases that each check has judged. A series of at least `SEEDS_MIN` runs fails if a
+share is too low, because that check has proved too little.
 """
 
 import argparse
@@ -41,7 +41,7 @@ def main(arguments: list[str] | None = None, *, play: Callable[..., Outcome] = p
     seed = SEED_DEFAULT if options.seed is None else options.seed
     if options.scenario is not None:
         seeds = options.seeds or [seed]
-        return _try(options.scenario, seeds, until_failure=options.until_failure)
+        return _run_scenario(options.scenario, seeds, until_failure=options.until_failure)
     if options.seeds is None:
         outcome = _play(play, options, seed)
         _print_timeline(outcome)
@@ -78,7 +78,7 @@ def _play_one_of_many(
     """
     outcome, cpu = _play(play, options, seed)
     if outcome.failure is None or cpu > REDUCED_CPU_MAX:
-        return _line(seed, outcome, cpu), outcome.failure is not None, cpu, outcome.shares
+        return _summary_line(seed, outcome, cpu), outcome.failure is not None, cpu, outcome.shares
 
     def with_only(faults: Sequence[int]) -> Outcome:
         fewer = argparse.Namespace(**{**vars(options), "only": faults})
@@ -86,7 +86,7 @@ def _play_one_of_many(
 
     needed = fewest_faults(len(outcome.faults), lambda some: with_only(some).failure is not None)
     outcome = with_only(needed)
-    return _line(seed, outcome, cpu), True, cpu, outcome.shares
+    return _summary_line(seed, outcome, cpu), True, cpu, outcome.shares
 
 
 def _options() -> argparse.ArgumentParser:
@@ -114,14 +114,19 @@ def _options() -> argparse.ArgumentParser:
         help="with --seed: inflict only the faults with these numbers, counted from 0; or `none`",
     )
     parser.add_argument(
-        "--nodes", type=_positive, help="the number of nodes; by default 3 to 200, by the seed"
+        "--nodes",
+        type=_parse_node_count,
+        help="the number of nodes; by default 3 to 200, by the seed",
     )
     parser.add_argument(
-        "--seconds", type=_seconds, default=SECONDS, help="the virtual time in which faults happen"
+        "--seconds",
+        type=_parse_seconds,
+        default=SECONDS,
+        help="the virtual time in which faults happen",
     )
     parser.add_argument(
         "--loss",
-        type=_share,
+        type=_parse_loss,
         default=0.0,
         help="the share of packets lost during the whole run, 0 to 0.5",
     )
@@ -135,7 +140,7 @@ def _options() -> argparse.ArgumentParser:
     return parser
 
 
-def _try(name: str, seeds: Iterable[int], *, until_failure: bool) -> int:
+def _run_scenario(name: str, seeds: Iterable[int], *, until_failure: bool) -> int:
     """Run a scenario with each seed; return 0 if all runs reached its goal."""
     scenario = SCENARIOS[name]
     missed = 0
@@ -217,7 +222,7 @@ def _print_timeline(played: tuple[Outcome, float]) -> None:
         print(f"FAILED: {outcome.failure}\nagain: {cluster.replay} --log")
 
 
-def _line(seed: int, outcome: Outcome, cpu: float) -> str:
+def _summary_line(seed: int, outcome: Outcome, cpu: float) -> str:
     """Return one line about a run that succeeded, or how to repeat one that failed."""
     if outcome.failure is not None:
         return f"seed {seed} FAILED: {outcome.failure}\n  again: {outcome.cluster.replay}"
@@ -244,14 +249,14 @@ def parse_numbers(given: str) -> list[int]:
     return [] if given == "none" else [int(number) for number in given.split(",")]
 
 
-def _positive(given: str) -> int:
+def _parse_node_count(given: str) -> int:
     number = int(given) if given.isascii() and given.isdigit() else 0
     if not 2 <= number <= 1000:
         raise argparse.ArgumentTypeError(f"{given!r} is not a number of nodes, expected 2 to 1000")
     return number
 
 
-def _seconds(given: str) -> float:
+def _parse_seconds(given: str) -> float:
     try:
         number = float(given)
     except ValueError:
@@ -261,7 +266,7 @@ def _seconds(given: str) -> float:
     return number
 
 
-def _share(given: str) -> float:
+def _parse_loss(given: str) -> float:
     try:
         number = float(given)
     except ValueError:

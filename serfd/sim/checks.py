@@ -2,10 +2,6 @@
 
 Each check returns a sentence about the first fault it finds, or None. The bounds follow from the
 configuration; they are what the protocol guarantees, not what is usual.
-
-A `Process` is one life of a node, from its start to its end. Its `key` identifies it in the
-simulation, and is also its member name, except for a *twin*, which has taken another node's name.
-An *island* is a group of running nodes that can find each other.
 """
 
 import math
@@ -31,21 +27,21 @@ AFTER_FAREWELL = "after-farewell"
 _plain = PacketCodec(Envelope())
 
 _GONE = (Status.NONE, Status.LEFT, Status.FAILED)
-_BEFORE = {
+_STATUSES_BEFORE = {
     MemberEventKind.JOIN: _GONE,
     MemberEventKind.LEAVE: (Status.ALIVE, Status.FAILED),
     MemberEventKind.FAILED: (Status.ALIVE,),
     MemberEventKind.UPDATE: (Status.ALIVE,),
     MemberEventKind.REAP: (Status.ALIVE, Status.LEFT, Status.FAILED),
 }
-"""The statuses in which a member can be before an event; a live member can be pruned."""
-_AFTER = {
+"""A live member can be reaped too, because it can be pruned."""
+_STATUS_AFTER = {
     MemberEventKind.JOIN: Status.ALIVE,
     MemberEventKind.LEAVE: Status.LEFT,
     MemberEventKind.FAILED: Status.FAILED,
     MemberEventKind.REAP: Status.NONE,
 }
-"""The status of a member after an event; an update leaves the status as it was."""
+"""An update leaves the status as it was."""
 
 
 # How long things may take.
@@ -179,7 +175,7 @@ def convergence(running: Sequence[Process], ended: Iterable[Process]) -> str | N
     gone = {process.name for process in ended} - names.keys()
     # While two nodes have the same name, no entry for that name is right, so both are exempt.
     for island in find_islands([process for process in running if names[process.name] == 1]):
-        fault = _agreement(island, gone)
+        fault = _first_contradiction(island, gone)
         if fault is not None:
             return fault
     return None
@@ -206,7 +202,7 @@ def find_islands(running: Sequence[Process]) -> list[list[Process]]:
     return islands
 
 
-def _agreement(island: Sequence[Process], gone: Collection[str]) -> str | None:
+def _first_contradiction(island: Sequence[Process], gone: Collection[str]) -> str | None:
     """Return the first contradiction between the member lists of an island, or None.
 
     All nodes of the island must know each other as alive, with the right addresses and tags. None
@@ -392,12 +388,12 @@ def reports(process: Process, *, coalesced: bool = False) -> str | None:
             before = reported.get(member.name, Status.NONE)
             last[member.name] = member
             is_brief = coalesced and member.status in _GONE and member.status is not before
-            if before not in _BEFORE[event.kind] and not is_brief:
+            if before not in _STATUSES_BEFORE[event.kind] and not is_brief:
                 return (
                     f"{process.key} reported {event.name} of {member.name} at {time:.3f} s, which "
                     f"was {before.text} by its last event"
                 )
-            reported[member.name] = _AFTER.get(event.kind, before)
+            reported[member.name] = _STATUS_AFTER.get(event.kind, before)
     for member in process.node.members():
         status = reported.pop(member.name, Status.NONE)
         if status is not (Status.ALIVE if member.status is Status.LEAVING else member.status):

@@ -21,24 +21,23 @@ class SharedCpu:
     def __init__(self, agenda: Agenda, cost: float) -> None:
         """`cost`: seconds of CPU time to send a packet, or to handle a packet or other input."""
         self._agenda = agenda
-        self._cost = cost
-        self._share = 1.0
-        """The share of the CPU that other programs leave to the simulated processes."""
+        self._seconds_per_packet = cost
+        self._share_left = 1.0
+        """What other programs leave of the CPU."""
         self._inputs: dict[Process, deque[Step]] = {}
         """The inputs that wait, by process. The first process is the one that runs."""
         self._alarms: dict[Process, Step] = {}
         """Of these inputs, the ones that run the timers of a process."""
-        self._slice_ends = TIME_SLICE
-        """The value of `used` at which the running process must give way."""
+        self._used_at_slice_end = TIME_SLICE
         self.used = 0.0
         """The seconds of CPU time that all processes have had."""
 
     @contextmanager
     def taken(self, share: float) -> Iterator[None]:
         """Let other programs take this share of the CPU, which must be less than 1."""
-        self._share = 1 - share
+        self._share_left = 1 - share
         yield
-        self._share = 1.0
+        self._share_left = 1.0
 
     def waiting(self, process: Process) -> int:
         """Return the number of inputs that a process has yet to handle."""
@@ -57,7 +56,7 @@ class SharedCpu:
 
     def charge(self, packets: float = 1) -> None:
         """Count the CPU time of this many inputs or sent packets."""
-        self.used += packets * self._cost
+        self.used += packets * self._seconds_per_packet
 
     def _inputs_of(self, process: Process) -> deque[Step]:
         if not self._inputs:  # the CPU is idle, and must be started
@@ -70,12 +69,12 @@ class SharedCpu:
         began = self.used
         self.charge()
         inputs.popleft()()
-        self._agenda.after((self.used - began) / self._share, self._input_done, process)
+        self._agenda.after((self.used - began) / self._share_left, self._input_done, process)
 
     def _input_done(self, process: Process) -> None:
         """Go on with the next input; switch processes if this one is idle or its slice is over."""
-        if not self._inputs[process] or self.used >= self._slice_ends:
-            self._slice_ends = self.used + TIME_SLICE
+        if not self._inputs[process] or self.used >= self._used_at_slice_end:
+            self._used_at_slice_end = self.used + TIME_SLICE
             if inputs := self._inputs.pop(process):
                 self._inputs[process] = inputs  # moves the process to the end of the line
         if self._inputs:

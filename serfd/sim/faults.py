@@ -1,7 +1,6 @@
 """The simulated network (loss, latency, cuts), and the faults that a seed draws for a run.
 
-A *place* is a position in the cluster, identified by a key such as `n0`; it outlasts restarts of
-its node. This module only chooses faults: `serfd.sim.inflict` applies them.
+This module only chooses faults: `serfd.sim.inflict` applies them.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -148,10 +147,7 @@ def _listed(entries: list[T], entry: T) -> Iterator[None]:
 
 
 class Kind(Enum):
-    """What can happen in a random run; each value says it in words.
-
-    A *deaf* node receives nothing, and nothing that a *mute* node sends arrives.
-    """
+    """What can happen in a random run; each value says it in words."""
 
     CRASH = "crashes"
     BOUNCE = "crashes and comes back"
@@ -228,8 +224,7 @@ _KINDS: dict[Kind, tuple[int, float, float]] = {
     Kind.LATE_PRUNE: (2, 10.0, 60.0),
     Kind.MISSED_DEPLOY: (2, 0.2, 0.8),
 }
-_FOR_GOOD = {Kind.CRASH, Kind.LEAVE}
-"""The kinds after which a node does not come back."""
+_PERMANENT_KINDS = {Kind.CRASH, Kind.LEAVE}
 
 
 def draw_faults(
@@ -251,7 +246,7 @@ def draw_faults(
     gone = 0
     at = 0.0
     while (at := at + rng.expovariate(1 / every)) < seconds:
-        possible = [kind for kind in kinds if gone < gone_max or kind not in _FOR_GOOD]
+        possible = [kind for kind in kinds if gone < gone_max or kind not in _PERMANENT_KINDS]
         kind = rng.choices(possible, [_KINDS[kind][0] for kind in possible])[0]
         free = [key for key in keys if free_at[key] <= at]
         shortest, longest = _KINDS[kind][1:]
@@ -283,7 +278,7 @@ def draw_faults(
             continue
         who = tuple(rng.sample(free, count))
         for key in who:
-            free_at[key] = float("inf") if kind in _FOR_GOOD else at + lasts + 1.0
-        gone += kind in _FOR_GOOD
+            free_at[key] = float("inf") if kind in _PERMANENT_KINDS else at + lasts + 1.0
+        gone += kind in _PERMANENT_KINDS
         faults.append(Fault(at, kind, who, lasts, much))
     return faults

@@ -1,7 +1,6 @@
 """What each kind of fault does to a simulated cluster.
 
-A seeded run schedules `inflict` for each fault that it has drawn. A fault names its victims by the
-keys of their *places*: positions in the cluster, such as `n0`, that outlast restarts.
+A seeded run schedules `inflict` for each fault that it has drawn.
 """
 
 from base64 import b64encode

@@ -2,10 +2,6 @@
 
 It does what `serfd.net.driver` does for one node on a real network. The codec, sizes and encryption
 are the real ones.
-
-A node does no I/O: it returns *effects*, such as `SendPacket`. A *process* is one life of a node,
-in a *place* such as `n0` that outlasts restarts. The *agenda* is the queue of steps on virtual
-time, and the *record* keeps the run's history and a hash of all effects.
 """
 
 import math
@@ -62,7 +58,7 @@ class Interpreter:
         self._record = record
         self._at_address: dict[Address, Process] = {}
         self._issued: dict[Command[Any], IssuedCommand] = {}
-        self.streams = Streams(agenda, network, self._at_address, self._give)
+        self.streams = Streams(agenda, network, self._at_address, self._give_input)
 
     # Processes and commands.
 
@@ -113,7 +109,7 @@ class Interpreter:
         process = self._at_address[to]
         waiting = len(process.backlog or ()) + (self.cpu.waiting(process) if self.cpu else 0)
         if waiting < RECEIVE_BUFFER:
-            self._give(process, self._receive, data, source)
+            self._give_input(process, self._receive, data, source)
 
     def settle(self, process: Process) -> None:
         """Carry out the effects of a node, and record how its state changed."""
@@ -121,24 +117,23 @@ class Interpreter:
             return
         if effects := process.node.take_effects():
             for effect in effects:
-                self._do(process, effect)
+                self._carry_out(process, effect)
             if not process.is_running:
                 return
-        # `machine` is the node's gossip layer, and `awareness.score` its Lifeguard health score.
-        # The process keeps what was last seen of it, so that only changes are recorded.
-        machine = process.machine
-        if machine.suspects or process.suspects:
+        # The process keeps what was last seen, so that only changes are recorded.
+        memberlist = process.machine
+        if memberlist.suspects or process.suspects:
             self._compare_suspects(process)
-        if machine.awareness.score > process.score_max:
-            process.score_max = machine.awareness.score
-        if machine.local.incarnation != process.incarnation:
-            process.incarnation = machine.local.incarnation
+        if memberlist.awareness.score > process.score_max:
+            process.score_max = memberlist.awareness.score
+        if memberlist.local.incarnation != process.incarnation:
+            process.incarnation = memberlist.local.incarnation
             self._record.note(process.key, "raises its incarnation", str(process.incarnation))
         self._set_alarm(process)
 
     # Inputs.
 
-    def _give(self, process: Process, step: Step, *args: Any) -> None:
+    def _give_input(self, process: Process, step: Step, *args: Any) -> None:
         """Call `step(process, *args)` as an input of the process, once that has the CPU."""
         if self.cpu is None:
             self._handle(process, step, *args)
@@ -211,7 +206,7 @@ class Interpreter:
 
     # Effects.
 
-    def _do(self, process: Process, effect: Effect) -> None:
+    def _carry_out(self, process: Process, effect: Effect) -> None:
         """Carry out one effect of a node as the driver would, and add it to the record.
 
         Two runs with the same seed must produce the same record.
@@ -267,7 +262,6 @@ class Interpreter:
             self.cpu.charge()
         if self.packets > self._packets_max:
             raise self._record.failure(f"a flood of {self.packets} packets")
-        # `sealed` is the part that must be encrypted, if any. The run fails if it is readable.
         sealed = process.sealed_part(data)
         if sealed is not None:
             self._record.fail_on(checks.packet_secrecy(sealed, self.processes))
@@ -276,10 +270,8 @@ class Interpreter:
         if target is None or network.loses() or not network.passes(process.key, target.key):
             return
         due = self._agenda.now + network.delay(process.key, target.key, self._agenda.now)
-        # One copy arrives for each detour, which is an extra delay in seconds. Unless a fault
-        # duplicates and reorders packets, there is a single detour of 0.
-        for detour in network.detours():
-            self._agenda.push(due + detour, self.packet_arrives, to, data, process.address)
+        for extra_delay in network.detours():
+            self._agenda.push(due + extra_delay, self.packet_arrives, to, data, process.address)
 
     def _emit(self, process: Process, event: Any) -> None:
         process.events.append((self._agenda.now, event))

@@ -74,8 +74,10 @@ class IssuedCommand:
 class Socket:
     """One side of a connection."""
 
-    __slots__ = ("arrives", "held_until", "is_connected", "is_open", "peer", "process", "stream",
-                 "unsent")  # fmt: skip
+    __slots__ = (
+        "held_until", "is_connected", "is_open", "last_arrival_at", "peer", "process", "stream",
+        "unsent",
+    )  # fmt: skip
 
     def __init__(self, process: "Process", stream: StreamId | None) -> None:
         self.process = process
@@ -86,8 +88,8 @@ class Socket:
         self.is_connected = False
         self.unsent: list[bytes] = []
         """What was written before the connection was established."""
-        self.arrives = 0.0
-        """When the last segment arrives; later ones do not overtake it."""
+        self.last_arrival_at = 0.0
+        """Later segments do not overtake the last one."""
         self.held_until = 0.0
         """Until then no segment gets through, and segments are sent again."""
 
@@ -100,7 +102,7 @@ def address_bytes(number: int) -> bytes:
 
 
 class Process:
-    """One run of one node. A restart is another process under the same key."""
+    """One life of a node."""
 
     __slots__ = (
         "addr", "address", "backlog", "end", "ended_at", "events", "incarnation", "is_joining",
@@ -119,10 +121,6 @@ class Process:
         number: int,
         now: float,
     ) -> None:
-        """`key` identifies the node within the simulated cluster.
-
-        It is the node's name, except for a twin, which has the name of another node.
-        """
         self.key = key
         self.node = node
         self.machine = node.memberlist

@@ -51,7 +51,7 @@ def mass_join(seed: int, *, nodes: int = 81, limit: float = 30.0) -> Figures:
     took = _until(cluster, cluster.all_list_all, limit, every=0.05)
     # Count packets and wrong failures over at least two seconds, however fast the join was.
     cluster.pass_time(max(0.0, 2.0 - took))
-    return Figures(took, _wrong(cluster, {}), cluster.packets - before)
+    return Figures(took, _count_wrong_failures(cluster, {}), cluster.packets - before)
 
 
 def mass_restart(
@@ -89,7 +89,7 @@ def mass_restart(
     cluster.pass_time(window + down)
     took = _until(cluster, lambda: cluster.disagreement is None, limit, every=0.25)
     cluster.pass_time(30.0)
-    return Figures(took, _wrong(cluster, up_since), cluster.packets - before)
+    return Figures(took, _count_wrong_failures(cluster, up_since), cluster.packets - before)
 
 
 def one_way(
@@ -228,7 +228,7 @@ def _until(
     return cluster.now - started_at
 
 
-def _wrong(cluster: Cluster, up_since: Mapping[str, float]) -> int:
+def _count_wrong_failures(cluster: Cluster, up_since: Mapping[str, float]) -> int:
     """Count failed events about members that ran; `up_since`: when restarted members were back."""
 
     def is_wrong(happening: Happening) -> bool:

@@ -33,13 +33,13 @@ from serfd.wire.sealing import NONCE_SIZE, Keyring
 from serfd.wire.swim_messages import Dead, Suspect, encode
 
 SCRIPT_NODES = 12
-SPREAD = 0.3
+SPREAD_SECONDS = 0.3
 """Seconds in which a message reaches all nodes, in rare cases only by the next regular gossip."""
-BACK = 5.0
+BACK_SECONDS = 5.0
 """Seconds until all nodes see that a member is back."""
-LEFT = 2.0
+LEAVE_SECONDS = 2.0
 """Seconds in which a member leaves."""
-CAUGHT_UP = 2.0
+CATCH_UP_SECONDS = 2.0
 """Seconds in which a node that wakes up drops the members that have ended meanwhile."""
 ERROR_MAX = 0.5
 """How uncertain a coordinate may be in the end; it starts at 1.5 (spec/serf 14)."""
@@ -54,20 +54,16 @@ SCRIPT_CONFIG = Config(
 
 
 class ScriptedRun:
-    """The exercises; each raises CheckFailed if a node sees anything other than it must.
-
-    They name nodes by their keys in the simulated cluster, such as `n0`.
-    """
+    """The exercises; each raises CheckFailed if a node sees anything other than it must."""
 
     def __init__(self, cluster: Cluster, seed: int) -> None:
         """`cluster`: `SCRIPT_NODES` nodes that have met, with `SCRIPT_CONFIG` and snapshots."""
         self._cluster = cluster
         self._rng = Random(f"{seed} drill")
-        self._keys = list(cluster.processes)
-        """The keys of the original nodes, in random order; not encryption keys."""
-        self._rng.shuffle(self._keys)
-        self._asked = 0
-        """The number of queries."""
+        self._place_keys = list(cluster.processes)
+        """Of the original nodes, in random order."""
+        self._rng.shuffle(self._place_keys)
+        self._query_count = 0
 
     def run(self) -> None:
         """Do all exercises."""
@@ -99,8 +95,10 @@ class ScriptedRun:
         """Every event reaches every node once, those of one sender in order; some are coalesced."""
         cluster = self._cluster
         rng = self._rng
-        cluster.user_event(rng.choice(self._keys), "first")
-        self._soon(SPREAD, "the first event reaches all", lambda: self._all_heard({"first"}))
+        cluster.user_event(rng.choice(self._place_keys), "first")
+        self._expect_within(
+            SPREAD_SECONDS, "the first event reaches all", lambda: self._all_heard({"first"})
+        )
         senders = self._pick(4)
         numbers = [b"%02d" % number for number in range(10)]
         for sender in senders[:3]:
@@ -108,7 +106,7 @@ class ScriptedRun:
                 cluster.after(0.3 * at, cluster.user_event, sender, f"of {sender}", payload)
         for number, payload in enumerate(numbers[:4]):
             cluster.after(0.1 * number, self._send_load, senders[3], payload)
-        cluster.run(0.3 + SPREAD)
+        cluster.run(0.3 + SPREAD_SECONDS)
         expected = {f"of {sender}": numbers for sender in senders[:3]}
         # So long that a packet carries only a few of them.
         long = [payload * 150 for payload in numbers]
@@ -124,16 +122,18 @@ class ScriptedRun:
             self._expect(heard == expected, f"{process.key} heard the events {heard}")
             ltimes = {event.name: event.ltime for event in _heard(process)}
             self._expect(ltimes["first"] < ltimes["long"], "the clocks of events stand still")
-        self._soon(2.0, "all messages were sent often enough", lambda: cluster.unrest is None)
+        self._expect_within(
+            2.0, "all messages were sent often enough", lambda: cluster.unrest is None
+        )
 
     def queries(self) -> None:
         """Every member that matches answers and acknowledges once, and no other."""
         cluster = self._cluster
         for process in cluster.running:
             process.listeners.append(self._answering(process))
-        asker, other, *others = self._keys
+        asker, other, *others = self._place_keys
         # Relayed answers arrive several times.
-        self._ask(asker, QueryParams(want_ack=True, relay_factor=2), self._keys)
+        self._ask(asker, QueryParams(want_ack=True, relay_factor=2), self._place_keys)
         self._ask(asker, QueryParams(nodes=others[:3]), others[:3])
         query = next(e for _, e in cluster.processes[other].events if isinstance(e, Query))
         again = cluster.respond(other, query, b"again")
@@ -149,7 +149,7 @@ class ScriptedRun:
             self._change_keys(query, key)
         cluster.keys = (new, *others)
         listed = self._change_keys(LIST, b"").keys
-        due = {b64encode(key).decode(): len(self._keys) for key in cluster.keys}
+        due = {b64encode(key).decode(): len(self._place_keys) for key in cluster.keys}
         self._expect(listed == due, f"the keys are {listed}, not {due}")
 
     def false_rumours(self) -> None:
@@ -160,7 +160,7 @@ class ScriptedRun:
         process = cluster.processes[member]
         source = cluster.processes[accuser].address
         cluster.update_tags(member, {"role": "db"})
-        self._soon(SPREAD, f"all know the tag of {member}", self._all_agree)
+        self._expect_within(SPREAD_SECONDS, f"all know the tag of {member}", self._all_agree)
         updates = cluster.happened(MemberEventKind.UPDATE.value, about=member)
         running = [process.key for process in cluster.running]
         self._expect(
@@ -169,15 +169,15 @@ class ScriptedRun:
         )
         incarnation = process.machine.local.incarnation
         for outdated in (Suspect, Dead):
-            self._tell(told, outdated(incarnation - 1, member, accuser), source)
-        cluster.pass_time(SPREAD)
+            self._forge_rumour(told, outdated(incarnation - 1, member, accuser), source)
+        cluster.pass_time(SPREAD_SECONDS)
         self._expect_accusations(since, of=())
         for wrong in (Suspect, Dead):
             incarnation = process.machine.local.incarnation
-            self._tell(told, wrong(incarnation, member, accuser), source)
+            self._forge_rumour(told, wrong(incarnation, member, accuser), source)
             cluster.pass_time(0.01)
-            self._soon(
-                SPREAD,
+            self._expect_within(
+                SPREAD_SECONDS,
                 f"{member} refutes",
                 lambda: (
                     self._is_back(member) and not any(node.suspects for node in cluster.running)
@@ -190,7 +190,7 @@ class ScriptedRun:
         """Nobody is suspected because a link is cut, or because only UDP is blocked."""
         cluster = self._cluster
         since = self._cluster.now
-        everybody = self._keys
+        everybody = self._place_keys
         blocked, *linked = everybody
         pairs = list(zip(linked[::2], linked[1::2], strict=False))
         with ExitStack() as links:
@@ -230,7 +230,7 @@ class ScriptedRun:
     def move(self, crashed: str) -> None:
         """A member that crashed comes back at another address, by itself."""
         self._cluster.restart(crashed, new_address=True, rejoin=False)
-        self._soon(BACK, f"{crashed} is back", lambda: self._is_back(crashed))
+        self._expect_within(BACK_SECONDS, f"{crashed} is back", lambda: self._is_back(crashed))
 
     def leave(self) -> None:
         """A member that leaves has left, for all; then it comes back at another address.
@@ -242,14 +242,18 @@ class ScriptedRun:
         leaver, apart = self._pick(2)
         with cluster.cut([leaver], [apart]):
             cluster.update_tags(leaver, {"leaves": "soon"})
-            self._soon(SPREAD, f"all know the tag of {leaver}", self._all_agree)
+            self._expect_within(SPREAD_SECONDS, f"all know the tag of {leaver}", self._all_agree)
             issued = cluster.leave(leaver)
-            self._soon(LEFT, f"{leaver} has left", lambda: self._is_seen(leaver, Status.LEFT))
-            self._soon(LEFT, f"the leave of {leaver} ends", lambda: issued.finished_at)
+            self._expect_within(
+                LEAVE_SECONDS, f"{leaver} has left", lambda: self._is_seen(leaver, Status.LEFT)
+            )
+            self._expect_within(
+                LEAVE_SECONDS, f"the leave of {leaver} ends", lambda: issued.finished_at
+            )
         cluster.run(1.0)
         self._expect_accusations(since, of=())
         cluster.restart(leaver, new_address=True)
-        self._soon(BACK, f"{leaver} is back", lambda: self._is_back(leaver))
+        self._expect_within(BACK_SECONDS, f"{leaver} is back", lambda: self._is_back(leaver))
 
     def forced_leaves(self) -> str:
         """A live member cannot be forced out. A failed one can, and is pruned.
@@ -261,16 +265,22 @@ class ScriptedRun:
         since = cluster.now
         cluster.force_leave(by, alive)
         cluster.run(1.0)
-        self._soon(BACK, f"{alive} refutes its leave", lambda: self._is_back(alive))
+        self._expect_within(
+            BACK_SECONDS, f"{alive} refutes its leave", lambda: self._is_back(alive)
+        )
         self._expect_accusations(since, of=())
         cluster.kill(crashed)
         cluster.kill(other)
         self._detect(crashed)
         self._detect(other)
         cluster.force_leave(by, crashed)
-        self._soon(BACK, f"{crashed} has left", lambda: self._is_seen(crashed, Status.LEFT))
+        self._expect_within(
+            BACK_SECONDS, f"{crashed} has left", lambda: self._is_seen(crashed, Status.LEFT)
+        )
         cluster.force_leave(by, crashed, prune=True)
-        self._soon(BACK, f"{crashed} is pruned", lambda: self._is_seen(crashed, Status.NONE))
+        self._expect_within(
+            BACK_SECONDS, f"{crashed} is pruned", lambda: self._is_seen(crashed, Status.NONE)
+        )
         return other
 
     def twins(self) -> None:
@@ -279,8 +289,8 @@ class ScriptedRun:
         holder, contact = self._pick(2)
         twin = cluster.start("twin", name=holder)
         cluster.join(twin.key, contact)
-        self._soon(30.0, "the twin stops", lambda: twin.end is End.STOPPED)
-        self._soon(BACK, f"{holder} keeps its name", self._all_agree)
+        self._expect_within(30.0, "the twin stops", lambda: twin.end is End.STOPPED)
+        self._expect_within(BACK_SECONDS, f"{holder} keeps its name", self._all_agree)
 
     def partition(self) -> None:
         """Two halves meet again and learn what they missed; nobody fails on its own side."""
@@ -296,7 +306,7 @@ class ScriptedRun:
                 cluster.user_event(keys[0], f"event in {keys[0]}")
             leaver = here[1]
             cluster.leave(leaver)
-            self._soon(
+            self._expect_within(
                 3 * self._detection_limit,
                 "each half sees the other as failed",
                 lambda: all(
@@ -307,7 +317,7 @@ class ScriptedRun:
             )
             # Death notices that are still being gossiped would be believed on the other side.
             cluster.pass_time(3.0)
-        self._soon(
+        self._expect_within(
             60.0,
             "the halves agree again, and all events have arrived",
             lambda: (
@@ -337,12 +347,12 @@ class ScriptedRun:
                 accusation for accusation in self._accusations(since) if accusation.who == deaf
             ]
             self._expect(len(accused) <= 6, f"{deaf} was deaf, and accused {len(accused)} members")
-        self._soon(
+        self._expect_within(
             30.0,
             f"{deaf} catches up",
             lambda: self._all_agree() and self._all_heard({"unheard"}),
         )
-        self._soon(30.0, f"{deaf} is healthy", lambda: process.machine.health_score == 0)
+        self._expect_within(30.0, f"{deaf} is healthy", lambda: process.machine.health_score == 0)
 
     def sleeper(self) -> None:
         """A node sleeps while two members end. It revives neither, and soon drops them itself."""
@@ -355,12 +365,12 @@ class ScriptedRun:
             cluster.kill(crashed)
             cluster.leave(leaver)
             cluster.pass_time(asleep - 0.01)
-        self._soon(
-            CAUGHT_UP,
+        self._expect_within(
+            CATCH_UP_SECONDS,
             f"{sleeper} drops {crashed} and {leaver}",
             lambda: all(self._is_seen(name, status) for name, status in ends.items()),
         )
-        self._soon(BACK, f"{sleeper} is back", lambda: self._is_back(sleeper))
+        self._expect_within(BACK_SECONDS, f"{sleeper} is back", lambda: self._is_back(sleeper))
         for process in cluster.running:
             cluster.record.fail_on(checks.revivals(process, cluster.started, grace=0.0))
 
@@ -374,24 +384,24 @@ class ScriptedRun:
             cluster.cut(others, [apart], packets_only=True),
         ):
             with cluster.partition([apart]):
-                self._soon(
+                self._expect_within(
                     10 * self._detection_limit,
                     f"{apart} is alone",
                     lambda: not cluster.processes[apart].machine.table.anyone_else,
                 )
                 # Streams that were opened before would still get through.
                 cluster.pass_time(cluster.config.gossip.tcp_timeout)
-            self._soon(
+            self._expect_within(
                 3 * cluster.config.reconnect_interval,
                 f"{apart} meets another node",
                 lambda: cluster.processes[apart].machine.table.anyone_else,
             )
-        self._soon(30.0, f"{apart} is back", lambda: self._is_back(apart))
+        self._expect_within(30.0, f"{apart} is back", lambda: self._is_back(apart))
 
     def reaping(self, failed: str) -> None:
         """A member that failed long ago is forgotten."""
         cluster = self._cluster
-        self._soon(
+        self._expect_within(
             cluster.config.reconnect_timeout + REAP_INTERVAL,
             f"all forget {failed}",
             lambda: self._is_seen(failed, Status.NONE),
@@ -403,13 +413,13 @@ class ScriptedRun:
     # What the nodes do.
 
     def _change_keys(self, query: str, key: bytes) -> KeyResult:
-        issued = self._cluster.change_keys(self._keys[0], query, b64encode(key).decode())
-        self._soon(1.0, f"all answer {query}", lambda: issued.finished_at)
+        issued = self._cluster.change_keys(self._place_keys[0], query, b64encode(key).decode())
+        self._expect_within(1.0, f"all answer {query}", lambda: issued.finished_at)
         result: KeyResult = issued.result
         self._expect(not result.error, f"{query} failed: {result}")
         return result
 
-    def _tell(self, key: str, rumour: Suspect | Dead, source: Address) -> None:
+    def _forge_rumour(self, key: str, rumour: Suspect | Dead, source: Address) -> None:
         """Send a node a rumour in the name of another one."""
         codec = PacketCodec(Envelope(keyring=Keyring(self._cluster.keys)))
         nonce = self._rng.randbytes(NONCE_SIZE)
@@ -431,10 +441,12 @@ class ScriptedRun:
     def _ask(self, asker: str, params: QueryParams, members: Collection[str]) -> None:
         """Ask a query; exactly these members must hear it and answer."""
         cluster = self._cluster
-        self._asked += 1
-        name = f"query {self._asked}"
+        self._query_count += 1
+        name = f"query {self._query_count}"
         issued = cluster.query(asker, name, params=params)
-        self._soon(SPREAD, f"{name} is answered", lambda: issued.finished_at is not None)
+        self._expect_within(
+            SPREAD_SECONDS, f"{name} is answered", lambda: issued.finished_at is not None
+        )
         acks = [QueryAnswer(key, b"", is_ack=True) for key in members if params.want_ack]
         answers = [QueryAnswer(key, key.encode(), is_ack=False) for key in members]
         self._expect(
@@ -457,7 +469,7 @@ class ScriptedRun:
         if not holds:
             raise self._cluster.record.failure(otherwise)
 
-    def _soon(self, limit: float, what: str, is_reached: Callable[[], object]) -> None:
+    def _expect_within(self, limit: float, what: str, is_reached: Callable[[], object]) -> None:
         """Run until `is_reached()`; after `limit` seconds, fail with the description `what`."""
         cluster = self._cluster
         until = self._cluster.now + limit
@@ -468,7 +480,7 @@ class ScriptedRun:
 
     def _detect(self, crashed: str) -> None:
         """Run until all see a member as failed: soon, but not before it had time to refute."""
-        self._soon(
+        self._expect_within(
             self._detection_limit,
             f"{crashed} has failed",
             lambda: self._is_seen(crashed, Status.FAILED),
@@ -481,7 +493,7 @@ class ScriptedRun:
         }
         self._expect(len(first_at) == 2, f"nobody reported that {crashed} has failed")
         time_to_refute = first_at[MemberEventKind.FAILED.value] - first_at["suspects"]
-        due = checks.suspicion_timeout(self._cluster.config.gossip, len(self._keys))
+        due = checks.suspicion_timeout(self._cluster.config.gossip, len(self._place_keys))
         self._expect(
             time_to_refute > 0.99 * due,
             f"{crashed} had {time_to_refute:.2f} s to refute, not {due:.2f} s",
@@ -495,7 +507,7 @@ class ScriptedRun:
         to its shortest.
         """
         gossip = self._cluster.config.gossip
-        timeout = checks.suspicion_timeout(gossip, len(self._keys))
+        timeout = checks.suspicion_timeout(gossip, len(self._place_keys))
         return 16 * gossip.probe_interval + timeout + 1.0
 
     def _accusations(self, since: float) -> list[Happening]:

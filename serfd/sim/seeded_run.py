@@ -1,8 +1,6 @@
 """A run with faults that the seed determines, which ends when the cluster agrees again.
 
-`python -m serfd.sim` calls `play`. Some checks exempt cases for which the protocol promises
-nothing, such as nodes on different *islands*: groups that cannot find each other. `Shares` counts
-how many cases each check has really judged.
+`python -m serfd.sim` calls `play`.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -30,7 +28,7 @@ FAULT_EVERY = 8.0
 EVENT_EVERY = 15.0
 """Seconds between two user events, on average."""
 QUERY_EVERY = 30.0
-FADING = 2.0
+QUIET_AFTER = 2.0
 """Seconds without a fault after which the run counts as quiet."""
 SERVICES_EVERY = 4.0
 """Seconds between changes of services, on average; only even seeds have them."""
@@ -108,14 +106,14 @@ def play(
             cluster.after(rng.uniform(0, seconds), traffic.ask)
         for _ in range(0 if seed % 2 else int(seconds / SERVICES_EVERY)):
             cluster.after(rng.uniform(0, seconds), traffic.change_services)
-        cluster.run(max([seconds, *(_end(fault, cluster.config) for fault in faults)]))
-        limit = seconds + FADING
-        cluster.run_until(lambda: cluster.quiet_for >= FADING, limit=limit)
+        cluster.run(
+            max([seconds, *(_surely_over_after(fault, cluster.config) for fault in faults)])
+        )
+        limit = seconds + QUIET_AFTER
+        cluster.run_until(lambda: cluster.quiet_for >= QUIET_AFTER, limit=limit)
         over_at = max(_end_of_faults(cluster), began_at + (faults[-1].at if faults else 0.0))
         agreed_bound = cluster.convergence_bound
         deadline = over_at + agreed_bound
-        # Each of the three is None, or describes what is not settled: nodes list members
-        # differently, a node has more to send or deliver, or a node lacks a user event.
         while fault_left := cluster.disagreement or cluster.unrest or traffic.undelivered:
             if cluster.now > deadline:
                 raise cluster.record.failure(f"{agreed_bound:.0f} s after the faults: {fault_left}")
@@ -124,9 +122,6 @@ def play(
         # The cluster must go on agreeing.
         cluster.run(2 * cluster.config.gossip.probe_interval)
         cluster.record.fail_on(cluster.disagreement)
-        # Each check returns None, or what is wrong. `endings`: a member that has ended is listed as
-        # left or failed, as it did. `reports`: the events of a node add up to its list of members.
-        # `revivals`: no ended member joins again, later than `grace` after its end was reported.
         for island in checks.find_islands(cluster.running):
             cluster.record.fail_on(checks.endings(island, cluster.ended()))
         coalesced = cluster.config.coalesce_period > 0
@@ -194,18 +189,17 @@ def _build(seed: int, nodes: int, loss: float, profile: str, replay: str) -> Clu
     return cluster
 
 
-def _end(fault: Fault, config: Config) -> float:
+def _surely_over_after(fault: Fault, config: Config) -> float:
     """Return the seconds from the start of the faults by which this one is surely over.
 
     A node that leaves and comes back must finish its leave before its absence begins.
     """
     leaving = 2 * config.broadcast_timeout if fault.kind in (Kind.RETURN, Kind.LAST_TAG) else 0.0
-    return fault.at + leaving + fault.lasts + FADING
+    return fault.at + leaving + fault.lasts + QUIET_AFTER
 
 
 def _end_of_faults(cluster: Cluster) -> float:
     """Return when the last fault really ended; a permanent one counts with its beginning."""
-    # A *spell* is the time for which one fault lasted.
     spells = Truth(cluster.history).spells
     return max(
         (spell.since if spell.until == inf else spell.until for spell in spells), default=0.0

@@ -1,7 +1,6 @@
 """The simulator's TCP, with connections that are refused, slow, broken, or lead nowhere.
 
-The interpreter passes the nodes' effects on streams to `Streams`, which schedules each segment on
-the *agenda*, the queue of steps on virtual time. A *process* is one life of a simulated node.
+The interpreter passes the nodes' effects on streams to `Streams`, which schedules each segment.
 """
 
 from collections import Counter
@@ -44,7 +43,7 @@ class Streams:
         self._agenda = agenda
         self._network = network
         self._listeners = listeners
-        self._give = give
+        self._give_input = give
         self._opened = 0
         self.refusals: Counter[str] = Counter()
         """By the caller's key, how many attempts were refused because nothing listened."""
@@ -55,7 +54,7 @@ class Streams:
         """Open a connection, which an ended process refuses; an unreachable one does not answer."""
         socket = Socket(process, stream)
         process.sockets[stream] = socket
-        self._knock(socket, to, 0)
+        self._send_syn(socket, to, 0)
 
     def write(self, process: Process, stream: StreamId, data: bytes) -> None:
         """Send these bytes as soon as the connection is established."""
@@ -87,19 +86,19 @@ class Streams:
 
     # Connecting.
 
-    def _knock(self, socket: Socket, to: Address, tries: int) -> None:
+    def _send_syn(self, socket: Socket, to: Address, tries: int) -> None:
         """Send a SYN, and again if it or its answer is lost, until one side gives up."""
         if not socket.is_open or tries > TRIES_MAX:
             return
         target = self._listeners.get(to)
         if target is None or not self._get_through(socket.process, target):
-            self._agenda.after(SYN_RETRANSMIT * 2**tries, self._knock, socket, to, tries + 1)
+            self._agenda.after(SYN_RETRANSMIT * 2**tries, self._send_syn, socket, to, tries + 1)
             return
         delay = self._network.segment_delay(socket.process.key, target.key, self._agenda.now)
-        self._agenda.after(delay, self._knocked, socket, to)
+        self._agenda.after(delay, self._syn_arrived, socket, to)
 
-    def _knocked(self, caller: Socket, to: Address) -> None:
-        """The SYN has arrived: accept the connection, or refuse it if the process has ended."""
+    def _syn_arrived(self, caller: Socket, to: Address) -> None:
+        """Accept the connection, or refuse it if the process has ended."""
         target = self._listeners[to]
         delay = self._network.segment_delay(target.key, caller.process.key, self._agenda.now)
         if not target.is_running:
@@ -111,13 +110,13 @@ class Streams:
         accepted.is_connected = True
         self._opened += 1
         peer = Address(caller.process.address.host, PORTS_FROM + self._opened % PORTS)
-        self._give(target, self._accept, accepted, peer)
+        self._give_input(target, self._accept, accepted, peer)
         self._agenda.after(delay, self._connected, caller)
 
     def _refused(self, caller: Socket, to: Address) -> None:
         self.refusals[caller.process.key] += 1
         text = f"dial tcp {to}: connect: connection refused"
-        self._give(caller.process, self._ended, caller, text)
+        self._give_input(caller.process, self._ended, caller, text)
 
     def _accept(self, process: Process, socket: Socket, peer: Address) -> None:
         socket.stream = process.node.stream_opened(self._agenda.now, peer)
@@ -138,8 +137,8 @@ class Streams:
         delay = self._network.segment_delay(
             socket.process.key, socket.peer.process.key, self._agenda.now
         )
-        socket.arrives = max(socket.arrives, self._agenda.now + delay)
-        self._agenda.push(socket.arrives, self._deliver, socket, segment, 0)
+        socket.last_arrival_at = max(socket.last_arrival_at, self._agenda.now + delay)
+        self._agenda.push(socket.last_arrival_at, self._deliver, socket, segment, 0)
 
     def _deliver(self, socket: Socket, segment: bytes | Ending, tries: int) -> None:
         """Pass a segment to the peer; while the link is cut, retry with growing pauses."""
@@ -155,12 +154,12 @@ class Streams:
             socket.held_until = now + RETRANSMIT * 2**tries
             tries += 1
         if now < socket.held_until:
-            socket.arrives = max(socket.arrives, socket.held_until)
+            socket.last_arrival_at = max(socket.last_arrival_at, socket.held_until)
             self._agenda.push(socket.held_until, self._deliver, socket, segment, tries)
         elif isinstance(segment, bytes):
-            self._give(peer.process, self._received, peer, segment)
+            self._give_input(peer.process, self._received, peer, segment)
         else:
-            self._give(peer.process, self._ended, peer, segment[0])
+            self._give_input(peer.process, self._ended, peer, segment[0])
 
     def _received(self, process: Process, socket: Socket, segment: bytes) -> None:
         if socket.is_open:

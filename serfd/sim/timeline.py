@@ -1,8 +1,4 @@
-"""The history of a run for people: one line for an event that many nodes saw.
-
-An *accusation* is a node's suspicion of a member, or its report that the member has failed. A real
-fault between the two *excuses* it; otherwise the line marks it as wrong.
-"""
+"""The history of a run for people: one line for an event that many nodes saw."""
 
 from collections import defaultdict
 from collections.abc import Iterable
@@ -34,10 +30,9 @@ class Episode:
     """One event, as one node after the other reported it."""
 
     first: Happening
-    last: float
-    """The time of the latest report."""
+    last_report_at: float
     seen_by: list[str]
-    why: str
+    excuse: str
     """The fault that excuses an accusation; empty if any of the nodes has no excuse."""
 
 
@@ -51,7 +46,7 @@ class Timeline:
     """How many suspicions and failures there were; one that many nodes saw counts once."""
     wrong: dict[str, int] = field(default_factory=dict)
     """How many of them were about healthy members."""
-    _open: dict[tuple[str, str], Episode] = field(default_factory=dict)
+    _open_episodes: dict[tuple[str, str], Episode] = field(default_factory=dict)
     """The episodes that may get further reports, by the kind of event and the member."""
     _learns_until: dict[str, float] = field(default_factory=lambda: defaultdict(lambda: inf))
     """Until when a new node learns of the others, which is not worth a line for each of them."""
@@ -64,7 +59,7 @@ class Timeline:
         timeline = cls(_truth=Truth(history))
         for happening in history:
             timeline._read(happening)
-        for episode in timeline._open.values():
+        for episode in timeline._open_episodes.values():
             timeline._close(episode)
         timeline.lines.sort()
         return timeline
@@ -82,19 +77,18 @@ class Timeline:
                 self._learns_until = defaultdict(float)
             self.lines.append((time, " ".join(filter(None, (who, what, about)))))
             return
-        why = self._excuse(happening) if what in _ACCUSATIONS else ""
-        episode = self._open.get((what, about))
-        if episode is not None and time - episode.last <= GAP:
-            episode.last = time
-            episode.why = why and episode.why
+        excuse = self._excuse(happening) if what in _ACCUSATIONS else ""
+        episode = self._open_episodes.get((what, about))
+        if episode is not None and time - episode.last_report_at <= GAP:
+            episode.last_report_at = time
+            episode.excuse = excuse and episode.excuse
             episode.seen_by.append(who)
             return
         if episode is not None:
             self._close(episode)
-        self._open[what, about] = Episode(happening, time, [who], why)
+        self._open_episodes[what, about] = Episode(happening, time, [who], excuse)
 
     def _excuse(self, accusation: Happening) -> str:
-        # A spell is a period in which a fault was in force. It still excuses for a while after it.
         spell = self._truth.excuse(accusation.who, accusation.about, accusation.time)
         if spell is None:
             return ""
@@ -105,11 +99,11 @@ class Timeline:
         time, who, what, about = episode.first
         line = f"{about} {_SEEN_BY_MANY[what]}, says {who}"
         if len(episode.seen_by) > 1:
-            line += f"; {len(episode.seen_by)} say so by {episode.last:.3f}"
+            line += f"; {len(episode.seen_by)} say so by {episode.last_report_at:.3f}"
         kind = _ACCUSATIONS.get(what)
         if kind is not None:
             self.accusations[kind] = self.accusations.get(kind, 0) + 1
-            if not episode.why:
+            if not episode.excuse:
                 self.wrong[kind] = self.wrong.get(kind, 0) + 1
-            line += f" ({episode.why})" if episode.why else " (WRONGLY)"
+            line += f" ({episode.excuse})" if episode.excuse else " (WRONGLY)"
         self.lines.append((time, line))

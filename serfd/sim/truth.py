@@ -1,8 +1,6 @@
 """What was really wrong with the nodes of a run, and how much of a run a check has judged.
 
-`Truth` reads a run's history into *spells*: the periods for which faults lasted. A spell names its
-nodes by their *places*, such as `n0`, which outlast restarts. Checks use the spells to exempt what
-a fault explains, and `Shares` counts the exemptions, so that no check passes by exempting all.
+`Truth` reads a run's history into spells. Checks use them to exempt what a fault explains.
 """
 
 from collections import Counter
@@ -83,7 +81,7 @@ class Truth:
                 for spell in ended if what == STARTS else ended[:1]:
                     spell.until = time
             elif _BEGINS[what] not in DOWN or not any(earlier.kind in DOWN for earlier in current):
-                # The condition keeps a node that is down already from getting a second such spell.
+                # A node that is down already gets no second such spell.
                 self.spells.append(Spell(_BEGINS[what], who, time))
 
     def during(self, since: float, until: float, kinds: Collection[Kind] = ALL) -> list[Spell]:
@@ -105,7 +103,6 @@ class Truth:
         """
         for spell in self.during(now - AFTERMATH, now, SILENT | {Kind.SLOW, Kind.TWIN}):
             # A spell without a process is an excuse only if the member had it, not the reporter.
-            # TWIN is a second node with the same name.
             if member in spell.who if spell.kind in DOWN else spell.separates(reporter, member):
                 return spell
         return None
