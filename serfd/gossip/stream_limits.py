@@ -42,11 +42,9 @@ class StreamPlaces:
         """By stream: the host, and when it last sent something."""
 
     def __len__(self) -> int:
-        """The number of open streams."""
         return len(self._open)
 
     def __contains__(self, stream: object) -> bool:
-        """Whether this stream has a place."""
         return stream in self._open
 
     def giving_way(self, host: str, now: float) -> StreamId | None:
@@ -93,8 +91,6 @@ class StreamPlaces:
 
 
 class OpenStream(Protocol):
-    """An open stream."""
-
     peer: Address
     held: int
     """Bytes that it holds."""

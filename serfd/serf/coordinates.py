@@ -150,7 +150,6 @@ class CoordinateClient:
         return neighbour.coordinate if neighbour is not None else None
 
     def forget(self, node: str) -> None:
-        """Forget a member."""
         self._neighbours.pop(node, None)
 
     def update(self, node: str, other: Coordinate, rtt: float) -> str | None:

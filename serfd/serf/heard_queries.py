@@ -34,11 +34,9 @@ class HeardQueries:
         """The keys of each asker's open queries, in the order in which they are displaced."""
 
     def __len__(self) -> int:
-        """Return the number of open queries."""
         return len(self._queries)
 
     def get(self, key: QueryKey) -> HeardQuery | None:
-        """Return the open query of that key."""
         return self._queries.get(key)
 
     def add(self, key: QueryKey, query: HeardQuery, asker: Hashable) -> QueryKey | None:

@@ -148,7 +148,6 @@ class KeyChange:
         self._responses = 0
 
     def answered(self, answer: QueryAnswer) -> None:
-        """A node answered."""
         self._responses += 1
         if not self._is_awaited(answer.sender):
             # The answer of a leaving or new member must not stand in for one that is missing.
@@ -173,7 +172,6 @@ class KeyChange:
         return self._responses >= self._nodes
 
     def over(self, done: QueryDone) -> None:
-        """Report the result: the query has ended."""
         error = ""
         if self._errors:
             error = f"{self._errors}/{self._nodes} nodes reported failure"

@@ -113,7 +113,6 @@ class IntentDecision(NamedTuple):
     spread: bool
     """Whether it is new, so that it must be passed on."""
     event: MemberEventKind | None = None
-    """The event to emit."""
     refute: bool = False
     """Whether it falsely claims that this node leaves."""
 
@@ -161,7 +160,6 @@ class Members:
         return iter(self._records.values())
 
     def get(self, name: str) -> MemberRecord | None:
-        """Return the member of that name."""
         return self._records.get(name)
 
     def is_failed_at(self, address: Address) -> bool:
@@ -314,7 +312,6 @@ class Members:
         return min(oldest, key=lambda record: record.left_at, default=None)
 
     def erase(self, record: MemberRecord) -> None:
-        """Forget a member."""
         name = record.peer.name
         self._names_size -= _cost(name)
         self.updated(name)

@@ -72,7 +72,7 @@ class ServiceStore:
         self._by_older_digest: dict[bytes, list[_Entry]] = {}
         self._retain_counts: Counter[bytes] = Counter()
         self._unused: dict[bytes, None] = {}
-        self._memory_bytes = 0
+        self._cost = 0
         sizes.add(
             "definitions of services", self._entries, lambda: len(self._retain_counts) + UNUSED_MAX
         )
@@ -84,7 +84,7 @@ class ServiceStore:
     def is_full(self) -> bool:
         """Whether the memory limit leaves no room for a further member's service definitions."""
         return (
-            self._memory_bytes - sum(self._entries[digest].memory_bytes for digest in self._unused)
+            self._cost - sum(self._entries[digest].memory_bytes for digest in self._unused)
             >= MEMORY_MAX
         )
 
@@ -93,9 +93,9 @@ class ServiceStore:
 
         With `is_change`, they replace a member's stored ones, and may use the `RESERVE`.
         """
-        while self._unused and self._memory_bytes >= MEMORY_MAX:
+        while self._unused and self._cost >= MEMORY_MAX:
             self._forget_oldest()
-        return self._memory_bytes < (MEMORY_MAX * (1 + RESERVE) if is_change else MEMORY_MAX)
+        return self._cost < (MEMORY_MAX * (1 + RESERVE) if is_change else MEMORY_MAX)
 
     def add(
         self,
@@ -110,7 +110,7 @@ class ServiceStore:
         """
         if digest not in self._entries:
             entry = self._entries[digest] = _Entry(data, services, faults)
-            self._memory_bytes += entry.memory_bytes
+            self._cost += entry.memory_bytes
             for older in entry.older_forms:
                 self._by_older_digest.setdefault(older, []).append(entry)
 
@@ -178,7 +178,7 @@ class ServiceStore:
         digest = next(iter(self._unused))
         del self._unused[digest]
         entry = self._entries.pop(digest)
-        self._memory_bytes -= entry.memory_bytes
+        self._cost -= entry.memory_bytes
         for older in entry.older_forms:
             self._by_older_digest[older].remove(entry)
             if not self._by_older_digest[older]:

@@ -192,7 +192,6 @@ def _play(
 
 
 def _print_timeline(played: tuple[Outcome, float]) -> None:
-    """Print the whole timeline of a run."""
     outcome, cpu = played
     cluster = outcome.cluster
     timeline = Timeline.of(cluster.history)

@@ -66,7 +66,6 @@ class ScriptedRun:
         self._query_count = 0
 
     def run(self) -> None:
-        """Do all exercises."""
         self.user_events()
         self.queries()
         if self._cluster.keys:

@@ -54,7 +54,6 @@ class Timeline:
 
     @classmethod
     def of(cls, history: Iterable[Happening]) -> "Timeline":
-        """Read a whole history."""
         history = list(history)
         timeline = cls(_truth=Truth(history))
         for happening in history:
