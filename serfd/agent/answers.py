@@ -25,14 +25,13 @@ def as_deferred(arrival: "Deferred[None]") -> Awaitable[None]:
 class Arrivals(ABC, Generic[T]):
     """An async iterator over values that arrive by callbacks; a subclass buffers them.
 
-    The *reader* is the coroutine that iterates. One that is cancelled while it waits loses nothing.
-    A second reader at the same time gets a RuntimeError.
+    A reader that is cancelled while it waits loses nothing. A second reader at the same time gets a
+    RuntimeError.
     """
 
     def __init__(self, wait: Wait = as_deferred) -> None:
         self._wait = wait
-        self._next: Deferred[None] | None = None
-        """Fires when something arrives; None unless the reader waits."""
+        self._next_arrival: Deferred[None] | None = None
         self._end: Exception | None = None
         """The exception that ends the reader's loop after the last value; StopAsyncIteration if
         nothing went wrong, None while more may arrive."""
@@ -44,10 +43,10 @@ class Arrivals(ABC, Generic[T]):
         while (found := self._take()) is None:
             if self._end is not None:
                 raise self._end.with_traceback(None)  # or each raise would lengthen it
-            if self._next is not None and not self._next.called:
+            if self._next_arrival is not None and not self._next_arrival.called:
                 raise RuntimeError("another coroutine is already reading here")
-            self._next = Deferred()
-            await self._wait(self._next)
+            self._next_arrival = Deferred()
+            await self._wait(self._next_arrival)
         return found
 
     @abstractmethod
@@ -56,7 +55,7 @@ class Arrivals(ABC, Generic[T]):
 
     def _wake(self) -> None:
         """Let the reader look again."""
-        waiting, self._next = self._next, None
+        waiting, self._next_arrival = self._next_arrival, None
         if waiting is not None:
             waiting.callback(None)
 
@@ -69,11 +68,9 @@ class Answers(Arrivals[QueryAnswer]):
     """
 
     def __init__(self, *, acks: bool = False, wait: Wait = as_deferred) -> None:
-        """`acks`: yield acknowledgements too."""
         super().__init__(wait)
-        self._acks = acks
-        self._asked: Deferred[None] | None = None
-        """Fires at the end of the query; cancelling it ends the query."""
+        self._yields_acks = acks
+        self._query_end: Deferred[None] | None = None
         self._arrived: deque[QueryAnswer] = deque()
         self.done = QueryDone(0, 0, 0)
         """The number of answers; known when the query has ended by itself."""
@@ -100,14 +97,14 @@ class Answers(Arrivals[QueryAnswer]):
         Nodes that have received the query still act on it.
         """
         self._arrived.clear()
-        if self._asked is not None:
-            self._asked.cancel()
+        if self._query_end is not None:
+            self._query_end.cancel()
 
     # For the plugin's agent.
 
     def answered(self, answer: QueryAnswer) -> None:
         """Add an answer."""
-        if self._acks or not answer.is_ack:
+        if self._yields_acks or not answer.is_ack:
             self._arrived.append(answer)
             self._wake()
 
@@ -115,7 +112,7 @@ class Answers(Arrivals[QueryAnswer]):
 
     def follow(self, asked: "Deferred[QueryDone]") -> None:
         """Take the outcome of the query when `asked` fires."""
-        self._asked = asked.addCallbacks(self.over, self.failed)
+        self._query_end = asked.addCallbacks(self.over, self.failed)
 
     def over(self, result: QueryDone) -> None:
         """End the reader's loop after the last answer."""

@@ -17,7 +17,7 @@ if TYPE_CHECKING:  # a plugin's own process runs no node
 _Change = dict[str, str | None]
 """The new value of each tag that it names; None deletes the tag."""
 
-_WITHDRAWN = {"critical": 1, "maint": 2}
+_WITHDRAWAL_RANKS = {"critical": 1, "maint": 2}
 """The values of the tag `health` that take a node out of service, and how firmly."""
 
 
@@ -43,8 +43,7 @@ class StoredTags:
         self._has_file = path is not None
         self._announce = announce
         self._unstored = unstored
-        self._waiting: dict[object, _Change] = {}
-        """The changes that wait for the disk, oldest first."""
+        self._unwritten_changes: dict[object, _Change] = {}
         self.file = StateFile(path, self._as_stored, in_thread, clock, encode=encode_tags_file)
 
     def update(
@@ -57,7 +56,7 @@ class StoredTags:
         if not self._has_file:
             return self._announce(tags, delete)
         change: _Change = {**dict.fromkeys(delete), **tags}
-        if store_first and not _is_withdrawal(self._planned(), change):
+        if store_first and not _is_withdrawal(self._planned_tags(), change):
             work = self._store_and_announce(change)
         else:
             work = self._announce_and_store(change)
@@ -68,48 +67,49 @@ class StoredTags:
 
     # Steps.
 
-    def _planned(self) -> dict[str, str]:
+    def _planned_tags(self) -> dict[str, str]:
         """Return the tags as they will be if all waiting changes are stored."""
-        return _changed(self._node.tags, self._all_waiting())
+        return _changed(self._node.tags, self._all_unwritten())
 
-    def _all_waiting(self) -> _Change:
-        return {tag: value for tags in self._waiting.values() for tag, value in tags.items()}
+    def _all_unwritten(self) -> _Change:
+        return {
+            tag: value for tags in self._unwritten_changes.values() for tag, value in tags.items()
+        }
 
     def _as_stored(self) -> dict[str, str]:
         """Return what the file should contain: the planned tags without the unstored ones."""
-        planned = self._planned()
+        planned = self._planned_tags()
         with suppress(CommandError):  # a waiting change of `health` may displace other tags
-            tags, delete = _parts(self._all_waiting())
+            tags, delete = _to_set_and_delete(self._all_unwritten())
             planned = self._node.tags_after(tags, delete=delete)
         return _changed(planned, dict.fromkeys(self._unstored()))
 
-    def _check(self, change: _Change) -> None:
-        """Raise CommandError if the change would make the tags too long."""
-        tags, delete = _parts(change)
+    def _check_length(self, change: _Change) -> None:
+        tags, delete = _to_set_and_delete(change)
         self._node.tags_after(tags, delete=delete)
 
     async def _store_and_announce(self, change: _Change) -> None:
-        self._check(self._all_waiting() | change)
+        self._check_length(self._all_unwritten() | change)
         key = object()
-        self._waiting[key] = change
+        self._unwritten_changes[key] = change
         error = await self.file.save_in_time()
-        del self._waiting[key]
+        del self._unwritten_changes[key]
         try:
             if error:
                 raise CommandError(f"the tags are unchanged: {error}")
-            self._check(change)  # a change that did not wait may have taken the room
+            self._check_length(change)  # a change that did not wait may have taken the room
         except CommandError:
             self.file.save_soon()  # the file has the change, or gets it when a hanging write ends
             raise
-        await self._announce(*_parts(change))
+        await self._announce(*_to_set_and_delete(change))
 
     async def _announce_and_store(self, change: _Change) -> None:
-        self._check(change)
+        self._check_length(change)
         # The later change wins: `role` is set and waits for the disk, then `role` is deleted.
-        for earlier in self._waiting.values():
+        for earlier in self._unwritten_changes.values():
             for tag in change:
                 earlier.pop(tag, None)
-        announced = self._announce(*_parts(change))
+        announced = self._announce(*_to_set_and_delete(change))
         try:
             await gatherResults([announced, self.file.commit()], consumeErrors=True)
         except FirstError as error:
@@ -117,17 +117,16 @@ class StoredTags:
 
 
 def _is_withdrawal(before: Mapping[str, str], change: _Change) -> bool:
-    """Whether a change raises the node's rank in `_WITHDRAWN`, or keeps it and only deletes."""
+    """Whether a change raises the node's rank of withdrawal, or keeps it and only deletes."""
     after = _changed(before, change)
-    was, will_be = (_WITHDRAWN.get(tags.get("health", ""), 0) for tags in (before, after))
+    was, will_be = (_WITHDRAWAL_RANKS.get(tags.get("health", ""), 0) for tags in (before, after))
     return will_be > was or (will_be == was and after.items() < before.items())
 
 
 def _changed(tags: Mapping[str, str], change: _Change) -> dict[str, str]:
-    return _parts({**tags, **change})[0]
+    return _to_set_and_delete({**tags, **change})[0]
 
 
-def _parts(change: _Change) -> tuple[dict[str, str], list[str]]:
-    """Return the tags to set, and those to delete."""
+def _to_set_and_delete(change: _Change) -> tuple[dict[str, str], list[str]]:
     to_set = {tag: value for tag, value in change.items() if value is not None}
     return to_set, [tag for tag in change if tag not in to_set]

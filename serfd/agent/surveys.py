@@ -1,8 +1,8 @@
-"""Asks one member or many (a *survey*) a question whose answer may be longer than a packet.
+"""Asks one member or many a question whose answer may be longer than a packet.
 
 The asker fetches the answer in parts: it repeats the question with one random `serial` and a
 growing `offset`. The member keeps the encoded answer under that serial, so that all parts are from
-the same answer. A *topic* is one kind of question. docs/spec/questions.md has the messages.
+the same answer. docs/spec/questions.md has the messages.
 """
 
 from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
@@ -89,8 +89,7 @@ class LongTopic(Generic[Q, A]):
         self._topic = Topic(name, question, _Part)
         self._being_read: BoundedMap[tuple[str, int], bytes] = BoundedMap(READERS_MAX)
         """The encoded answers that need several packets, by the asker's name and serial."""
-        self._unknown: BoundedMap[str, Sequence[str]] = BoundedMap(UNKNOWN_MAX)
-        """By member, what this release could not read of its last answer."""
+        self._unknown_parts: BoundedMap[str, Sequence[str]] = BoundedMap(UNKNOWN_MAX)
         self._problem = ProblemSlot(agent.report_problem)
         self._listen()
 
@@ -136,9 +135,9 @@ class LongTopic(Generic[Q, A]):
             await gatherResults(running, consumeErrors=True)
         except FirstError as error:
             error.subFailure.raiseException()
-        for member in list(self._unknown):
+        for member in list(self._unknown_parts):
             if isinstance(answers.get(member, NoAnswer.SILENT), NoAnswer):
-                self._name_unknown(member, ())  # it may have left the cluster
+                self._set_unknown_parts(member, ())  # it may have left the cluster
         return answers
 
     def _read(self, member: str, content: bytes) -> A | NoAnswer:
@@ -146,24 +145,23 @@ class LongTopic(Generic[Q, A]):
         with suppress(ValueError):
             answer = asking.unpack(content, self._answer)
             if len(asking.pack(answer)) == len(content):  # so no key was ignored
-                self._name_unknown(member, ())
+                self._set_unknown_parts(member, ())
                 return answer
         unknown = Unknowns(builtin_types=(bytes,))
         try:
             answer = asking.unpack(content, self._answer, unknown)
         except ValueError:
             return NoAnswer.SILENT
-        self._name_unknown(member, unknown.descriptions()[: NAMED_MAX + 1])
+        self._set_unknown_parts(member, unknown.descriptions()[: NAMED_MAX + 1])
         return answer
 
-    def _name_unknown(self, member: str, parts: Sequence[str]) -> None:
-        """Record the parts of a member's answer that this release lacks, and update the problem."""
+    def _set_unknown_parts(self, member: str, parts: Sequence[str]) -> None:
         if parts:
-            self._unknown[member] = parts
-        elif self._unknown.pop(member, None) is None:
+            self._unknown_parts[member] = parts
+        elif self._unknown_parts.pop(member, None) is None:
             return
         what = f"answers about {self._topic.name.removeprefix('/')}"
-        self._problem.set(unknown_from_members(what, self._unknown))
+        self._problem.set(unknown_from_members(what, self._unknown_parts))
 
     def _listen(self) -> None:
         asking.answer(self._agent, self._topic, self._part_for)

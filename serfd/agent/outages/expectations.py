@@ -1,6 +1,6 @@
 """`Expectations`: how many instances each service should have, and the problems if it has fewer.
 
-An expectation comes from the setting `expected_instances`, or from a plugin that has *installed* a
+An expectation comes from the setting `expected_instances`, or from a plugin that has installed a
 service and so expects one instance of it. Expectations are not gossiped. A member that has one
 reports it as a problem of its own while it is not met. So `serfctl status -all` and alerts show it
 even if the member that collects them lacks the setting.
@@ -44,14 +44,12 @@ class Expectations:
 
     def __init__(self, outages: Outages, reactor: Any, report: Report, file: RecordsFile) -> None:
         self._outages = outages
-        # Stores each service's `Record`, which says whether it is down, so that a restart of serfd
-        # grants no new grace period.
         self._file = file
         self._configured: Mapping[str, int] = {}
         self._installed: BoundedMap[Retraction, str] = BoundedMap(INSTALLED_MAX)
-        self._implied: set[str] = set()
+        self._recently_installed: set[str] = set()
         """The services in `_installed`, and those that have left it within `RELOAD_TIME`."""
-        self._forgetting = Timer(reactor, self._forget)
+        self._forgetting = Timer(reactor, self._forget_uninstalled)
         self._problems = ProblemSet(report)
         self._unfollow: Callable[[], None] | None = None
         self._is_stopped = False
@@ -65,7 +63,7 @@ class Expectations:
         """Expect an instance of a service until the result is called."""
         expectation = _Expectation(self._installed, self._forget_soon)
         self._installed[expectation] = service.lower()
-        self._implied.add(service.lower())
+        self._recently_installed.add(service.lower())
         self._apply()
         return expectation
 
@@ -79,13 +77,13 @@ class Expectations:
         if not self._is_stopped:
             self._forgetting.set(RELOAD_TIME)
 
-    def _forget(self) -> None:
-        self._implied = set(self._installed.values())
+    def _forget_uninstalled(self) -> None:
+        self._recently_installed = set(self._installed.values())
         self._apply()
 
     def _apply(self) -> None:
         """Give `Outages` the current counts, and follow it for as long as anything is expected."""
-        counts = dict.fromkeys(self._implied, 1) | dict(self._configured)
+        counts = dict.fromkeys(self._recently_installed, 1) | dict(self._configured)
         # A configured 0 cancels the expectation of a plugin.
         expected = {name: count for name, count in sorted(counts.items()) if count}
         self._outages.expect(expected, self._file.records)
@@ -102,10 +100,8 @@ class Expectations:
         records: Mapping[str, Record] = {}
         verdict = self._outages.verdict() if self._outages.expected else None
         if verdict is not None:
-            # `vanished_services` are those that are down without a broken instance. Only they need
-            # this problem: every member can see for itself that one with a critical instance is
-            # down. A *pending* outage is too new for an alert. `shortages` are the problems of
-            # services that have fewer instances than expected.
+            # Only vanished services need this problem: every member can see for itself that one
+            # with a critical instance is down.
             down = [
                 outage for outage in vanished_services(verdict.outages) if not outage.is_pending
             ]

@@ -1,13 +1,8 @@
-"""Decides whether an expected service is down, or short of instances. Times are monotonic seconds.
+"""Decides whether an expected service is down, or short of instances.
 
-A service is *expected* if a setting or a plugin says how many instances it should have. Without a
-healthy instance it is down, after a *grace* for restarts. It is *excused* if planned work
+Without a healthy instance it is down, after a grace for restarts. It is excused if planned work
 (maintenance, a reboot or a deploy) took its last healthy instance and covers the expected number.
-What is down stays down until it serves again, or a person *takes it out*, that is, puts it into
-maintenance. Both depend on what happened before, which a `Record` keeps, also across a restart.
-
-`OutageRules` calls these functions with a `Census`, the count of a service's instances by state. An
-instance is *present* if it is healthy, in maintenance, or has only just vanished.
+What is down stays down until it serves again, or a person takes it out.
 """
 
 from collections import Counter
@@ -65,11 +60,10 @@ def judged(
     """
     # A service that serves starts afresh: only where it runs is remembered.
     if census.healthy:
-        return Record(expected=expected, last=_some(census.healthy))
+        return Record(expected=expected, last=_first_remembered(census.healthy))
     last = record.last
     # With web = 3, draining all three instances is planned. If one is drained and two vanish, it is
     # not. Nor is it if the last healthy one was on a member without planned work.
-    # `planned` counts, by member, the instances that are in maintenance or have vanished during it.
     is_covered = census.planned.total() >= expected
     is_planned = is_covered and all(census.planned[member] for member in last) and not broken
     # Starting a reboot or a deploy does not end an outage. Only a person does, by taking out all
@@ -80,13 +74,12 @@ def judged(
     # The grace is fixed at the first look that finds the service neither serving nor excused.
     down_at = record.down_at
     if down_at is None:
-        # Until `restarts_until`, an instance that was healthy when it vanished may be restarting.
         down_at = max(now, census.restarts_until, starts_until)
     # If instances are down, their own grace (`is_pending`) decides instead of `down_at`.
     is_due = not all(outage.is_pending for outage in broken) if broken else now >= down_at
     if is_down := record.is_down or is_due:
         # The members with broken instances must then be taken out too, to end the outage.
-        last = _some({*last, *(outage.member for outage in broken)})
+        last = _first_remembered({*last, *(outage.member for outage in broken)})
     return Record(expected=expected, last=last, down_at=down_at, is_down=is_down)
 
 
@@ -108,9 +101,8 @@ def shortage(
         cause += f"; {', '.join(names[:NAMED_MAX])}{more} {verb}"
     remedy = "repair or start an instance on any member, or lower expected_instances here"
     due_to = ""
-    # Would the number be met if the broken instances worked? `awaited` counts those that have
-    # vanished but are still present. The instance of a member that has just failed is both down and
-    # awaited, so `present` has it already, and it is not added again.
+    # Would the number be met if the broken instances worked? The instance of a member that has just
+    # failed is both down and awaited, so it is present already and is not added again.
     if census.present + (down - census.awaited).total() >= expected:
         first = min(broken, key=attrgetter("key"))
         if first.since is None:  # its member runs
@@ -120,5 +112,5 @@ def shortage(
     return NodeProblem(UNMET, printable(cause), remedy, subject=service, due_to=due_to)
 
 
-def _some(members: Collection[str]) -> tuple[str, ...]:
+def _first_remembered(members: Collection[str]) -> tuple[str, ...]:
     return tuple(sorted(members)[:REMEMBERED_MAX])

@@ -1,7 +1,6 @@
 """`MembersFile`: lets a node tell after a restart who is missing, even after a power cut of all.
 
-A member is *missing* if it has failed, or has left for a reboot and is expected back. Gossip alone
-would forget that when the other members restart.
+Gossip alone would forget the missing members when the others restart.
 """
 
 from pathlib import Path
@@ -49,15 +48,14 @@ class MembersFile:
         """Give the node what was stored. Call this before the node's driver starts."""
         self._agent = agent
         self._node = node
-        # The node's table of missing members, whose `version` changes with its content.
         self._missing = node.layer.missing
         self._watches = watches
         self._timer = Timer(agent.reactor, self._write)
         path = Path(state_dir) / FILE
-        self._file = StateFile(path, self._stored, agent.in_thread, agent.reactor)
+        self._file = StateFile(path, self._content, agent.in_thread, agent.reactor)
         self._file.problem.connect(agent.report_problem)
-        self._is_in_use = False
-        """Whether there is a file, or something to store. A node that was always alone has none."""
+        self._has_something_stored = False
+        """A node that was always alone has no file."""
         self._is_due = False
         """Whether a write is scheduled because of a change, or the file has been stopped."""
         # A release before `FIRST_RELEASE` does not update the file. If one has run since the last
@@ -68,14 +66,14 @@ class MembersFile:
             self._missing.restore(stored, elapsed)
             if elapsed > self._missing.timeout:
                 set_aside(path, f"its date is {elapsed:.0f} s ago, more than reconnect_timeout")
-            self._is_in_use = True
-        self._version = self._missing.version
-        self._unsubscribe = agent.subscribe(self._happened)
+            self._has_something_stored = True
+        self._seen_missing_version = self._missing.version
+        self._unsubscribe = agent.subscribe(self._write_soon_if_relevant)
 
     def review(self) -> None:
         """The missing members may have changed: write the file soon if they have."""
-        if self._version != self._missing.version:
-            self._version = self._missing.version
+        if self._seen_missing_version != self._missing.version:
+            self._seen_missing_version = self._missing.version
             self._write_soon()
 
     def stop(self) -> Deferred[str]:
@@ -83,17 +81,21 @@ class MembersFile:
         self._unsubscribe()
         self._timer.cancel()
         self._is_due = True  # so that nothing sets the timer again
-        if self._is_in_use:
+        if self._has_something_stored:
             self._file.save_soon()
         return self._file.stop()
 
-    def _happened(self, event: Event) -> None:
+    def _write_soon_if_relevant(self, event: Event) -> None:
         if self._is_due or not isinstance(event, MemberEvent):
             return
         if event.kind is MemberEventKind.UPDATE:
             catalog = Catalog(self._watches.rules)
             pairs = zip(event.before, event.members, strict=False)
-            changed = [new for old, new in pairs if _gist(catalog, old) != _gist(catalog, new)]
+            changed = [
+                new
+                for old, new in pairs
+                if _facts_for_outages(catalog, old) != _facts_for_outages(catalog, new)
+            ]
         else:
             changed = list(event.members)
         if any(member.name != self._node.name for member in changed):
@@ -101,7 +103,7 @@ class MembersFile:
 
     def _write_soon(self) -> None:
         if not self._is_due:
-            self._is_due = self._is_in_use = True
+            self._is_due = self._has_something_stored = True
             self._timer.set(WRITE_DELAY * max(1.0, self._node.member_count / MEMBERS_PER_DELAY))
 
     def _write(self) -> None:
@@ -109,20 +111,17 @@ class MembersFile:
         self._timer.set(RENEWAL_INTERVAL)
         self._file.save_soon()
 
-    def _stored(self) -> Stored:
+    def _content(self) -> Stored:
         own = self._node.member(self._node.name)
-        # `Trust.LEFT` means that this node has left. If `unattended` is set, that is for a reboot,
-        # after which it returns to this cluster. A node that has left for good may join another
-        # cluster, so it does not store the present members, which it would miss there.
+        # After a reboot, the node returns to this cluster. One that has left for good may join
+        # another, so it does not store the present members, which it would miss there.
         stays = self._node.trust is not Trust.LEFT or (own is not None and own.unattended != "")
         memory = self._missing.memory(self._agent.reactor.seconds(), with_present=stays)
         return Stored(memory.present, memory.missing, memory.left, self._agent.wall_clock())
 
 
-def _gist(catalog: Catalog, member: Member) -> object:
+def _facts_for_outages(catalog: Catalog, member: Member) -> object:
     """Return the facts about a member on which its outages would depend if it went missing."""
-    # An update that changes none of these causes no write. `unattended` says whether a maintenance
-    # should end by itself, and `held_by` names the resources that the member holds.
     instances = [
         (service.id, service.name, service.port, service.address, service.health == "maint")
         for service in catalog.services_of(member)

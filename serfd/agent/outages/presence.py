@@ -1,13 +1,4 @@
-"""`Presence`: counts the instances of the services that should have a certain number of them.
-
-An instance is *present* if it is healthy, or *withdrawn*: in maintenance that is not overdue.
-Maintenance is *attended* if a person began it. Otherwise it is for a reboot or a deploy, and is
-*overdue* after `return_timeout`. An instance that vanishes leaves a `Gap`, and still counts as
-present for a while; after that it is *lost*. An instance is *planned* if it is present only because
-of maintenance, and that is not the maintenance of a failed deploy.
-
-`OutageRules` feeds this class. It does no I/O, and all times are monotonic seconds.
-"""
+"""`Presence`: counts the instances of the services that should have a certain number of them."""
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -38,21 +29,20 @@ class Gap(Struct, frozen=True):
     """Whether they were in maintenance, as during a deploy that replaces them, or a shutdown."""
 
 
-class _Share(NamedTuple):
+class _OnMember(NamedTuple):
     """The instances of one service on one living member."""
 
     healthy: int = 0
     withdrawn: int = 0
-    """Those in maintenance that is not overdue."""
-    is_drained: bool = False
-    """Whether one has maintenance of its own, unlike that of its whole member."""
+    has_own_maintenance: bool = False
+    """As opposed to the maintenance of their whole member."""
 
 
 @dataclass
-class _Counted:
+class _ServiceState:
     """What is known of one service. Each mapping is by the name of the member."""
 
-    shares: dict[str, _Share] = field(default_factory=dict)
+    by_member: dict[str, _OnMember] = field(default_factory=dict)
     gaps: dict[str, Gap] = field(default_factory=dict)
     lost: dict[str, int] = field(default_factory=dict)
     """How many instances a member had before it lost one that no longer counts as present."""
@@ -67,7 +57,7 @@ class Census:
 
     healthy: Counter[str] = field(default_factory=Counter)
     withdrawn: Counter[str] = field(default_factory=Counter)
-    """Those in maintenance that is not overdue, on living or missing members."""
+    """Those on living or missing members."""
     awaited: Counter[str] = field(default_factory=Counter)
     """Those that have vanished, and still count as present."""
     planned: Counter[str] = field(default_factory=Counter)
@@ -88,28 +78,27 @@ class Presence:
     """Follows the living members one change at a time, and remembers what has vanished."""
 
     def __init__(self) -> None:
-        self._services: dict[str, _Counted] = {}
-        self._attended: set[str] = set()
-        """The living members that a person has put into maintenance as a whole."""
-        self._left_down: dict[str, set[str]] = {}
-        """By living member, the services whose maintenance there is not planned (`DOWN_TAG`)."""
+        self._services: dict[str, _ServiceState] = {}
+        self._taken_out: set[str] = set()
+        self._failed_deploys: dict[str, set[str]] = {}
+        """By living member, the services with a `DOWN_TAG` there."""
 
     def begin(self, services: Collection[str]) -> None:
         """Count these services from now on. All living members must be passed to `replace` anew."""
-        self._services = {name: self._services.get(name) or _Counted() for name in services}
-        for counted in self._services.values():
-            counted.shares.clear()
-        self._attended.clear()
-        self._left_down.clear()
+        self._services = {name: self._services.get(name) or _ServiceState() for name in services}
+        for state in self._services.values():
+            state.by_member.clear()
+        self._taken_out.clear()
+        self._failed_deploys.clear()
 
     def memory(self, service: str) -> tuple[dict[str, Gap], dict[str, int]]:
         """Return what has vanished of a service, and what is lost, as `restore` takes it."""
-        counted = self._services[service]
-        return dict(sorted(counted.gaps.items())[:REMEMBERED_MAX]), dict(counted.lost)
+        state = self._services[service]
+        return dict(sorted(state.gaps.items())[:REMEMBERED_MAX]), dict(state.lost)
 
     def restore(self, service: str, gaps: Mapping[str, Gap], lost: Mapping[str, int]) -> None:
         """Continue with an earlier `memory`. Call this between `begin` and `replace`."""
-        self._services[service] = _Counted(gaps=dict(gaps), lost=dict(lost))
+        self._services[service] = _ServiceState(gaps=dict(gaps), lost=dict(lost))
 
     def forget_losses(self, service: str) -> None:
         """Forget which members have lost an instance, because others have made up for them."""
@@ -130,26 +119,26 @@ class Presence:
         """
         if not self._services:
             return False
-        was_attended = name in self._attended
-        was_down = self._left_down.pop(name, set())
-        self._attended.discard(name)
-        if is_attended := new is not None and is_taken_out(new):
-            self._attended.add(name)
-        if down := set() if new is None else _left_down(new):
-            self._left_down[name] = down
+        was_out = name in self._taken_out
+        was_down = self._failed_deploys.pop(name, set())
+        self._taken_out.discard(name)
+        if is_out := new is not None and is_taken_out(new):
+            self._taken_out.add(name)
+        if down := set() if new is None else _failed_deploys(new):
+            self._failed_deploys[name] = down
         # `key[1]` is the name of the instance's service in lower case.
         services = {instance.key[1] for instance in (*before, *after)} & self._services.keys()
         for service in services:
             had = [instance for instance in before if instance.key[1] == service]
             has = [instance for instance in after if instance.key[1] == service]
-            _replace(self._services[service], name, now, had=had, has=has)
+            _replace_instances(self._services[service], name, now, had=had, has=has)
         # While a person kept the member in maintenance, the gaps of withdrawn instances did not
         # expire. Now that this has ended, their time starts anew.
-        if was_attended and not is_attended:
-            for counted in self._services.values():
-                if name in counted.gaps:
-                    counted.gaps[name] = replace(counted.gaps[name], since=now)
-        return bool(services) or is_attended is not was_attended or down != was_down
+        if was_out and not is_out:
+            for state in self._services.values():
+                if name in state.gaps:
+                    state.gaps[name] = replace(state.gaps[name], since=now)
+        return bool(services) or is_out is not was_out or down != was_down
 
     def count(
         self,
@@ -165,35 +154,44 @@ class Presence:
         instances on them that count as in maintenance.
         """
 
-        def is_attended(name: str) -> bool:
-            return name in self._attended or (name in missing and is_taken_out(missing[name]))
+        def is_out(name: str) -> bool:
+            return name in self._taken_out or (name in missing and is_taken_out(missing[name]))
 
         # The tag of a failed deploy makes maintenance unplanned, unless a person has taken over.
-        def is_left_down(name: str) -> bool:
-            marked = _left_down(missing[name]) if name in missing else self._left_down.get(name, ())
-            return service in marked and not is_attended(name)
+        def has_failed_deploy(name: str) -> bool:
+            marked = (
+                _failed_deploys(missing[name])
+                if name in missing
+                else self._failed_deploys.get(name, ())
+            )
+            return service in marked and not is_out(name)
 
-        counted = self._services[service]
+        state = self._services[service]
         census = Census()
-        # The members on which an instance has maintenance of its own, not just its member's.
-        drained = {name for name, share in counted.shares.items() if share.is_drained}
-        census.healthy.update({name: share.healthy for name, share in counted.shares.items()})
-        census.withdrawn.update({name: share.withdrawn for name, share in counted.shares.items()})
+        with_own_maintenance = {
+            name for name, on_member in state.by_member.items() if on_member.has_own_maintenance
+        }
+        census.healthy.update(
+            {name: on_member.healthy for name, on_member in state.by_member.items()}
+        )
+        census.withdrawn.update(
+            {name: on_member.withdrawn for name, on_member in state.by_member.items()}
+        )
         for instance in away:
             census.withdrawn[instance.member.name] += 1
             if instance.service.health == "maint":
-                drained.add(instance.member.name)
+                with_own_maintenance.add(instance.member.name)
         census.healthy = +census.healthy  # The unary plus drops the members with a count of 0.
         census.withdrawn = +census.withdrawn
         planned = census.withdrawn.copy()
-        for name, gap in list(counted.gaps.items()):
+        for name, gap in list(state.gaps.items()):
             # An instance that vanished during maintenance gets as long as a reboot or a deploy may
             # take, and has no limit while a person keeps its member in maintenance.
             until = gap.since + (return_timeout if gap.was_withdrawn else RESTART_TIME)
-            if gap.was_withdrawn and is_attended(name):
+            if gap.was_withdrawn and is_out(name):
                 until = inf
             if now >= until:
-                _note_loss(counted, name, counted.gaps.pop(name).present)
+                _note_loss(state, name, state.gaps.pop(name).present)
                 continue
             # Instances that the member still has, or has again, must not count twice.
             awaited = max(0, gap.present - census.healthy[name] - census.withdrawn[name])
@@ -203,18 +201,22 @@ class Presence:
                 planned[name] += awaited
             else:
                 census.restarts_until = max(census.restarts_until, until)
-        for name, at in list(counted.rebooted_at.items()):
+        for name, at in list(state.rebooted_at.items()):
             if now >= at + return_timeout:
-                del counted.rebooted_at[name]
+                del state.rebooted_at[name]
             else:
                 census.valid_until = min(census.valid_until, at + return_timeout)
         # If a person takes out a member that has lost its instance, the instance counts as planned,
         # though not as present. That lets the person end the outage of the service.
-        planned |= Counter({name: had for name, had in counted.lost.items() if is_attended(name)})
-        census.planned.update({name: n for name, n in planned.items() if not is_left_down(name)})
+        planned |= Counter({name: had for name, had in state.lost.items() if is_out(name)})
+        census.planned.update(
+            {name: n for name, n in planned.items() if not has_failed_deploy(name)}
+        )
         # Maintenance that an instance has inherited from a reboot is not a person's decision.
-        drained -= counted.rebooted_at.keys()
-        census.taken_out = {name for name in census.planned if name in drained or is_attended(name)}
+        with_own_maintenance -= state.rebooted_at.keys()
+        census.taken_out = {
+            name for name in census.planned if name in with_own_maintenance or is_out(name)
+        }
         return census
 
 
@@ -223,49 +225,54 @@ def is_taken_out(member: Member) -> bool:
     return health_in(member.tags) == "maint" and not member.unattended
 
 
-def _replace(
-    counted: _Counted, member: str, now: float, *, had: Sequence[Instance], has: Sequence[Instance]
+def _replace_instances(
+    state: _ServiceState,
+    member: str,
+    now: float,
+    *,
+    had: Sequence[Instance],
+    has: Sequence[Instance],
 ) -> None:
-    """Update `counted` for a member whose instances of one service change from `had` to `has`."""
+    """Update `state` for a member whose instances of one service change from `had` to `has`."""
     healthy = sum(instance.is_healthy for instance in has)
     withdrawn = [instance for instance in has if _is_present(instance) and not instance.is_healthy]
-    counted.shares.pop(member, None)
+    state.by_member.pop(member, None)
     if healthy or withdrawn:
-        is_drained = any(instance.service.health == "maint" for instance in withdrawn)
-        counted.shares[member] = _Share(healthy, len(withdrawn), is_drained)
+        has_own_maintenance = any(instance.service.health == "maint" for instance in withdrawn)
+        state.by_member[member] = _OnMember(healthy, len(withdrawn), has_own_maintenance)
     # An instance that is withdrawn only with its whole member, for a reboot, may get maintenance of
     # its own when the member returns. Note that now, and forget it when none is withdrawn.
     if any(instance.member.unattended and instance.service.health != "maint" for instance in has):
-        counted.rebooted_at[member] = now
+        state.rebooted_at[member] = now
     elif has and not withdrawn:
-        counted.rebooted_at.pop(member, None)
+        state.rebooted_at.pop(member, None)
     # A loss is made good when the member has as many instances as before, in any health.
-    if len(has) >= counted.lost.get(member, inf):
-        del counted.lost[member]
+    if len(has) >= state.lost.get(member, inf):
+        del state.lost[member]
     # A gap closes when the instances are back. After maintenance one healthy instance suffices: a
     # deploy may start the new container first and remove the old one while both are withdrawn, so
     # the old number is never reached again.
-    gap = counted.gaps.get(member)
+    gap = state.gaps.get(member)
     if gap is not None and (len(has) >= gap.present or (gap.was_withdrawn and healthy)):
-        del counted.gaps[member]
+        del state.gaps[member]
     # If instances that counted as present have vanished, they leave a gap; an open gap keeps its
     # start. If only others have, such as critical ones, they are lost at once.
     was_present = list(filter(_is_present, had))
-    if len(has) < len(was_present) and member not in counted.gaps:
+    if len(has) < len(was_present) and member not in state.gaps:
         was_withdrawn = not (healthy or any(instance.is_healthy for instance in was_present))
-        counted.gaps[member] = Gap(len(was_present), now, was_withdrawn)
+        state.gaps[member] = Gap(len(was_present), now, was_withdrawn)
     elif len(was_present) <= len(has) < len(had):
-        _note_loss(counted, member, len(had))
+        _note_loss(state, member, len(had))
 
 
-def _note_loss(counted: _Counted, member: str, had: int) -> None:
+def _note_loss(state: _ServiceState, member: str, had: int) -> None:
     # `pop` moves the member to the end, so the oldest loss is the first to be forgotten.
-    counted.lost[member] = max(had, counted.lost.pop(member, 0))
-    if len(counted.lost) > REMEMBERED_MAX:
-        del counted.lost[next(iter(counted.lost))]
+    state.lost[member] = max(had, state.lost.pop(member, 0))
+    if len(state.lost) > REMEMBERED_MAX:
+        del state.lost[next(iter(state.lost))]
 
 
-def _left_down(member: Member) -> set[str]:
+def _failed_deploys(member: Member) -> set[str]:
     return {tag.removeprefix(DOWN_TAG) for tag in member.tags if tag.startswith(DOWN_TAG)}
 
 

@@ -1,7 +1,6 @@
 """`RecordsFile`: stores what this node knows of each service that should have instances.
 
-A service's `Record` says whether it is down, or from when it will be (`down_at`). Without the file,
-each restart of the daemon would grant a broken service a new grace period.
+Without the file, each restart of the daemon would grant a broken service a new grace period.
 """
 
 from collections.abc import Collection, Mapping
@@ -68,10 +67,9 @@ class RecordsFile:
         agent = self._agent
         now = self._agent.reactor.seconds()
         record = stored.shifted(now - agent.wall_clock())
-        # A *gap* says since when a member's instances have vanished but still count as present.
         gaps = {name: replace(gap, since=min(gap.since, now)) for name, gap in record.gaps.items()}
-        # `record.last` names the members that last had the service. Without any, it has never been
-        # seen and is still waiting for its cluster to start, so its old deadline is dropped.
+        # A service that no member has ever had is still waiting for its cluster to start, so its
+        # old deadline is dropped.
         down_at = record.down_at if record.last else None
         if down_at is not None:
             down_at = min(down_at, now + STARTING_TIME)

@@ -1,12 +1,4 @@
-"""`OutageRules`: decides which members, instances and services are down, for `Outages`.
-
-A member is *missing* if it has failed or has left for a reboot, and only *presumed* so if nobody
-saw it fail. An outage is *pending* while it is too early to alert anybody. A service is *expected*
-if it should have a certain number of instances: a `Census` counts those, and a `Record` remembers
-their past. A *gap* is an instance that has vanished, but may still return.
-
-This class does no I/O, and all times are monotonic seconds.
-"""
+"""`OutageRules`: decides which members, instances and services are down, for `Outages`."""
 
 import shlex
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -72,16 +64,14 @@ class OutageRules:
         """An instance that is critical when it first appears is pending for `grace` seconds."""
         self._catalog = catalog
         self._grace = grace
-        self._healthy: dict[str, int] = {}
-        """The number of healthy instances of each service that has any."""
+        self._healthy_counts: dict[str, int] = {}
+        """Only for the services that have a healthy instance."""
         self._critical: dict[str, dict[tuple[str, str, str], _Critical]] = {}
         """By member, its critical instances under their keys."""
-        # Counts the instances of the expected services, and keeps their gaps.
         self._presence = Presence()
         self._records: dict[str, Record] = {}
-        self._resumed: set[str] = set()
-        """The expected services with a restored record that have not been seen to serve yet."""
-        self._started: set[str] = set()
+        self._restored_and_unseen: set[str] = set()
+        self._past_their_start: set[str] = set()
         """The restored services that have served since, or whose gaps have their own time limit.
         They get no extra time for the cluster's start."""
 
@@ -100,20 +90,18 @@ class OutageRules:
         self._presence.begin(expected)
         for name in (records.keys() & set(expected)) - self._records.keys():
             self._records[name] = record = records[name]
-            # `lost` has, by member, how many instances it had before it lost one that no longer
-            # counts as present.
             self._presence.restore(name, record.gaps, record.lost)
-            # `last` names the members that had the last healthy instances. If each has a gap, the
-            # instances had vanished before the restart, and the time limits of those gaps go on.
-            # Any other restored service may only be starting with the cluster.
+            # If each member that last served has a gap, the instances had vanished before the
+            # restart, and the time limits of those gaps go on. Any other restored service may only
+            # be starting with the cluster.
             is_awaited = record.last and record.gaps.keys() >= set(record.last)
-            (self._started if is_awaited else self._resumed).add(name)
+            (self._past_their_start if is_awaited else self._restored_and_unseen).add(name)
         self._records = {name: self._records.get(name, Record()) for name in expected}
-        self._resumed.intersection_update(expected)
-        self._started.intersection_update(expected)
+        self._restored_and_unseen.intersection_update(expected)
+        self._past_their_start.intersection_update(expected)
         self._catalog = catalog
-        self._healthy.clear()
-        # `_critical` is not cleared, so that instances which are critical keep their deadlines.
+        self._healthy_counts.clear()
+        # Critical instances are not cleared, so that they keep their deadlines.
         for member in alive:
             self.replace(None, member, now)
 
@@ -129,15 +117,15 @@ class OutageRules:
         is_relevant = self._presence.replace(member.name, new, now, before=before, after=after)
         critical = []
         # Adding comes first. Otherwise the count of a service whose only instance stays healthy
-        # would touch 0, and `_count` would report a change.
+        # would touch 0, and `_count_healthy` would report a change.
         for instance in after:
             if instance.is_healthy:
-                is_relevant |= self._count(instance, 1)
+                is_relevant |= self._count_healthy(instance, 1)
             elif _is_down(instance):
                 critical.append(instance)
         for instance in before:
             if instance.is_healthy:
-                is_relevant |= self._count(instance, -1)
+                is_relevant |= self._count_healthy(instance, -1)
         was_critical = self._critical.pop(member.name, {})
         if critical:
             # Only a new instance gets the grace. One that the member had before is down at once
@@ -165,24 +153,24 @@ class OutageRules:
         deadlines: list[float] = []
         for instances in self._critical.values():
             for instance, pending_until in instances.values():
-                found.append(_of_living(instance, is_pending=now < pending_until))
+                found.append(_instance_outage(instance, is_pending=now < pending_until))
                 deadlines.append(pending_until)
         for absentee in missing:
             down_at = absentee.at + _time_to_return(absentee.member, return_timeout)
             pending_until = absentee.at + MEETING_TIME if absentee.is_presumed else -inf
             deadlines += (down_at, pending_until)
             if now >= down_at:
-                found += self._of_missing(absentee, is_pending=now < pending_until)
+                found += self._missing_member_outages(absentee, is_pending=now < pending_until)
         # A service is down if it has an instance that is down, and no healthy one. It is pending
         # only while all those instances are.
         is_pending_by_service: dict[str, bool] = {}
         for outage in found:
-            if outage.service and outage.service not in self._healthy:
+            if outage.service and outage.service not in self._healthy_counts:
                 is_pending_by_service[outage.service] = (
                     is_pending_by_service.get(outage.service, True) and outage.is_pending
                 )
         services = {
-            name: _of_service(name, is_pending=is_pending_by_service[name])
+            name: _service_outage(name, is_pending=is_pending_by_service[name])
             for name in is_pending_by_service
         }
         # An expected service can also be down without a broken instance: all may have vanished.
@@ -192,11 +180,12 @@ class OutageRules:
             broken = [outage for outage in found if outage.service == name]
             was_short = self._records[name].is_short
             count = expected.counts[name]
-            record = self._judged(name, census, broken, expected, now)
-            # `down_at` is when a service that does not serve begins to count as down, or None.
+            record = self._current_record(name, census, broken, expected, now)
             deadlines += (census.valid_until, expected.due_at, record.down_at or -inf)
             if record.is_down:
-                services[name] = _of_service(name, is_pending=False) if broken else vanished(name)
+                services[name] = (
+                    _service_outage(name, is_pending=False) if broken else vanished(name)
+                )
             elif record.down_at is not None and not broken and now >= census.restarts_until:
                 # It does not serve, and no instance can merely be restarting. But its grace has not
                 # ended, as while the cluster starts.
@@ -212,51 +201,52 @@ class OutageRules:
         return Verdict(outages, valid_until, tuple(shortages), dict(self._records))
 
     def _censuses(
-        self, services: Collection[str], missing: Collection[Missing], now: float, timeout: float
+        self,
+        services: Collection[str],
+        missing: Collection[Missing],
+        now: float,
+        return_timeout: float,
     ) -> Iterator[tuple[str, Census]]:
-        """Yield each of these services with its census; `timeout` is `return_timeout`."""
         if not services:
             return
         # A missing member's instances count as withdrawn, not as down, while it is expected back,
-        # and so does any instance that was in maintenance of its own. `key[1]` is its service.
+        # and so does any instance that was in maintenance of its own.
         away: dict[str, list[Instance]] = {}
         for absentee in missing:
-            is_expected_back = now < absentee.at + _time_to_return(absentee.member, timeout)
+            is_expected_back = now < absentee.at + _time_to_return(absentee.member, return_timeout)
             for instance in self._catalog.instances([absentee.member]):
                 if is_expected_back or instance.service.health == "maint":
                     away.setdefault(instance.key[1], []).append(instance)
         members = {absentee.member.name: absentee.member for absentee in missing}
         for name in services:
-            yield name, self._presence.count(name, away.get(name, ()), members, now, timeout)
+            yield name, self._presence.count(name, away.get(name, ()), members, now, return_timeout)
 
-    def _judged(
+    def _current_record(
         self, name: str, census: Census, broken: Collection[Outage], expected: Expected, now: float
     ) -> Record:
-        """Return the record of an expected service as it is now."""
         count = expected.counts[name]
         # Once a restored service has served, its absence can no longer be blamed on the start.
-        if census.healthy and name in self._resumed:
-            self._resumed.remove(name)
-            self._started.add(name)
+        if census.healthy and name in self._restored_and_unseen:
+            self._restored_and_unseen.remove(name)
+            self._past_their_start.add(name)
         if census.healthy.total() >= count:
             self._presence.forget_losses(name)
-        starts_until = -inf if name in self._started else expected.due_at
+        starts_until = -inf if name in self._past_their_start else expected.due_at
         record = judged(
             self._records[name], census, broken, expected=count, now=now, starts_until=starts_until
         )
         gaps, lost = self._presence.memory(name)
         return replace(record, gaps=gaps, lost=lost)
 
-    def _count(self, healthy: Instance, step: int) -> bool:
+    def _count_healthy(self, healthy: Instance, step: int) -> bool:
         """Count a healthy instance; return whether it is the first or the last of its service."""
         service = healthy.service.name.lower()
-        before = self._healthy.pop(service, 0)
+        before = self._healthy_counts.pop(service, 0)
         if after := before + step:
-            self._healthy[service] = after
+            self._healthy_counts[service] = after
         return not (before and after)
 
-    def _of_missing(self, missing: Missing, *, is_pending: bool) -> Iterator[Outage]:
-        """Yield the outage of a missing member, and those of its instances."""
+    def _missing_member_outages(self, missing: Missing, *, is_pending: bool) -> Iterator[Outage]:
         member = missing.member
         # `verdict` gets here for a rebooting member only when its time to return is over.
         is_overdue = bool(missing.member.unattended)
@@ -295,7 +285,7 @@ class OutageRules:
 def vanished(service: str, *, is_pending: bool = False) -> Outage:
     """Return the outage of a service that is expected, and has no instance that is down."""
     return replace(
-        _of_service(service, is_pending=is_pending),
+        _service_outage(service, is_pending=is_pending),
         remedy="start an instance, or end the maintenance of one; "
         "if it is retired, set it to 0 in expected_instances",
     )
@@ -325,18 +315,17 @@ def _time_to_return(member: Member, return_timeout: float) -> float:
     That is `return_timeout` for a reboot (`unattended`) that is not overdue yet, unlimited if a
     person has begun the maintenance, and otherwise minus infinity.
     """
-    # Minus infinity makes the member count as down at once.
     if health_in(member.tags) != "maint" or member.unattended == "overdue":
         return -inf
     return return_timeout if member.unattended else inf
 
 
 def _is_down(instance: Instance) -> bool:
-    """Whether an instance on a living member is down, although no person has taken it out."""
+    """Whether an instance on a living member is an outage."""
     return instance.health == "critical" or instance.is_overdue
 
 
-def _of_living(instance: Instance, *, is_pending: bool) -> Outage:
+def _instance_outage(instance: Instance, *, is_pending: bool) -> Outage:
     member, service, id_ = instance.key
     is_overdue = instance.is_overdue
     state = "has not returned within return_timeout" if is_overdue else "is critical"
@@ -355,7 +344,7 @@ def _of_living(instance: Instance, *, is_pending: bool) -> Outage:
     )
 
 
-def _of_service(name: str, *, is_pending: bool) -> Outage:
+def _service_outage(name: str, *, is_pending: bool) -> Outage:
     return Outage(
         kind="service",
         service=name,

@@ -1,9 +1,4 @@
-"""`Catalog`: the services of members, both those they declare and those that their tags imply.
-
-By default, a member with the tags `role=web` and `port=80` has an *implied* instance of `web`; a
-`ServiceRule` names other tags. With the setting `serve_when_all_fail`, a service without a healthy
-instance is *failing*, and its critical instances are served as a *last resort*.
-"""
+"""`Catalog`: the services of members, both those they declare and those that their tags imply."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
@@ -70,8 +65,8 @@ class Catalog:
         self._rules = _shared_rules(tuple(rules))
         self.named = dict(self._rules.named)
         """The rules that have a name, by that name in lower case."""
-        # `Watch.grouped` keeps an index for as long as it gets the same function. Names do not
-        # depend on `failing`, so all catalogs with these rules offer one function.
+        # A watch keeps its index only while it gets the same function. Names do not depend on
+        # `failing`, so all catalogs with these rules offer one function.
         self.names_of = self._rules.names_of  # type: ignore[method-assign]
 
     def services_of(self, member: Member, name: str = "") -> Sequence[Service]:
@@ -111,8 +106,10 @@ class Catalog:
 
     def _with_last_resorts(self, member: Member, found: Sequence[Service]) -> Sequence[Service]:
         """Return a living member's services, with those of failing services marked as such."""
-        node = member.tags.get("health")
-        if node == "maint" or not any(service.name.lower() in self._failing for service in found):
+        member_health = member.tags.get("health")
+        if member_health == "maint" or not any(
+            service.name.lower() in self._failing for service in found
+        ):
             return found
         marked = []
         for service in found:
@@ -122,7 +119,7 @@ class Catalog:
                 and service.name.lower() in self._failing
             ):
                 marked.append(replace(service, is_last_resort=True))
-            elif service.health != "maint" and node == "critical":
+            elif service.health != "maint" and member_health == "critical":
                 # `as_served` may show this critical member as a warning, for the failing service.
                 # Its other services must still look critical to a file that lists them all.
                 marked.append(replace(service, health="critical"))
@@ -137,13 +134,16 @@ class _Rules:
     def __init__(self, rules: Sequence[ServiceRule]) -> None:
         # Reversed, so that the first rule with a name wins.
         self.named = {rule.name.lower(): rule for rule in reversed(rules) if rule.name}
-        self._tables = [(rule, Selection(tags=rule.tags)) for rule in self.named.values()]
-        """Each rule that has a name, with the selection of the members to which it applies."""
-        self._by_tag = [rule for rule in dict.fromkeys(rules) if not rule.name] or [ServiceRule()]
-        self._implied_by = self._imply  # one bound method, instead of one for each set of tags
-        self._latest: tuple[tuple[Member, set[str]], ...] = ()
-        """The last two results of `names_of`, since every watch asks about a member both before and
-        after its change."""
+        self._named_rule_selections = [
+            (rule, Selection(tags=rule.tags)) for rule in self.named.values()
+        ]
+        self._unnamed_rules = [rule for rule in dict.fromkeys(rules) if not rule.name] or [
+            ServiceRule()
+        ]
+        # One bound method, instead of one for each set of tags.
+        self._implied_by = self._implied_instances
+        self._last_two_names: tuple[tuple[Member, set[str]], ...] = ()
+        """Two, since every watch asks about a member both before and after its change."""
 
     def services_of(self, member: Member) -> Sequence[Service]:
         implied = self.implied(member)
@@ -156,23 +156,26 @@ class _Rules:
         )
 
     def names_of(self, member: Member) -> set[str]:
-        for known, names in self._latest:
+        for known, names in self._last_two_names:
             if known is member:
                 return names.copy()
         names = {service.name.lower() for service in self.services_of(member)}
-        self._latest = (member, names), *self._latest[:1]
+        self._last_two_names = (member, names), *self._last_two_names[:1]
         return names.copy()
 
     def implied(self, member: Member) -> Sequence[Service]:
         # `derived` caches the result in the tags, for as long as it gets an equal function.
         return derived(member.tags, self._implied_by)
 
-    def _imply(self, tags: Mapping[str, str]) -> tuple[Service, ...]:
-        """Return the instances that the rules derive from these tags."""
-        found = [(rule, rule.name) for rule, wanted in self._tables if wanted.has_tags(tags)]
+    def _implied_instances(self, tags: Mapping[str, str]) -> tuple[Service, ...]:
+        found = [
+            (rule, rule.name)
+            for rule, wanted in self._named_rule_selections
+            if wanted.has_tags(tags)
+        ]
         # A name that has a rule of its own comes only from that rule, and an empty one is none.
         taken = {"", *self.named}
-        for rule in self._by_tag:
+        for rule in self._unnamed_rules:
             for tag, name in tags.items():
                 if tag.lower() == rule.name_tag.lower() and name.lower() not in taken:
                     taken.add(name.lower())

@@ -19,12 +19,10 @@ class FailingServices:
 
     def __init__(self, rules: Sequence[ServiceRule], members: Iterable[Member]) -> None:
         self._catalog = Catalog(rules)
-        self._tables = [
+        self._selections_by_service = [
             (rule.name.lower(), Selection(tags=rule.tags)) for rule in rules if rule.name
         ]
-        """For each rule that derives a named service from tags: that name, and the members it
-        fits."""
-        self._members: dict[str, set[str]] = {}
+        self._members_by_service: dict[str, set[str]] = {}
         """For each service, the living members that any plugin may list in it."""
         self._healthy: Counter[str] = Counter()
         self._critical: Counter[str] = Counter()
@@ -46,21 +44,25 @@ class FailingServices:
 
     def members_with(self, services: Iterable[str]) -> list[str]:
         """Return the members that are served differently if these services begin or end to fail."""
-        return sorted({name for service in services for name in self._members.get(service, ())})
+        return sorted(
+            {name for service in services for name in self._members_by_service.get(service, ())}
+        )
 
     def _index(self, member: Member, *, is_present: bool) -> None:
-        """Add a member to `_members`, or remove it, under each service that it may belong to."""
+        """Add or remove a member under each service that it may belong to."""
         # A catalog uses only the first rule for a name, and each plugin puts its own rules first.
         # So `self._catalog` may miss a member that a plugin lists, and all rules are tried here.
-        by_rule = {name for name, wanted in self._tables if wanted.has_tags(member.tags)}
+        by_rule = {
+            name for name, wanted in self._selections_by_service if wanted.has_tags(member.tags)
+        }
         for service in self._catalog.names_of(member) | by_rule:
-            names = self._members.setdefault(service, set())
+            names = self._members_by_service.setdefault(service, set())
             if is_present:
                 names.add(member.name)
             else:
                 names.remove(member.name)
             if not names:
-                del self._members[service]
+                del self._members_by_service[service]
 
     def _count(self, name: str, step: int, *, is_healthy: bool) -> None:
         counter = self._healthy if is_healthy else self._critical

@@ -4,9 +4,7 @@
 has lost its only peer would wait for ever. So the rules differ in what a wrong action costs, and
 each says why. tests/agent/view/test_may_act.py shows them side by side.
 
-A *survivor* is a member that is isolated, but had only one other member to lose; one that loses
-several at once is probably cut off itself. A *lease* is the time-limited right to run a *resource*,
-such as a floating IP, on one member. A *quorum* of *voters* grants it.
+Leases and their voters are described in `serfd.ownership`.
 """
 
 from typing import NamedTuple
@@ -24,17 +22,10 @@ class Situation(NamedTuple):
 
     trust: Trust
     is_survivor: bool = False
-    """Whether it is isolated, but had only one other member to lose."""
     is_restarted_survivor: bool = False
     """Whether it had at most one other member before its restart, and has waited for it in vain."""
     is_catching_up: bool = False
     """Whether its process was suspended, and has not learned yet all that it has missed."""
-
-
-# What a state of trust means. Only `TRUSTED` is true, and only its `reason` is empty. The others:
-# `JOINING`: no other member has been met yet. `ISOLATED`: no other member answers any more.
-# `RECOVERING`: after an isolation, the members that failed meanwhile are being checked.
-# `FETCHING`: the services of some members have not arrived. `LEFT`: it is leaving or has left.
 
 
 def is_completing(trust: Trust) -> bool:

@@ -51,16 +51,12 @@ class ServiceChanges:
         self._rules = watches.rules
         self._catalog = Catalog(self._rules)
         self._has_looked = self._reports_first_look = False
-        self._reported: dict[str, _Instances] = {}
-        """The instances as they were last reported to the listeners, by the name of their
-        member."""
-        self._total: Counter[str] = Counter()
-        """The number of reported instances of each service; `_healthy` counts the healthy ones."""
-        self._healthy: Counter[str] = Counter()
+        self._reported_by_member: dict[str, _Instances] = {}
+        self._total_counts: Counter[str] = Counter()
+        self._healthy_counts: Counter[str] = Counter()
         self._unfetched: set[str] = set()
         """The members that were there before this node, and whose services have yet to arrive."""
-        self._failed: set[str] = set()
-        """The names of failed members whose instances have not been reported as failed yet."""
+        self._unreported_failures: set[str] = set()
         self._first_failure = self._last_failure = -inf
         self._timer: Any = None
 
@@ -99,22 +95,27 @@ class ServiceChanges:
         self._watch = watch = Watch(self._watches, Catalog.LISTED, trusted=True)
 
         def look_if_due() -> None:
-            # `take_due` returns and clears the watch's flag that members or trust have changed.
             if watch.take_due():
-                self._look()
+                self._report_changes()
 
         watch.start(lambda: deferLater(self.clock, 0, look_if_due))
-        self._look()
+        self._report_changes()
 
     def _stop(self) -> None:
         self._cancel_timer()
         if self._watch is not None:
             self._watch.stop()
         self._watch = None
-        for table in (self._reported, self._total, self._healthy, self._failed, self._unfetched):
+        for table in (
+            self._reported_by_member,
+            self._total_counts,
+            self._healthy_counts,
+            self._unreported_failures,
+            self._unfetched,
+        ):
             table.clear()
 
-    def _look(self) -> None:
+    def _report_changes(self) -> None:
         """Compare the changed members' instances with the last report, and call the listeners."""
         self._cancel_timer()
         if self._watch is None or not self._watches.trust():
@@ -128,9 +129,8 @@ class ServiceChanges:
             self._catalog = Catalog(self._watches.rules)
             self._rules = self._watches.rules
             names |= members.keys()
-        # The instances of these members are new only to this node, and are marked `is_initial`.
-        # `since` is None if the member's status dates from before this node met the cluster. A
-        # member stays in the set until its services have been fetched.
+        # The instances of these members are new only to this node. A member stays in the set until
+        # its services have been fetched.
         there_before = self._unfetched | {
             name
             for name, (old, new) in changed.items()
@@ -140,7 +140,9 @@ class ServiceChanges:
         # All members are recorded before any event is made, so that each change has the final
         # counts of its service. A first look that is not reported must record them too.
         pairs = [
-            pair for name in sorted(self._due(names, members)) for pair in self._take(name, members)
+            pair
+            for name in sorted(self._members_to_report(names, members))
+            for pair in self._record_instances(name, members)
         ]
         if is_first and not self._reports_first_look:
             return
@@ -154,41 +156,41 @@ class ServiceChanges:
                 event = ServiceEvent(tuple(self._change(*pair, there_before) for pair in chosen))
                 listeners.call(event)
 
-    def _due(self, names: Iterable[str], members: Mapping[str, Member]) -> set[str]:
+    def _members_to_report(self, names: Iterable[str], members: Mapping[str, Member]) -> set[str]:
         """Return the changed members to report now; failed ones wait to be reported together."""
         now = self.clock.seconds()
         due = set()
         for name in names:
             has_failed = name in members and members[name].status is Status.FAILED
             # A failed member without reported instances has nothing to hold back. One that comes
-            # back in time leaves `_failed` below, and its failure is never reported.
-            if has_failed and name in self._reported:
-                self._first_failure = self._first_failure if self._failed else now
+            # back in time leaves `_unreported_failures` below, and its failure is never reported.
+            if has_failed and name in self._reported_by_member:
+                self._first_failure = self._first_failure if self._unreported_failures else now
                 self._last_failure = now
-                self._failed.add(name)
+                self._unreported_failures.add(name)
             else:
-                self._failed.discard(name)
+                self._unreported_failures.discard(name)
                 due.add(name)
-        if self._failed:
+        if self._unreported_failures:
             is_quiet = now >= self._last_failure + QUIET_TIME and not self._has_suspects()
             if is_quiet or now >= self._first_failure + GATHER_MAX:
-                due, self._failed = due | self._failed, set()
+                due, self._unreported_failures = due | self._unreported_failures, set()
             else:
-                self._timer = self.clock.callLater(QUIET_TIME, self._look)
+                self._timer = self.clock.callLater(QUIET_TIME, self._report_changes)
         return due
 
-    def _take(
+    def _record_instances(
         self, name: str, members: Mapping[str, Member]
     ) -> Iterator[tuple[Instance | None, Instance | None]]:
-        """Record a member's current instances as reported; yield each as a pair of old and new."""
-        before = self._reported.pop(name, {})
+        """Yield each instance of the member as a pair of old and new."""
+        before = self._reported_by_member.pop(name, {})
         after = self._instances(members.get(name))
         if after:
-            self._reported[name] = after
+            self._reported_by_member[name] = after
         for instances, step in ((before, -1), (after, 1)):
             for (_, service, _), instance in instances.items():
-                _add(self._total, service, step)
-                _add(self._healthy, service, step if instance.is_healthy else 0)
+                _add(self._total_counts, service, step)
+                _add(self._healthy_counts, service, step if instance.is_healthy else 0)
         for key in sorted({*before, *after}):
             yield before.get(key), after.get(key)
 
@@ -199,8 +201,9 @@ class ServiceChanges:
         instances = (Instance(bare, service) for service in self._catalog.services_of(member))
         return {instance.key: instance for instance in instances}
 
-    def _change(self, old: Instance | None, new: Instance | None, met: set[str]) -> ServiceChange:
-        """Return the change of an instance; `met` are the members that preceded this node."""
+    def _change(
+        self, old: Instance | None, new: Instance | None, there_before: set[str]
+    ) -> ServiceChange:
         instance = new or old
         assert instance is not None
         member, service, _ = instance.key
@@ -208,9 +211,9 @@ class ServiceChanges:
             before=old,
             after=new,
             time=self._wall_clock(),
-            is_initial=member in met,
-            healthy=self._healthy[service],
-            total=self._total[service],
+            is_initial=member in there_before,
+            healthy=self._healthy_counts[service],
+            total=self._total_counts[service],
         )
 
     def _cancel_timer(self) -> None:

@@ -1,8 +1,6 @@
 """`Watch`: selected members, kept up to date at a cost that depends only on what changes.
 
-The agent has one `Watches`, which passes each change of a member to every open `Watch`. A node
-*trusts* its view while its member list is fit to act on, unlike while it is joining or cut off. A
-watch with `trusted` keeps the last trusted list meanwhile.
+The agent has one `Watches`, which passes each change of a member to every open `Watch`.
 """
 
 import logging
@@ -143,10 +141,8 @@ class Watch:
         self._needs_trust = trusted
         self._trust: object = None
         self._was_trusted = False
-        self._is_behind = True
-        """Whether all members must be read again."""
-        self._missed: dict[str, Member | None] = {}
-        """The changes that wait until the view is trusted again."""
+        self._must_read_all = True
+        self._held_until_trusted: dict[str, Member | None] = {}
         self._by_name: dict[str, Member] = {}
         self._sorted: tuple[Member, ...] | None = None
         self._changes: Changes | None = None
@@ -207,7 +203,7 @@ class Watch:
 
     def wake(self, *, select_again: bool) -> None:
         """The configuration was read again: call `on_change`, though no member has changed."""
-        self._is_behind |= select_again
+        self._must_read_all |= select_again
         self.report_change()
 
     def report_change(self) -> None:
@@ -245,15 +241,15 @@ class Watch:
         # Before the first trust there is no good list to keep, so changes pass as they come.
         if self._needs_trust and self._was_trusted and not trust:
             for name, member in changed.items():
-                self._missed[name] = member
+                self._held_until_trusted[name] = member
                 # A member that is gone and was never selected needs no entry.
                 if member is None and name not in self._by_name:
-                    del self._missed[name]
+                    del self._held_until_trusted[name]
             return
-        if self._missed:
-            changed, self._missed = {**self._missed, **changed}, {}
-        if self._is_behind:
-            self._is_behind = False
+        if self._held_until_trusted:
+            changed, self._held_until_trusted = {**self._held_until_trusted, **changed}, {}
+        if self._must_read_all:
+            self._must_read_all = False
             selected = filter(self._selection, self._watches.everybody().values())
             # Each selected member counts as gone (None), unless it is selected again.
             changed = dict.fromkeys(self._by_name) | {member.name: member for member in selected}
@@ -270,7 +266,7 @@ class Watch:
         self._watches.update()
         # A watch that is not started, or is stopped, is told of no change.
         if self not in self._watches.open:
-            self._is_behind = True
+            self._must_read_all = True
             self.apply({}, self._watches.trust())
 
     def _replace(self, name: str, old: Member | None, new: Member | None) -> None:
