@@ -3,6 +3,19 @@
 This module has the blocking client; `aio` has the one for asyncio, and `tx` the one for Twisted.
 serfctl imports this package too, and must start fast. So the modules that it does not need are
 imported when a program first uses one of their names.
+
+Words:
+
+    instance  one member's offer of a service
+    reader    something that routes to instances, such as DNS or a load balancer's generated file
+    drain     to take instances out of rotation, and wait until the readers have applied that
+    resource  something that one member at a time runs, such as a floating IP. That *holder* needs
+              the consent of a quorum of *voters*; a *witness* only votes.
+    record    a message of a stream: an event, a line of the log, or an answer to a query. Each
+              request has a number, its `Seq`, which its one reply and its records repeat.
+    link      one connection to an agent
+    session   the logic that all clients share, as coroutines: it logs in, keeps time limits, and
+              opens a new link when one is lost. Its *driver* does the waiting and the I/O.
 """
 
 from .errors import (

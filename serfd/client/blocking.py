@@ -1,8 +1,7 @@
 """The blocking client, for programs without an event loop.
 
-It shares its logic with the asynchronous clients: a *session* is one connection, with its login and
-time limits, written as coroutines. Here their *driver* blocks on the socket instead of suspending,
-so `run` completes each in one go. Commands share a session; each stream has its own.
+Its sessions' driver blocks on the socket instead of suspending, so `run` completes each coroutine
+in one go. Commands share a session; each stream has its own.
 """
 
 from __future__ import annotations

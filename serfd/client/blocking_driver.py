@@ -1,8 +1,4 @@
-"""Runs the coroutines of a session without an event loop: whatever they await, blocks.
-
-A *session* has the logic that all clients share, and its *driver* does the waiting and the I/O. The
-driver passes the bytes that it reads to the session's *link*, which stands for one connection.
-"""
+"""Runs the coroutines of a session without an event loop: whatever they await, blocks."""
 
 from __future__ import annotations
 

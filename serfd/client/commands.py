@@ -3,8 +3,7 @@
 Every client has these functions as methods that return the result: `serf.join(["10.0.0.7"])`.
 
 The functions send nothing themselves: each builds a `Request`, and `method` turns it into a
-client's method with the same docstring. An *instance* is one member's offer of a service, and a
-*reader* is something that routes to instances, such as DNS or a load balancer's generated file.
+client's method with the same docstring.
 """
 
 from __future__ import annotations

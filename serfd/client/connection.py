@@ -2,9 +2,6 @@
 
 serfctl uses it directly, and importing it is a good part of the time that a `serfctl` takes;
 `serfd.ctl` states the rules that keep it fast. Programs use `serfd.client.blocking`.
-
-Each request has a number, its *Seq*, and gets one reply. A request that opens a stream also gets
-*records* under that number: events, lines of the log, or answers to a query.
 """
 
 from __future__ import annotations
@@ -72,14 +69,12 @@ class Connection:
         self._silence_max = silence_max
         self._limit: float | None = None
         """The current limit on the agent's silence, in seconds."""
-        self._awaited = ""
-        """The command that the agent has to answer."""
-        self._notice: Callable[[], None] | None = None
+        self._awaited_command = ""
+        self._on_late_reply: Callable[[], None] | None = None
         """Called when the reply takes longer than `patience`, then cleared."""
         self._keeps_waiting: Callable[[], bool] | None = None
         """Decides whether the limit begins anew when the awaited reply has not come within it."""
-        self._early: deque[Message] = deque()
-        """Records that came while the client waited for a reply."""
+        self._early_records: deque[Message] = deque()
         if opened is None:
             protocol = Protocol(address, auth, hint=login_hint(address, tls))
             opened = dial(address, timeout, tls), protocol
@@ -152,7 +147,7 @@ class Connection:
             ConnectionClosed: the agent is gone; the records have no other end.
         """
         while True:
-            message = self._early.popleft() if self._early else self._next_message()
+            message = self._early_records.popleft() if self._early_records else self._next_message()
             if not message.is_reply:
                 yield message.seq, message.body
 
@@ -161,8 +156,8 @@ class Connection:
 
         At most `RECORDS_EARLY_MAX` are kept.
         """
-        records = [record.body for record in self._early]
-        self._early.clear()
+        records = [record.body for record in self._early_records]
+        self._early_records.clear()
         return records
 
     def stream(self, command: str, body: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
@@ -212,7 +207,7 @@ class Connection:
 
     def limit_silence(self, seconds: float) -> None:
         """Let the `answers` that are being read end with NoAnswer after so much silence."""
-        self._notice = None
+        self._on_late_reply = None
         self._limit = seconds
 
     def until_done(self, request: Request[Any, Any]) -> Iterator[dict[str, Any]]:
@@ -239,9 +234,9 @@ class Connection:
         self._wait_for(command, more_time)
         self._send()
         while (message := self._next_message()).seq != seq or not message.is_reply:
-            if not message.is_reply and len(self._early) < RECORDS_EARLY_MAX:
-                self._early.append(message)
-        self._notice = self._limit = None
+            if not message.is_reply and len(self._early_records) < RECORDS_EARLY_MAX:
+                self._early_records.append(message)
+        self._on_late_reply = self._limit = None
         if message.refusal is not None:
             raise message.refusal
         return message
@@ -260,13 +255,13 @@ class Connection:
                 if record.get("From"):
                     yield record
         finally:
-            self._notice = self._limit = None
+            self._on_late_reply = self._limit = None
             self._protocol.forget(query)
 
     def _wait_for(self, command: str, more_time: float) -> None:
         """Start the limit on silence and the notice for a wait; `more_time` extends the limit."""
-        self._notice = self._waiting
-        self._awaited = command
+        self._on_late_reply = self._waiting
+        self._awaited_command = command
         self._limit = None if self._silence_max is None else self._silence_max + more_time
 
     def _send(self) -> None:
@@ -285,17 +280,17 @@ class Connection:
         return message
 
     def _receive(self) -> bytes:
-        """Return the next bytes, and call `_notice` if they are late.
+        """Return the next bytes, and call `_on_late_reply` if they are late.
 
         Raises after `_limit`, unless `_keeps_waiting` returns true.
         """
         limit = self._limit
-        if self._notice is not None and (limit is None or self._patience < limit):
+        if self._on_late_reply is not None and (limit is None or self._patience < limit):
             self._socket.settimeout(self._patience)
             try:
                 return self._receive_now()
             except TimeoutError:
-                notice, self._notice = self._notice, None
+                notice, self._on_late_reply = self._on_late_reply, None
                 notice()
                 limit = None if limit is None else limit - self._patience
         while True:
@@ -308,7 +303,7 @@ class Connection:
             if limit is None:
                 continue
             if self._keeps_waiting is None or not self._keeps_waiting():
-                raise self._protocol.failure(no_answer(self._address, self._awaited, limit))
+                raise self._protocol.failure(no_answer(self._address, self._awaited_command, limit))
 
     def _receive_now(self) -> bytes:
         try:

@@ -1,8 +1,4 @@
-"""`Link`: one connection to an agent, which routes replies and records to their callers.
-
-A *session* is the client's logic, and opens a new link when one is lost. Its *driver* does the
-waiting and the I/O. A *record* is a message of a stream, and waits in that stream's `Inbox`.
-"""
+"""`Link`: one connection to an agent, which routes replies and records to their callers."""
 
 from __future__ import annotations
 
@@ -108,8 +104,8 @@ class Link:
         """Why the connection has ended; None while it is open."""
         self.driver = driver
         self.protocol = RpcProtocol(address, auth, hint=login_hint(address, tls))
-        self._replies: dict[int, Message | None] = {}
-        """The replies that somebody waits for, by the number of the request."""
+        self._awaited_replies: dict[int, Message | None] = {}
+        """By the number of the request."""
         self._wakes: dict[int, Callable[[], None]] = {}
         self._inboxes: dict[int, Inbox] = {}
         self._write: Callable[[bytes], None]
@@ -139,8 +135,8 @@ class Link:
                 if not message.is_reply:
                     if message.seq in self._inboxes:
                         self._inboxes[message.seq].put(message.body)
-                elif message.seq in self._replies:
-                    self._replies[message.seq] = message
+                elif message.seq in self._awaited_replies:
+                    self._awaited_replies[message.seq] = message
                     self._wakes[message.seq]()
         except SerfError as error:
             self.drop(error)
@@ -233,13 +229,13 @@ class Link:
     async def _reply_to(self, seq: int) -> dict[str, Any]:
         """Send the pending output, and return the body of the reply to the request `seq`."""
         if self.failure is None:
-            self._replies[seq] = None
+            self._awaited_replies[seq] = None
             woken, self._wakes[seq] = self.driver.waiter()
             try:
                 self._write(self.protocol.take_output())
                 await woken
             finally:
-                reply = self._replies.pop(seq)
+                reply = self._awaited_replies.pop(seq)
                 del self._wakes[seq]
             if reply is not None:
                 if reply.refusal is not None:

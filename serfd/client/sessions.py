@@ -1,8 +1,6 @@
 """`Session`: connecting, logging in and time limits, for all three clients.
 
 Its coroutines run on a `SessionDriver`: that of asyncio, that of Twisted, or one that blocks.
-
-A `Link` is one connection. The *records* of a stream, such as events, wait in an `Inbox`.
 """
 
 from __future__ import annotations

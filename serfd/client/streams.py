@@ -1,7 +1,6 @@
 """Async iterators over the agent's streams: events, lines of the log, and answers to a query.
 
-The client's `Session` opens a stream on its current connection, a `Link`. The stream's messages, or
-*records*, wait in an `Inbox`, which reports with `Dropped` that it has overflowed.
+A stream's records wait in an `Inbox`, which reports with `Dropped` that it has overflowed.
 """
 
 from __future__ import annotations

@@ -1,10 +1,6 @@
 """What typed clients return, and what their streams yield.
 
 The classes are plain because dataclasses would double the time that a small program takes to start.
-
-An *instance* is one member's offer of a service. A *drain* takes instances out of rotation, and
-waits for the *readers* that route to them, such as DNS. A *resource* is run by one member at a
-time, its *holder*, with the consent of a *quorum* of *voters*; a *witness* only votes.
 """
 
 from __future__ import annotations

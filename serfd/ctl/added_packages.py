@@ -102,9 +102,9 @@ class Change:
         requested = self.old.requested()
         with TemporaryDirectory() as fetched:
             given = dict(self._fetch(source, Path(fetched)) for source in sources)
-            # `pip.own` has the versions of the packages that come with serfd. A script for an
-            # earlier release may still ask for one of them. That is accepted if the present version
-            # satisfies the request (`pip.has`), unless the package is serfd itself.
+            # A script for an earlier release may still ask for a package that now comes with serfd.
+            # That is accepted if the present version satisfies the request, unless the package is
+            # serfd itself.
             for name in given.keys() & self._pip.own.keys():
                 if installation.is_own_name(name) or not self._pip.has(given[name]["source"]):
                     version = self._pip.own[name]

@@ -1,8 +1,6 @@
 """What `serfctl info`, `status`, `plugins` and `reload` print (spec/cli 2).
 
-The functions format replies of the agent, which is the running daemon. `stats` is its reply to that
-RPC command, and `report` its reply to `problems`. A *finding* is one entry of that report: an error
-or a warning with its cause and remedy. `status` is the result of `status_of`.
+`status` is the result of `status_of`.
 """
 
 from __future__ import annotations
@@ -78,7 +76,6 @@ def status_of(
             {"name": member_name(member), "addr": address_text(member)} for member in failed
         ],
         "maintenance": maintenance_of(members, report),
-        # `Expected` has the number of instances that each service should have.
         "services": services_of(instances, report.get("Expected", {})),
     }
     status |= {key: value for key, value in serf.items() if key.startswith("fail_after")}
@@ -96,9 +93,9 @@ def status_of(
 
 
 def _inferred_problems(
-    status: Mapping[str, Any], here: Mapping[str, Any], stats: Mapping[str, Mapping[str, str]]
+    status: Mapping[str, Any], own_member: Mapping[str, Any], stats: Mapping[str, Mapping[str, str]]
 ) -> list[str]:
-    """Deduce the errors of an agent that has no `problems`; `here` is its own member entry."""
+    """Deduce the errors of an agent that lacks the command `problems`."""
     problems = []
     serf = stats["serf"]
     members = status["members"]
@@ -107,8 +104,8 @@ def _inferred_problems(
     # serfd reports whether it is isolated. For Serf's agents, the failed members have to show it.
     alone = members["alive"] + members["leaving"] < 2
     isolated = serf.get("isolated", "true" if alone and members["failed"] else "false")
-    if here.get("Status") != "alive":
-        problems.append(f"it is {here.get('Status') or 'not a member'}")
+    if own_member.get("Status") != "alive":
+        problems.append(f"it is {own_member.get('Status') or 'not a member'}")
     elif isolated == "true":
         failed = f": {members['failed']} failed" if members["failed"] else ""
         problems.append(f"isolated, no other member is alive{failed}")
@@ -165,8 +162,6 @@ def status_rows(status: Mapping[str, Any], *, at_terminal: bool) -> list[tuple[s
         rows.insert(
             1, ("Version:", f"{escape_line(status['version'])}, since {_time(status['started'])}")
         )
-    # The setting `fail_after` has other members watch this one, to detect its failure faster.
-    # `fail_after_fallback` says why that is not in effect, and is empty if it is.
     if "fail_after" in status and not status.get("fail_after_fallback"):
         how = f"{status['fail_after']}, watched by {status.get('fail_after_watchers')}"
         rows.append(("Fail after:", escape_line(how)))

@@ -1,13 +1,10 @@
 """What `serfctl status -all` prints, and the reasons for its exit status.
 
-`status` is the agent's answer to `cluster-status`: the fields of `ClusterStatus`, as a dict. Its
-*problems* are what members report about themselves. Its *outages* are the members, services and
-instances that the asked agent sees down; a *doubt* says why it cannot tell. A *silent* member is
-alive but has not answered, and an *older* one does not know the question. One that is *switched
-off* has gone away during maintenance, and an *overdue* one is late in returning.
+`status` is the agent's answer to `cluster-status`: a `ClusterStatus` as a dict, whose fields that
+class describes.
 
-A row is a heading and a text. A problem that follows from another is a *result*, and is printed
-below its cause: the functions for rows take these out of `results` as they print the causes.
+A row is a heading and a text. A problem that follows from another is printed below its cause: the
+functions for rows take it out of `consequences` as they print that cause.
 """
 
 from __future__ import annotations
@@ -29,8 +26,7 @@ NAMES_SHOWN = 20
 OUTAGES_SHOWN = 20
 """Services that are down, and groups of instances, that get a row each; the JSON has all."""
 
-_AUTHORS = {"operator": "an operator", "deploy": "a deploy", "shutdown": "a shutdown"}
-"""The wording for who has ordered a maintenance."""
+_AUTHOR_TEXTS = {"operator": "an operator", "deploy": "a deploy", "shutdown": "a shutdown"}
 _KINDS = ("service", "member", "instance")
 _CRITICAL = "critical instance(s)"
 _START_IT = "check the host and start serfd on it; if it is gone for good, serfctl force-leave {}"
@@ -91,14 +87,14 @@ def cluster_text(status: Mapping[str, Any]) -> str:
         rows.append(
             ("", _IF_ALONE if is_alone else "ask again in a few seconds, or ask another member")
         )
-    results = _result_rows(status)
-    rows += _outage_rows(status, results)
-    rows += _problem_rows(status, results)
+    consequences = _consequence_rows(status)
+    rows += _outage_rows(status, consequences)
+    rows += _problem_rows(status, consequences)
     for member, count in status["omitted"].items():
         rows.append(("Not shown:", f"{member}: {count} more; see serfctl status there"))
     if off := status.get("switched_off"):
         rows.append(("Maintenance:", f"{_names(off)}: {_SWITCHED_OFF}"))
-        rows += [row for name in off for row in results.pop(due_to_any([name]), ())]
+        rows += [row for name in off for row in consequences.pop(due_to_any([name]), ())]
     rows += [("Maintenance:", _maintenance_text(entry)) for entry in status["maintenance"]]
     rows += [("Deploy:", _deploy_text(deploy)) for deploy in status["deploys"]]
     escaped = [(heading, escape_line(text)) for heading, text in rows]
@@ -120,22 +116,22 @@ def _with_planned_absences(status: Mapping[str, Any]) -> dict[str, Any]:
     return {**status, "failed": failed, "services": services}
 
 
-def _result_rows(status: Mapping[str, Any]) -> dict[str, list[tuple[str, str]]]:
+def _consequence_rows(status: Mapping[str, Any]) -> dict[str, list[tuple[str, str]]]:
     """Return a row for each problem that follows from another, by the name of that cause."""
     # A problem's `due_to` is the id of its cause, as `problem_id` builds it. If the cause is an
     # absent member, the id is `due_to_any([name])`. The key `cause` is the problem's own text.
-    results: dict[str, list[tuple[str, str]]] = {}
+    consequences: dict[str, list[tuple[str, str]]] = {}
     for problem in status["problems"]:
         if cause := problem.get("due_to"):
             text = f"as a result, on {_names(problem['members'])}: {problem['cause']}"
-            results.setdefault(cause, []).append(("", text))
-    return results
+            consequences.setdefault(cause, []).append(("", text))
+    return consequences
 
 
 def _problem_rows(
-    status: Mapping[str, Any], results: dict[str, list[tuple[str, str]]]
+    status: Mapping[str, Any], consequences: dict[str, list[tuple[str, str]]]
 ) -> list[tuple[str, str]]:
-    """Return the members' problems and the members that were not heard, each with its results."""
+    """Return the members' problems and the unheard members, each with its consequences."""
     outages: list[tuple[str, str]] = []
     lesser: list[tuple[str, str]] = []
     for problem in status["problems"]:
@@ -144,19 +140,23 @@ def _problem_rows(
         heading = "Error:" if problem["severity"] == "error" else "Warning:"
         if _is_lesser_outage(problem):
             heading = "Down:"
-        # `members` report the problem. `nodes` says where to apply the remedy, if that differs.
+        # The remedy applies to the members that report the problem, unless it names others.
         where = " or ".join(problem["nodes"]) or (
             "each" if problem["members"][1:] else problem["members"][0]
         )
         rows = lesser if heading == "Warning:" else outages
         rows.append((heading, f"{_names(problem['members'])}: {problem['cause']}"))
         rows.append(("", f"On {where}: {problem['remedy']}"))
-        rows += results.pop(problem_id(problem["kind"], problem.get("subject", "")), ())
+        rows += consequences.pop(problem_id(problem["kind"], problem.get("subject", "")), ())
     for key, heading, meaning in _UNHEARD:
         if status[key]:
             rows = lesser if key == "older" else outages
-            rows.append((heading, f"{_names(status[key])}: {_filled(meaning, status[key])}"))
-            rows += [row for name in status[key] for row in results.pop(due_to_any([name]), ())]
+            rows.append(
+                (heading, f"{_names(status[key])}: {_with_first_member(meaning, status[key])}")
+            )
+            rows += [
+                row for name in status[key] for row in consequences.pop(due_to_any([name]), ())
+            ]
     return outages + lesser
 
 
@@ -179,7 +179,7 @@ def _outages(status: Mapping[str, Any], kind: str) -> list[Mapping[str, Any]]:
 
 
 def _outage_rows(
-    status: Mapping[str, Any], results: dict[str, list[tuple[str, str]]]
+    status: Mapping[str, Any], consequences: dict[str, list[tuple[str, str]]]
 ) -> list[tuple[str, str]]:
     """Return cause and remedy of what is down, unless another row tells it.
 
@@ -191,37 +191,43 @@ def _outage_rows(
         if problem["kind"] == "check"
         for member in problem["members"]
     }
-    blocks = [_down(outage["cause"], outage["remedy"]) for outage in _outages(status, "service")]
+    blocks = [
+        _down_rows(outage["cause"], outage["remedy"]) for outage in _outages(status, "service")
+    ]
     overdue = [outage["member"] for outage in _outages(status, "member") if outage["is_overdue"]]
     if overdue:
         cause = f"{_names(overdue)}: not back from a reboot or a deploy within return_timeout"
-        blocks.append(_down(cause, _filled(_START_IT, overdue)))
-    # By service, the critical instances on running members that no check's problem explains.
-    alike: dict[str, list[Mapping[str, Any]]] = {}
+        blocks.append(_down_rows(cause, _with_first_member(_START_IT, overdue)))
+    # The critical instances on running members that no check's problem explains.
+    unexplained_by_service: dict[str, list[Mapping[str, Any]]] = {}
     for outage in _outages(status, "instance"):
         check = next(
             (name for name in outage["checks"] if (outage["member"], name) in checks), None
         )
-        # `since` is when the instance's member went missing, and None while that member runs.
-        if outage["since"] is None and check is None:
-            alike.setdefault(outage["service"], []).append(outage)
-        # The results of this instance's outage move below the row that stands for the instance.
+        is_member_running = outage["since"] is None
+        if is_member_running and check is None:
+            unexplained_by_service.setdefault(outage["service"], []).append(outage)
+        # This outage's consequences move below the row that stands for the instance.
         cause_id = (
             f"instances of {outage['service']}" if check is None else problem_id("check", check)
         )
         subject = instance_subject(outage["service"], outage["instance"], outage["member"])
-        results.setdefault(cause_id, []).extend(results.pop(problem_id("instance", subject), ()))
-    for service, (first, *others) in alike.items():
+        consequences.setdefault(cause_id, []).extend(
+            consequences.pop(problem_id("instance", subject), ())
+        )
+    for service, (first, *others) in unexplained_by_service.items():
         places = _names([f"{other['instance']} on {other['member']}" for other in others])
         cause = first["cause"] + (f"; also {places}" if others else "")
-        blocks.append(_down(cause, first["remedy"]) + results.pop(f"instances of {service}"))
+        blocks.append(
+            _down_rows(cause, first["remedy"]) + consequences.pop(f"instances of {service}")
+        )
     rows = [row for outage_rows in blocks[:OUTAGES_SHOWN] for row in outage_rows]
     if more := len(blocks[OUTAGES_SHOWN:]):
         rows.append(("Down:", f"and {more} more, which -format json lists"))
     return rows
 
 
-def _down(cause: str, remedy: str) -> list[tuple[str, str]]:
+def _down_rows(cause: str, remedy: str) -> list[tuple[str, str]]:
     return [("Down:", cause), ("", remedy)]
 
 
@@ -242,7 +248,7 @@ def _counted(counts: Mapping[str, int]) -> list[str]:
     return [f"{count} {what}" for what, count in counts.items() if count]
 
 
-def _filled(remedy: str, members: Sequence[str]) -> str:
+def _with_first_member(remedy: str, members: Sequence[str]) -> str:
     """Put the first of these members into the command with which a remedy ends, if it has one."""
     likewise = ", and likewise for the others" if members[1:] else ""
     return remedy.format(shlex.quote(members[0]) + likewise)
@@ -258,7 +264,7 @@ def _maintenance_text(entry: Mapping[str, Any]) -> str:
         what = f"{entry['name']} on {what}"
     if not entry["author"]:
         return f"{what}: author and reason are only known there"
-    by = entry["by"] or _AUTHORS.get(entry["author"], entry["author"])
+    by = entry["by"] or _AUTHOR_TEXTS.get(entry["author"], entry["author"])
     until = ""
     if entry["is_ending"]:
         until = ", until the checks pass"

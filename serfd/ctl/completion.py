@@ -20,14 +20,12 @@ if TYPE_CHECKING:
         options: tuple[Option, ...]
 
 
-_MEMBER = "NODE"
-"""The placeholder for a member's name in arguments and option values."""
+_MEMBER_PLACEHOLDER = "NODE"
 
-_PATHS = ("FILE", "DIR")
-"""The placeholders for which the shell offers file names."""
+_PATH_PLACEHOLDERS = ("FILE", "DIR")
 _BASH_FILES = "compopt -o default"
 
-_MEMBERS = (
+_LIST_MEMBERS = (
     "serfctl members -rpc-timeout 2s 2>/dev/null </dev/null "
     "| cut -d ' ' -f 1 | grep -Ex '[A-Za-z0-9._:-]+'"
 )
@@ -60,7 +58,7 @@ def bash(commands: Iterable[Command]) -> str:
     return f"""\
 # Completes serfctl in bash: serfctl completion bash > /etc/bash_completion.d/serfctl
 _serfctl_members() {{
-    {_MEMBERS}
+    {_LIST_MEMBERS}
 }}
 _serfctl() {{
     local current="${{COMP_WORDS[COMP_CWORD]}}" before="${{COMP_WORDS[COMP_CWORD-1]}}"
@@ -97,13 +95,13 @@ def zsh(commands: Iterable[Command]) -> str:
         specs = []
         for option in command.options:
             many = "*" if option.many else ""
-            spec = f"{many}-{option.name}[{_zsh(option.help)}]"
+            spec = f"{many}-{option.name}[{_zsh_escaped(option.help)}]"
             if not option.flag:
                 choices = " ".join(option.choices)
-                offered = "_serfctl_members" if option.value == _MEMBER else ""
+                offered = "_serfctl_members" if option.value == _MEMBER_PLACEHOLDER else ""
                 offered = f"({choices})" if choices else offered
-                offered = "_files" if option.value in _PATHS else offered
-                spec += f":{_zsh(option.value.lower())}:{offered}"
+                offered = "_files" if option.value in _PATH_PLACEHOLDERS else offered
+                spec += f":{_zsh_escaped(option.value.lower())}:{offered}"
             specs.append(f"'{spec}'")
         arguments = _arguments(command, commands)
         offered = "_serfctl_members" if _takes_members(command) else ""
@@ -115,13 +113,13 @@ def zsh(commands: Iterable[Command]) -> str:
         cases.append(
             f"        {command.name})\n            _arguments \\\n                {joined} ;;"
         )
-    described = "\n".join([f"        '{c.name}:{_zsh(c.summary)}'" for c in commands])
+    described = "\n".join([f"        '{c.name}:{_zsh_escaped(c.summary)}'" for c in commands])
     return f"""\
 #compdef serfctl
 # Completes serfctl in zsh: serfctl completion zsh > "${{fpath[1]}}/_serfctl"
 _serfctl_members() {{
     local -a members
-    members=(${{(f)"$({_MEMBERS})"}})
+    members=(${{(f)"$({_LIST_MEMBERS})"}})
     compadd "$@" -- $members
 }}
 _serfctl() {{
@@ -155,21 +153,21 @@ def fish(commands: Iterable[Command]) -> str:
         "# Completes serfctl in fish:",
         "# serfctl completion fish > ~/.config/fish/completions/serfctl.fish",
         "function __serfctl_members",
-        f"    {_MEMBERS}",
+        f"    {_LIST_MEMBERS}",
         "end",
         "complete -c serfctl -f",
     ]
     for command in commands:
-        summary = _fish(command.summary)
+        summary = _fish_quoted(command.summary)
         rows.append(f"complete -c serfctl -n __fish_use_subcommand -a {command.name} -d {summary}")
         seen = f"complete -c serfctl -n '__fish_seen_subcommand_from {command.name}'"
         for option in command.options:
-            row = f"{seen} -o {option.name} -d {_fish(option.help)}"
-            if option.value in _PATHS:
+            row = f"{seen} -o {option.name} -d {_fish_quoted(option.help)}"
+            if option.value in _PATH_PLACEHOLDERS:
                 row += " -rF"
             elif not option.flag:
                 choices = " ".join(option.choices)
-                offered = "(__serfctl_members)" if option.value == _MEMBER else choices
+                offered = "(__serfctl_members)" if option.value == _MEMBER_PLACEHOLDER else choices
                 row += " -x" + (f" -a '{offered}'" if offered else "")
             rows.append(row)
         arguments = _arguments(command, commands)
@@ -200,24 +198,24 @@ def _file_verbs(command: Command) -> list[str]:
 
 def _takes_members(command: Command) -> bool:
     """Whether a command takes names of members."""
-    return command.arguments.startswith(_MEMBER)
+    return command.arguments.startswith(_MEMBER_PLACEHOLDER)
 
 
 def _bash_words(option: Option) -> str:
-    if option.value in _PATHS:
+    if option.value in _PATH_PLACEHOLDERS:
         return _BASH_FILES
-    if option.value == _MEMBER:
+    if option.value == _MEMBER_PLACEHOLDER:
         return "words=$(_serfctl_members)"
     return f"words='{' '.join(option.choices)}'"
 
 
-def _zsh(text: str) -> str:
+def _zsh_escaped(text: str) -> str:
     """Escape a description within a zsh specification in single quotes."""
     special = "".join(["\\" + char if char in "[]:\\" else char for char in text])
     return special.replace("'", "'\\''")
 
 
-def _fish(text: str) -> str:
+def _fish_quoted(text: str) -> str:
     """Quote a description for fish."""
     escaped = "".join(["\\" + char if char in "'\\" else char for char in text])
     return f"'{escaped}'"

@@ -155,7 +155,6 @@ def unloaded_plugins(client: Connection, running: Iterable[Mapping[str, Any]]) -
     The list of `running` plugins does not show that: it lacks them, or has their earlier version.
     """
     problems = client.call("problems")["Problems"]
-    # A problem's `subject` is the plugin's name, and `is_outage` says that something does not run.
     faulty = {
         problem["subject"]
         for problem in problems

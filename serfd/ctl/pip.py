@@ -1,7 +1,7 @@
 """Runs pip for the Python of the Debian package, without letting it touch serfd's own libraries.
 
-`serfctl plugin install` uses it to put *added* packages into a directory of their own. serfd's
-*own* packages are all others on `sys.path`.
+`serfctl plugin install` uses it to put added packages into a directory of their own. All others on
+`sys.path` are serfd's own.
 """
 
 import json
@@ -17,7 +17,7 @@ from typing import Any
 from serfd.ctl.invocation import CommandFailure
 
 _DEBIAN_WHEELS = Path("/usr/share/python-wheels")
-_START = (
+_RUN_PIP = (
     "import json, runpy, sys; sys.path[:] = json.loads(sys.argv.pop(1)); "
     "runpy.run_module('pip', run_name='__main__')"
 )
@@ -38,14 +38,15 @@ class Pip:
 
         Raises CommandFailure if there is no pip.
         """
-        # The `sys.path` for pip: serfd's own, without the added packages.
-        self._path = [
+        self._own_sys_path = [
             folder
             for folder in sys.path
             if folder.startswith("/") and added not in Path(folder).parents
         ]
         found = [
-            package for package in distributions(path=self._path) if "Name" in package.metadata
+            package
+            for package in distributions(path=self._own_sys_path)
+            if "Name" in package.metadata
         ]
         # In reverse, so that of two versions the one that comes first on the path wins.
         self.own = {normalized(package.name): package.version for package in reversed(found)}
@@ -54,7 +55,7 @@ class Pip:
             wheel = max(_DEBIAN_WHEELS.glob("pip-*.whl"), default=None)
             if wheel is None:
                 raise CommandFailure("This needs pip: apt install python3-pip-whl")
-            self._path.insert(0, str(wheel))
+            self._own_sys_path.insert(0, str(wheel))
 
     def fetch(self, sources: Sequence[str], into: Path, where: Sequence[str] = ()) -> None:
         """Copy, download or build the wheels of these packages, without their libraries.
@@ -100,7 +101,7 @@ class Pip:
         self._run("install", "--no-deps", "--no-index", "--target", str(into), *map(str, wheels))
 
     def _run(self, command: str, *arguments: str) -> None:
-        start = [sys.executable, "-I", "-B", "-c", _START, json.dumps(self._path)]
+        start = [sys.executable, "-I", "-B", "-c", _RUN_PIP, json.dumps(self._own_sys_path)]
         done = subprocess.run(
             [*start, command, "--disable-pip-version-check", *arguments],
             stdout=subprocess.PIPE,

@@ -1,8 +1,7 @@
 """What `serfctl status` and `top` say about maintenance and the health of services.
 
-An *instance* is one member's offer of a service. A *withdrawal* is one order for maintenance: of an
-instance, of a service on this node, or, if it names neither, of the whole node. `report` is the
-agent's reply to the command `problems`, and `status` is what `serfctl status` prints as JSON.
+A withdrawal is one order for maintenance: of an instance, of a service on this node, or, if it
+names neither, of the whole node. `status` is what `serfctl status` prints as JSON.
 """
 
 from __future__ import annotations
@@ -112,14 +111,14 @@ def service_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
     # If this node has a row with its reason, the list of nodes in maintenance leaves it out.
     explained = [status["node"]] if any(not entry["id"] for entry in maintenance["here"]) else []
     nodes = [name for name in maintenance["nodes"] if name not in explained]
-    rows = _under("Maintenance:", [some_names(nodes), *here] if nodes else here)
+    rows = _rows_under_heading("Maintenance:", [some_names(nodes), *here] if nodes else here)
     return rows + health_rows(status["services"])
 
 
 def health_rows(services: Mapping[str, Mapping[str, Any]]) -> list[tuple[str, str]]:
     """Return a row for each service, the least healthy first."""
     ordered = sorted(services.items(), key=lambda pair: _healthy_share(pair[1]))
-    return _under("Services:", [_service_text(*pair) for pair in ordered])
+    return _rows_under_heading("Services:", [_service_text(*pair) for pair in ordered])
 
 
 def some_names(names: Sequence[str], shown: int = NAMES_SHOWN) -> str:
@@ -138,9 +137,8 @@ def _counts(service: Mapping[str, Any]) -> tuple[int, int]:
 def _withdrawal_text(withdrawal: Mapping[str, Any]) -> str:
     what = f"service {withdrawal['service']}" if withdrawal["service"] else withdrawal["instance"]
     where = f"{what} on this node" if what else "this node"
-    # `returned` names the instances that an operator has taken out of this maintenance singly.
-    if returned := withdrawal.get("returned"):
-        where += f", except {', '.join(returned)}"
+    if returned_instances := withdrawal.get("returned"):
+        where += f", except {', '.join(returned_instances)}"
     if by := withdrawal.get("by"):
         where += f", by {by}"
     if withdrawal.get("is_ending"):
@@ -169,7 +167,7 @@ def _service_text(name: str, service: Mapping[str, Any]) -> str:
     return "; ".join(parts)
 
 
-def _under(heading: str, lines: Sequence[str]) -> list[tuple[str, str]]:
+def _rows_under_heading(heading: str, lines: Sequence[str]) -> list[tuple[str, str]]:
     """Return at most `SERVICES_SHOWN` lines as rows, the first with `heading`; count the rest."""
     shown = [escape_line(line) for line in lines[:SERVICES_SHOWN]]
     if len(lines) > SERVICES_SHOWN:

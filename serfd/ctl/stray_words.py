@@ -73,8 +73,8 @@ def _leave_refusal(words: Sequence[str], own: str, reply: Mapping[str, Any]) -> 
     refused only if it names another member and not the agent.
     """
     addresses = {member_name(member): address_text(member) for member in reply["Members"]}
-    # `Remembered` has the names of absent members that the agent no longer lists.
-    member_by_word = {name: name for name in reply.get("Remembered", ())}
+    unlisted_names = reply.get("Remembered", ())
+    member_by_word = {name: name for name in unlisted_names}
     # The agent comes last, so that an IP address which it shares means the agent.
     for name, address in (*addresses.items(), (own, addresses[own])):
         spellings = (name, address, address.rpartition(":")[0].strip("[]"))
@@ -89,8 +89,8 @@ def _leave_refusal(words: Sequence[str], own: str, reply: Mapping[str, Any]) -> 
         != {own}
         for word in unlisted
     )
-    # `screen_width` is 0 unless a person is at a terminal.
-    is_refused = (other or has_unknown) if screen_width() else (other and own not in named)
+    is_person = screen_width() > 0
+    is_refused = (other or has_unknown) if is_person else (other and own not in named)
     if not is_refused:
         return ""
     return (

@@ -1,7 +1,4 @@
-"""Slows down the guessing of the RPC key `rpc_auth`: wrong keys delay a source's next attempts.
-
-A *source* is an IPv4 address, an IPv6 /64 network, or all clients on this machine together.
-"""
+"""Slows down the guessing of the RPC key `rpc_auth`: wrong keys delay a source's next attempts."""
 
 from typing import Final
 
@@ -23,9 +20,8 @@ class AuthThrottle:
     """The wrong keys that each source has shown."""
 
     def __init__(self) -> None:
-        self._free = Rates(1 / FORGIVEN_AFTER, FREE)
-        """A token bucket for each source. A wrong key takes a token, and the debt sets the
-        delay."""
+        self._buckets = Rates(1 / FORGIVEN_AFTER, FREE)
+        """By source. A wrong key takes a token, and the debt sets the delay."""
 
     def delay(self, source: str, now: float) -> float:
         """Return the seconds until a key from `source` may be checked.
@@ -33,10 +29,10 @@ class AuthThrottle:
         A right key has to wait as well; otherwise a client that hangs up early would know that its
         key was wrong.
         """
-        return _DELAYS.pause(self._free.of(source).missing(now))
+        return _DELAYS.pause(self._buckets.of(source).missing(now))
 
     def wrong_key(self, source: str, now: float) -> None:
         """A client of `source` showed a wrong key."""
         # Not beyond the longest delay, so that a source is forgiven within minutes.
         if self.delay(source, now) < DELAY_MAX:
-            self._free.of(source).charge(now, 1.0)
+            self._buckets.of(source).charge(now, 1.0)

@@ -1,8 +1,4 @@
-"""`Clients`: the state that all connections of the RPC server share.
-
-A *slot* is one of the limited number of connections, and a *source* is the address or network whose
-clients are counted together. The *rules* give each client its *right*, an access level.
-"""
+"""`Clients`: the state that all connections of the RPC server share."""
 
 import logging
 from collections.abc import Callable

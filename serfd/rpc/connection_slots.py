@@ -1,8 +1,4 @@
-"""How many clients may be connected, and which one is evicted when all slots are taken.
-
-A *slot* is room for one RPC connection. Clients are counted by their *source*: an IPv4 address, an
-IPv6 /64 network, or `LOCAL`.
-"""
+"""How many clients may be connected, and which one is evicted when all slots are taken."""
 
 from collections import Counter
 from collections.abc import Collection

@@ -1,8 +1,6 @@
 """RPC messages: requests are read strictly, replies and records written byte for byte as by Serf.
 
 See spec/rpc 1 and 4 to 8. A request is a header, followed by a body if its command has one.
-
-A *record* is a message of a stream, which follows the reply: an event, a log line or an answer.
 """
 
 from array import array

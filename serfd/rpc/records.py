@@ -3,8 +3,8 @@
 Streams carry events, a monitor carries log lines, a query carries its answers. A record waits while
 the client does not read, and is dropped when too many wait.
 
-A *wait* is the stream of a long command, such as a drain, and carries its progress and result.
-`seq` is the number of the request that opened a stream, and each of its records repeats it.
+A wait is the stream of a long command, such as a drain, and carries its progress and result. `seq`
+is the number of the request that opened a stream, and each of its records repeats it.
 """
 
 import logging
@@ -127,8 +127,7 @@ class RecordStream:
         self.detach: Callable[[], object] | None = None
         """Unsubscribes from the source of the records. For events and log lines, it is set only
         when the reply is sent."""
-        self._query: Deferred[Any] | None = None
-        """Fires at the end of the query."""
+        self._query_end: Deferred[Any] | None = None
         self._end_timer: IDelayedCall | None = None
         self._sender = sender
 
@@ -149,7 +148,7 @@ class RecordStream:
 
         If the client disconnects first, `query` is cancelled.
         """
-        self._query = query.addBoth(self._query_over)
+        self._query_end = query.addBoth(self._query_over)
         if self.ended:
             query.cancel()
 
@@ -158,8 +157,8 @@ class RecordStream:
         self.ended = True
         if self._end_timer is not None:
             self._end_timer.cancel()
-        if self._query is not None:
-            self._query.cancel()
+        if self._query_end is not None:
+            self._query_end.cancel()
         if self.detach is not None:
             self.detach()
         if self.dropped:
@@ -192,17 +191,15 @@ class RecordSender:
         self._monitor: dict[int, RecordStream] = {}
         self._waits: dict[int, RecordStream] = {}
         self._queries: dict[RecordStream, None] = {}
-        self._pending: dict[int, Query] = {}
-        """Queries that the client may still answer, by the ID announced to it."""
+        self._answerable_queries: dict[int, Query] = {}
+        """By the ID that was announced to the client."""
         self._last_id = 0
-        self._openings: list[Callable[[], None]] = []
-        """What opens the streams of the current request, once its reply is sent."""
-        self._queue: deque[tuple[RecordStream, bytes]] = deque()
-        """Records that wait because the client does not read."""
+        self._open_after_reply: list[Callable[[], None]] = []
+        self._unsent_records: deque[tuple[RecordStream, bytes]] = deque()
+        """They wait because the client does not read."""
         self._queued_bytes = 0
         self._is_holding = False
-        self._held: list[tuple[RecordStream, bytes]] = []
-        """Records that must not overtake a reply."""
+        self._held_behind_reply: list[tuple[RecordStream, bytes]] = []
 
     # Commands.
 
@@ -220,7 +217,7 @@ class RecordSender:
             self._subscriptions.streams[stream] = wanted
             stream.detach = partial(self._subscriptions.streams.pop, stream)
 
-        self._openings.append(start)
+        self._open_after_reply.append(start)
 
     def open_monitor(self, seq: int, level: int) -> None:
         """Send records of log lines as soon as the reply is sent. Raises CommandError."""
@@ -236,7 +233,7 @@ class RecordSender:
             stream.is_open = True
             stream.detach = self._subscriptions.follow_log(level, send)
 
-        self._openings.append(start)
+        self._open_after_reply.append(start)
 
     def open_query(self, seq: int) -> RecordStream:
         """Return the stream for the answers of a query. Raises CommandError."""
@@ -249,7 +246,7 @@ class RecordSender:
         def start() -> None:
             stream.is_open = True
 
-        self._openings.append(start)
+        self._open_after_reply.append(start)
         return stream
 
     def open_wait(self, seq: int) -> RecordStream:
@@ -281,9 +278,9 @@ class RecordSender:
 
     def pending_query(self, number: int) -> Query:
         """Return the query announced to this client with ID `number`. Raises CommandError."""
-        query = self._pending.get(number)
+        query = self._answerable_queries.get(number)
         if query is None or query.deadline <= self.clock.seconds():
-            self._pending.pop(number, None)
+            self._answerable_queries.pop(number, None)
             raise CommandError("No pending queries matching ID")
         return query
 
@@ -303,25 +300,25 @@ class RecordSender:
     def release(self) -> None:
         """Send what was kept back."""
         self._is_holding = False
-        held, self._held = self._held, []
+        held, self._held_behind_reply = self._held_behind_reply, []
         for stream, body in held:
             self.send(stream, body)
 
     def reply_sent(self) -> None:
         """Open the streams of the request that was just answered, and release the records."""
-        if self._openings:
-            openings, self._openings = self._openings, []
+        if self._open_after_reply:
+            openings, self._open_after_reply = self._open_after_reply, []
             for start in openings:
                 start()
         self._is_holding = False
-        if self._held:
+        if self._held_behind_reply:
             self.release()
 
     def resume(self) -> None:
         """Send the records that waited for the client to read."""
         self.is_full = False
-        while self._queue and not self.is_full:
-            stream, body = self._queue.popleft()
+        while self._unsent_records and not self.is_full:
+            stream, body = self._unsent_records.popleft()
             self._queued_bytes -= len(body)
             stream.queued -= 1
             if not stream.ended:
@@ -333,9 +330,9 @@ class RecordSender:
             stream.end()
         self._streams.clear()
         self._monitor.clear()
-        self._pending.clear()
-        self._held.clear()
-        self._queue.clear()
+        self._answerable_queries.clear()
+        self._held_behind_reply.clear()
+        self._unsent_records.clear()
 
     # Streams.
 
@@ -348,14 +345,14 @@ class RecordSender:
             return
         if self._is_holding or not stream.is_open:
             assert not is_last  # a timer sends the last record, long after the reply
-            self._held.append((stream, body))
+            self._held_behind_reply.append((stream, body))
             return
         if not self.is_full:
             self._transport.write(stream.header + body)
         elif is_last or (
             stream.queued < stream.queued_max and self._queued_bytes < QUEUED_BYTES_MAX
         ):
-            self._queue.append((stream, body))
+            self._unsent_records.append((stream, body))
             self._queued_bytes += len(body)
             stream.queued += 1
         else:
@@ -372,13 +369,15 @@ class RecordSender:
 
     def expect_response(self, query: Query) -> int | None:
         """Return an ID with which the client may answer `query`; None if too many wait."""
-        if len(self._pending) >= PENDING_MAX:
+        if len(self._answerable_queries) >= PENDING_MAX:
             now = self.clock.seconds()
-            self._pending = {n: q for n, q in self._pending.items() if q.deadline > now}
-            if len(self._pending) >= PENDING_MAX:
+            self._answerable_queries = {
+                n: q for n, q in self._answerable_queries.items() if q.deadline > now
+            }
+            if len(self._answerable_queries) >= PENDING_MAX:
                 return None
         self._last_id += 1
-        self._pending[self._last_id] = query
+        self._answerable_queries[self._last_id] = query
         return self._last_id
 
 

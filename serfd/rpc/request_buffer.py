@@ -43,15 +43,12 @@ class RequestBuffer:
         self.unread_max = UNREAD_BEFORE_AUTH_MAX
         """The connection raises it when the client is trusted."""
         self._data = bytearray()
-        self._at = 0
-        """Where the next value starts: beyond the data while a string is still arriving."""
-        self._values = 0
-        """Values of the current object that were measured."""
-        self._around: list[int] = []
-        """How many values are still to come in each list and map around the next value, outermost
-        first. A map's keys count too."""
-        self._maps: list[bool] = []
-        """For each of these, whether it is a map."""
+        self._next_value_at = 0
+        """Beyond the data while a string is still arriving."""
+        self._values_measured = 0
+        self._values_left: list[int] = []
+        """For each list and map around the next value, outermost first. A map's keys count too."""
+        self._is_map_by_level: list[bool] = []
 
     @property
     def is_empty(self) -> bool:
@@ -70,9 +67,9 @@ class RequestBuffer:
         """
         if not self._measure():
             raise Unfinished
-        whole = bytes(self._data[: self._at])
-        del self._data[: self._at]
-        self._at = self._values = 0
+        whole = bytes(self._data[: self._next_value_at])
+        del self._data[: self._next_value_at]
+        self._next_value_at = self._values_measured = 0
         try:
             return msgpack.unpackb(
                 whole, raw=False, unicode_errors="surrogateescape", strict_map_key=False
@@ -83,15 +80,15 @@ class RequestBuffer:
     def _measure(self) -> bool:
         """Measure the next object as far as it has arrived; return whether it is complete.
 
-        `_at`, `_around` and `_maps` keep the position, so that no byte is looked at twice.
+        It goes on where the last call stopped, so that no byte is looked at twice.
         """
         data = self._data
-        around = self._around
+        values_left = self._values_left
         forms = _FORMS
-        at = self._at
-        values = self._values
+        at = self._next_value_at
+        values = self._values_measured
         arrived = len(self._data)
-        while (not values or around) and at < arrived:
+        while (not values or values_left) and at < arrived:
             first = data[at]
             size, length_size, values_per_entry = forms[first]
             if length_size:
@@ -107,31 +104,31 @@ class RequestBuffer:
             at += size
             if values_per_entry:
                 self._enter(count, is_map=values_per_entry == 2)
-            elif around:
-                around[-1] -= 1
-            while around and not around[-1]:
-                around.pop()
-                self._maps.pop()
+            elif values_left:
+                values_left[-1] -= 1
+            while values_left and not values_left[-1]:
+                values_left.pop()
+                self._is_map_by_level.pop()
             if values > VALUES_MAX:
                 raise Undecodable(f"more than {VALUES_MAX} values in one object")
-        self._at = at
-        self._values = values
+        self._next_value_at = at
+        self._values_measured = values
         self._check_size(at)
-        return values > 0 and not around and at <= arrived
+        return values > 0 and not values_left and at <= arrived
 
     def _enter(self, count: int, *, is_map: bool) -> None:
         """Go into a list or map of `count` entries."""
-        around = self._around
+        values_left = self._values_left
         if count > ITEMS_MAX:
             raise Undecodable(f"a list or map of {count} entries: the limit is {ITEMS_MAX}")
-        if len(around) == NESTING_MAX:
+        if len(values_left) == NESTING_MAX:
             raise Undecodable(f"lists or maps nested more than {NESTING_MAX} deep")
-        if around:
-            if self._maps[-1] and not around[-1] % 2:
+        if values_left:
+            if self._is_map_by_level[-1] and not values_left[-1] % 2:
                 raise Undecodable("not MessagePack: a list or map as the key of a map")
-            around[-1] -= 1
-        around.append(2 * count if is_map else count)
-        self._maps.append(is_map)
+            values_left[-1] -= 1
+        values_left.append(2 * count if is_map else count)
+        self._is_map_by_level.append(is_map)
 
     def _check_size(self, size: int) -> None:
         if size > self.unread_max:

@@ -1,7 +1,6 @@
 """`deploys`: shows which version of each service the members have, and the last deploys.
 
-In a *deploy*, each member in turn takes a service out of rotation, runs a job, and returns the
-service. A member that was down at its start is *left out*; with `converge`, it *catches up* later.
+A member that was down at a deploy's start is left out; with `converge`, it catches up later.
 """
 
 from __future__ import annotations
@@ -20,14 +19,13 @@ if TYPE_CHECKING:
 
     from serfd.options import Parsed
 
-_STATES = {
+_REMARK_BY_STATE = {
     "current": "",
     "behind": "has missed the last successful deploy",
     "ahead": "from a deploy that has not succeeded",
     "incomplete": "its job is running, or has failed",
     "unknown": "no deploy is known to have run there",
 }
-"""The remark for each state of a member's version."""
 
 
 def deploys(given: Parsed) -> str:
@@ -69,7 +67,7 @@ def _service_text(service: Mapping[str, Any]) -> str:
             name,
             held["version"] or "-",
             held["deploy"] or "-",
-            _STATES.get(held["state"], held["state"]),
+            _REMARK_BY_STATE.get(held["state"], held["state"]),
         )
         for name, held in sorted(service["versions"].items())
     ]

@@ -1,7 +1,6 @@
 """`init`: writes the configuration of a production node.
 
-It needs no running agent. The *seeds* are the members named with -join. A *drop-in* is a plugin
-that runs just because its file is in `drop_in_dir`, without a table in the configuration.
+It needs no running agent. The seeds are the members named with -join.
 """
 
 from __future__ import annotations
@@ -90,7 +89,7 @@ def _existing_settings(folder: str) -> dict[str, Any]:
         raise ConfigError(f"{own} already exists")
     folders = [folder] if os.path.isdir(folder) else []
     tables = files.read(folders, variables=variables_for(folders), stand_in=original_of)
-    # `single` has each file's own table. Files are merged by name, and a later one wins.
+    # Files are merged by name, and a later one wins.
     for file, table in tables.single:
         if table.get("encrypt_key") or table.get("keyring_file"):
             raise ConfigError(f"{file} already has this node's key")

@@ -48,7 +48,6 @@ def inventory(given: Parsed) -> str:
         reply = client.answer(request)
         listed = request.read(reply)
     # Members that failed before the agent's restart are not in its list, but under `Missing`.
-    # `render(f, x)` calls `f(x)`, and raises RpcError if the reply has an unexpected shape.
     groups, variables, left_out = render(
         lambda missing: inventory_of([*listed, *missing]), reply.get("Missing", ())
     )
@@ -80,8 +79,8 @@ def inventory_of(
         if not _is_host(name):
             left_out.append(f"member {shown(name)}: Ansible could misread its name")
             continue
-        # `address_text` marks an invalid address with a leading question mark.
-        if address[:1] == "?":
+        is_invalid_address = address[:1] == "?"
+        if is_invalid_address:
             left_out.append(f"member {name}: its address is invalid")
             continue
         tags = {}

@@ -91,7 +91,6 @@ def keys(given: Parsed) -> str:
     start, end, error_prefix = _ACTIONS[action]
     failure = None
     removed = trimmed(given.text("remove"))
-    # The notice, if any, says that the key to remove is not installed.
     notice = find_notice(given, "absent_key", removed) if removed else ""
     with connect(given, "the members to answer") as client:
         if not as_json:

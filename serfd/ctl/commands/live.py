@@ -1,8 +1,4 @@
-"""Commands that follow the agent's records until Ctrl-C: `monitor`, `members -watch`.
-
-A *record* is a message that the agent sends on an open stream: an event or a line of its log.
-`render(f, x)` calls `f(x)`, and raises RpcError if `x` has an unexpected shape.
-"""
+"""Commands that follow the agent's records until Ctrl-C: `monitor`, `members -watch`."""
 
 from __future__ import annotations
 

@@ -1,8 +1,6 @@
 """`maint`: takes an instance, a service or a whole node out of rotation, or puts it back.
 
-With -wait, beginning maintenance is a *drain*: the agent waits until all *readers*, such as DNS and
-the generated files of load balancers, have applied the change. Meanwhile it streams its progress as
-*records*, each with a `State`.
+With -wait, beginning maintenance is a drain, whose progress comes as records with a `State`.
 """
 
 from __future__ import annotations
@@ -41,7 +39,7 @@ def maint(given: Parsed) -> str:
     instance = given.text("service")
     enable = given.flag("enable")
     node = given.text("node")
-    _check(given)
+    _check_options(given)
     # Before -disable, find out whether other maintenance will keep the instances withdrawn.
     notice = "" if enable else find_notice(given, "other_maintenance", node, instance)
     state: Mapping[str, Any] = {}
@@ -79,7 +77,7 @@ def maint(given: Parsed) -> str:
     return with_notice("", notice)
 
 
-def _check(given: Parsed) -> None:
+def _check_options(given: Parsed) -> None:
     """Raise Misuse if the options contradict each other or are incomplete."""
     if given.flag("enable") == given.flag("disable"):
         raise Misuse("Either -enable or -disable must be specified.")

@@ -1,9 +1,4 @@
-"""Commands about members: `members`, `join`, `force-leave`, `reachability`, `rtt`.
-
-Each command takes the parsed command line, and returns what is still to be printed. `render(f, x)`
-calls `f(x)`, and raises RpcError if the agent's reply `x` has an unexpected shape. `find_notice`
-runs the named function of `serfd.ctl.notices`, which may have a hint for a person at a terminal.
-"""
+"""Commands about members: `members`, `join`, `force-leave`, `reachability`, `rtt`."""
 
 from __future__ import annotations
 

@@ -1,8 +1,4 @@
-"""`owner`: lists who holds each resource, or moves one to another member.
-
-A *resource* is something that one member at a time runs, such as a floating IP. That member is its
-*holder*, by a lease that the *voters* grant. A *witness* is a voter that never holds it.
-"""
+"""`owner`: lists who holds each resource, or moves one to another member."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
 """`plugin install`, `plugin remove` and `plugin rebuild`, for the Debian package.
 
-A change builds a new *generation*, a directory with all added Python packages, and then activates
-it. A *drop-in* is a plugin that runs just because its file is in `drop_in_dir`.
+A change builds a new directory with all added Python packages, and then activates it.
 """
 
 import os
@@ -56,7 +55,6 @@ def change_packages(action: str, packages: Sequence[str]) -> str:
         )
     root = Path(installation.ADDED_PACKAGES)
     try:
-        # `change.old` is the active generation, and `change.new` the one that is being built.
         with changing(root, Pip(root)) as change:
             if action == "install":
                 change.install(packages)
@@ -71,8 +69,9 @@ def change_packages(action: str, packages: Sequence[str]) -> str:
             fault = _activate_unless_worse(change)
             # A reload can load additional packages, but replacing or removing one needs a restart.
             is_code_replaced = not change.new.has_all_of(change.old)
-            # The tables that the operator must add to use the newly installed plugins.
-            tables = [f"[plugins.{name}]" for name in change.new.plugins() - change.old.plugins()]
+            tables_to_add = [
+                f"[plugins.{name}]" for name in change.new.plugins() - change.old.plugins()
+            ]
     except CommandFailure as error:
         raise CommandFailure(f"{error}\nNothing was changed") from None
     except OSError as error:
@@ -80,15 +79,15 @@ def change_packages(action: str, packages: Sequence[str]) -> str:
         raise CommandFailure(
             f"Cannot change {error.filename or root}: {error.strerror}{hint}"
         ) from None
-    if "PYTHONPATH=" in _service("Environment"):
+    if "PYTHONPATH=" in _unit_property("Environment"):
         report += "The service sets PYTHONPATH, whose packages come first: systemctl edit serfd\n"
     if fault:
         raise CommandFailure(f"{report}Fix the configuration, then restart serfd:\n{fault}")
     if is_code_replaced:
         report += _restart(report)
-    if tables:
-        report += f"Add {' and '.join(sorted(tables))} to a .toml file in {CONFIG_DIR}.\n"
-    return report + ("To use it: serfctl reload\n" if tables or not is_code_replaced else "")
+    if tables_to_add:
+        report += f"Add {' and '.join(sorted(tables_to_add))} to a .toml file in {CONFIG_DIR}.\n"
+    return report + ("To use it: serfctl reload\n" if tables_to_add or not is_code_replaced else "")
 
 
 def _differences(old: Generation, new: Generation) -> str:
@@ -142,7 +141,7 @@ def _check() -> _Checked:
     return _Checked(bool(is_listed), set(names.partition("\n")[0].split(", ")), output)
 
 
-def _service(key: str) -> str:
+def _unit_property(key: str) -> str:
     """Return a property of the unit `serfd`; nothing on a machine without systemd."""
     if not os.path.isdir(_BOOTED_BY_SYSTEMD):
         return ""
@@ -153,7 +152,7 @@ def _service(key: str) -> str:
 def _restart(report: str) -> str:
     """Restart a running service, because Python never forgets a module that it has imported."""
     command = ["systemctl", "restart", "serfd"]
-    if _service("ActiveState") not in ("active", "activating", "reloading"):
+    if _unit_property("ActiveState") not in ("active", "activating", "reloading"):
         return "A serfd that is running keeps the old code until you restart it.\n"
     if subprocess.call(command):
         raise CommandFailure(f"{report}`{shlex.join(command)}` failed: see journalctl -u serfd")

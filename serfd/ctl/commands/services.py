@@ -1,4 +1,4 @@
-"""`services`: lists the instances of services, each of which is one member's offer of a service."""
+"""`services`: lists the instances of services."""
 
 from __future__ import annotations
 
@@ -46,11 +46,9 @@ def _sorted(found: Sequence[Mapping[str, Any]]) -> list[Instance]:
 
 
 def _json(found: Sequence[Mapping[str, Any]]) -> str:
-    # `__slots__` has the fixed attributes; `fields` has further ones that differ from their
-    # defaults.
-    names = Instance.__slots__
+    fixed_attributes = Instance.__slots__
     shown = [
-        {name: getattr(instance, name) for name in names} | instance.fields
+        {name: getattr(instance, name) for name in fixed_attributes} | instance.fields
         for instance in _sorted(found)
     ]
     return json_text({"instances": shown})

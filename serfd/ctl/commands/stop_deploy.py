@@ -1,7 +1,6 @@
 """`deploys -stop`: asks the members of a service's running deploy to go no further.
 
-In a *deploy*, the members run a job for a service one after the other. The request to stop is a
-query, which `sealed` signs with the secret of the plugin `runner`, if there is one.
+The request is a query, signed with the secret of the plugin `runner`, if there is one.
 """
 
 from __future__ import annotations
@@ -23,12 +22,11 @@ if TYPE_CHECKING:
 
 STOP = "run-stop"
 """The name of the query."""
-_STATES = {
+_TEXT_BY_STATE = {
     "stopped": "does not run the job",
     "finishing": "has begun, and finishes its part",
     "ended": "has ended its part",
 }
-"""The wording for each state with which a member can answer."""
 _SILENT = "no answer; with a serfd before 0.7.0, it stops when another member does"
 
 
@@ -85,4 +83,4 @@ def _unfinished(body: Mapping[str, Any], service: str) -> dict[str, set[str]]:
 
 def _line(name: str, answer: Mapping[str, Any]) -> str:
     how = str(answer.get("error", answer.get("state")))
-    return escape_line(f"{name}: {_STATES.get(how, how)}") + "\n"
+    return escape_line(f"{name}: {_TEXT_BY_STATE.get(how, how)}") + "\n"

@@ -1,9 +1,6 @@
 """`top`: the agent, its members and their changes on one screen, until q or Ctrl-C.
 
 A thread asks the agent, so that the screen obeys keys and resizing even while no answer comes.
-
-The row `Owners` shows the *resources*: things that one member at a time holds, such as a floating
-IP. `render(f, x)` calls `f(x)`, and raises RpcError if the agent's reply `x` is malformed.
 """
 
 from __future__ import annotations
@@ -61,10 +58,9 @@ _LINE_KEYS = {b"\x1b[A": -1, b"\x1bOA": -1, b"k": -1, b"\x1b[B": 1, b"\x1bOB": 1
 """The keys that scroll by a line, with their directions: the arrows, k and j."""
 _PAGE_KEYS = {b"\x1b[5~": -1, b"b": -1, b"\x1b[6~": 1, b" ": 1}
 
-_OPEN = "\x1b[?1049h\x1b[?25l\x1b[?7l"
-"""Switches to the terminal's alternate screen, hides the cursor, and turns off line wrapping, which
-a wide character could trigger. `_CLOSE` undoes that."""
-_CLOSE = "\x1b[?7h\x1b[?25h\x1b[?1049l"
+_ENTER_FULL_SCREEN = "\x1b[?1049h\x1b[?25l\x1b[?7l"
+"""Also hides the cursor, and turns off line wrapping, which a wide character could trigger."""
+_LEAVE_FULL_SCREEN = "\x1b[?7h\x1b[?25h\x1b[?1049l"
 
 
 def top(given: Parsed) -> str:
@@ -83,14 +79,14 @@ def top(given: Parsed) -> str:
     try:
         tty.setcbreak(keyboard)
         _forbid_suspending(keyboard)
-        say(_OPEN)
+        say(_ENTER_FULL_SCREEN)
         _show(follower, keyboard)
     except KeyboardInterrupt:
         pass
     except ConnectionClosed:
         raise ended("connection") from None
     finally:
-        say(_CLOSE)
+        say(_LEAVE_FULL_SCREEN)
         termios.tcsetattr(keyboard, termios.TCSAFLUSH, before)
         follower.stop()
         client.close()
@@ -175,8 +171,8 @@ class Follower(Thread):
         self._changes: deque[str] = deque(maxlen=CHANGES_KEPT)
         self._members: list[dict[str, Any]] = []
         self._instances: list[dict[str, Any]] = []
-        self._counts: list[str | None] = []
-        """The agent's counts of members when it sent `_members`; empty if they have changed."""
+        self._counts_when_fetched: list[str | None] = []
+        """Empty if the members have changed since."""
         self._members_due = self._owners_due = 0.0
         self._owners: list[tuple[str, str]] = []
 
@@ -203,16 +199,16 @@ class Follower(Thread):
         for record in self._client.take_records():
             lines = render(lambda record: change_text(now, record), record).splitlines()
             self._changes.extend(lines)
-            self._counts = []
+            self._counts_when_fetched = []
         counts = [stats.get("serf", {}).get(name) for name in ("members", "failed", "left")]
         # The list of members may be large, so it is fetched only after a change: other counts, or
-        # an event on the stream, which has emptied `_counts` above.
-        if counts != self._counts and monotonic() >= self._members_due:
+        # an event on the stream.
+        if counts != self._counts_when_fetched and monotonic() >= self._members_due:
             asked = monotonic()
             members = self._client.members()
             self._instances = render(lambda stats: instances_of(self._client, stats), stats)
             self._members = render(lambda found: _listed(found, self._instances), members)
-            self._counts = counts
+            self._counts_when_fetched = counts
             self._members_due = monotonic() + MEMBERS_PAUSE * (monotonic() - asked)
         report = render(lambda stats: report_of(self._client, stats), stats)
         state = render(lambda stats: _state(stats, self._members, report, self._instances), stats)
@@ -313,13 +309,8 @@ def page(
 ) -> str:
     """Return at most `height` lines of at most `width` characters, without a final newline.
 
-    Args:
-        view: None until the agent has answered.
-        width: columns of the terminal.
-        height: lines of the terminal.
-        first: the index of the first member that is shown.
-        silence: seconds since the last answer, if it is late; otherwise 0.
-        coloured: show statuses in colour.
+    `view` is None until the agent has answered. The list of members begins at the index `first`.
+    `silence` is the seconds since the last answer if the next is late, and otherwise 0.
     """
     if view is None:
         return "Waiting for the agent to answer ... (q quits)"[:width]
