@@ -1,4 +1,4 @@
-"""Keeps the last lines of the log for *monitors*: RPC clients that follow the log."""
+"""`LogRing`: keeps the last lines of the log for monitors."""
 
 import logging
 from collections import deque

@@ -1,8 +1,7 @@
 """Hides the arguments of event handlers from clients without the right `admin`.
 
-An *event handler* is a command line that the daemon runs for events, as in Serf. The log and
-`stats` quote it, and its arguments may include a token. `public_command` returns only the program
-of a command line that looks as if it had one.
+An event handler is a command line that the daemon runs for events, as in Serf. The log and `stats`
+quote it, and its arguments may include a token.
 """
 
 from collections.abc import Iterable, Mapping

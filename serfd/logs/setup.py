@@ -1,7 +1,4 @@
-"""Sends the log to the console, to syslog, and to the ring that RPC monitors read.
-
-The *ring* keeps the last lines in memory, and a *monitor* is a client that follows the log.
-"""
+"""Sends the log to the console, to syslog, and to the ring that RPC monitors read."""
 
 import logging
 from functools import cache

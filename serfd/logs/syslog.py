@@ -38,8 +38,7 @@ class Syslog(logging.Handler):
         self._socket: socket.socket | None = None
         self.dropped = 0
         """Lines that were lost."""
-        self._unreported = 0
-        """Lines that were lost since the last report of lost lines."""
+        self._unreported_drops = 0
         if not self._connect():
             raise UnavailableError(
                 f"Syslog setup failed: nothing listens at {', '.join(paths)}; start a syslog "
@@ -64,7 +63,7 @@ class Syslog(logging.Handler):
                 self._report_lost()
                 return
         self.dropped += 1
-        self._unreported += 1
+        self._unreported_drops += 1
 
     def close(self) -> None:
         """Close the connection; there will be no more lines."""
@@ -80,8 +79,8 @@ class Syslog(logging.Handler):
         return data[: SYSLOG_SIZE_MAX - 1] + b"\n"
 
     def _report_lost(self) -> None:
-        if self._unreported:
-            lost, self._unreported = self._unreported, 0
+        if self._unreported_drops:
+            lost, self._unreported_drops = self._unreported_drops, 0
             logging.getLogger("serfd.agent").warning(
                 "Log lines lost because syslog did not accept them: %d", lost
             )

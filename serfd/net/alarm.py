@@ -1,7 +1,6 @@
 """Timers on a given clock: the driver's `Alarm`, and `repeat`.
 
-The *driver* runs the gossip protocol on the reactor, and needs only one timer, which it moves to
-the protocol's next due time after each input. A *turn* is one iteration of the reactor.
+The driver needs only one timer, which it moves to the node's next due time after each input.
 """
 
 import math
@@ -66,20 +65,19 @@ class Alarm:
         self._ring = ring
         self._due = 0.0
         self._call: IDelayedCall | None = None
-        self._deadline: Deadline | None = None
-        """The cheaper timer that serfd's own reactor lends to one alarm; else `_call` is used."""
+        self._lent_deadline: Deadline | None = None
+        """Cheaper than a delayed call. serfd's own reactor lends it to one alarm."""
         if hasattr(clock, "lend_deadline"):
-            self._deadline = clock.lend_deadline(self._reached)
-        self._is_late = False
-        """Whether the process was stalled, and the alarm rings after one more turn."""
+            self._lent_deadline = clock.lend_deadline(self._reached)
+        self._is_deferred_after_stall = False
 
     def set(self, due: float) -> None:
         """Ring at this time, and no longer at the time set before."""
-        if self._is_late or (due == self._due and self._call is not None):
+        if self._is_deferred_after_stall or (due == self._due and self._call is not None):
             return
         self._due = due
-        if self._deadline is not None:
-            self._deadline.at = due
+        if self._lent_deadline is not None:
+            self._lent_deadline.at = due
             return
         delay = max(0.0, due - self._clock.seconds())
         if self._call is not None:
@@ -89,8 +87,8 @@ class Alarm:
 
     def cancel(self) -> None:
         """Do not ring."""
-        if self._deadline is not None:
-            self._deadline.at = math.inf
+        if self._lent_deadline is not None:
+            self._lent_deadline.at = math.inf
         if self._call is not None:
             self._call.cancel()
             self._call = None
@@ -101,10 +99,10 @@ class Alarm:
             return
         # Twisted runs due timers before it reads sockets. After a stall, the ack of a probe may
         # still be in the socket: wait one turn, so that it is read before the probe fails.
-        self._is_late = True
+        self._is_deferred_after_stall = True
         self._call = self._clock.callLater(0, self._ring_now)
 
     def _ring_now(self) -> None:
-        self._is_late = False
+        self._is_deferred_after_stall = False
         self._call = None
         self._ring()

@@ -109,7 +109,7 @@ def address_in(network: IPNetwork, *, key: str, interface: str = "") -> str:
 def holder_of(address: str) -> int:
     """Return the index of the interface that has an address, or 0. Raises UnavailableError."""
     packed = ipaddress.ip_address(address).packed
-    for head, values in _list(_GET_ADDRESSES, _ADDRESS):
+    for head, values in _ask_kernel(_GET_ADDRESSES, _ADDRESS):
         if packed == (values.get(_IFA_LOCAL) or values[_IFA_ADDRESS]):
             return int(_ADDRESS.unpack(head)[-1])
     return 0
@@ -211,26 +211,25 @@ def _default_route_index() -> int:
 
 
 def _indexes_up() -> set[int]:
-    """Return the indexes of all interfaces that are up."""
     return {index for index, flags in _link_flags().items() if flags & _IFF_UP}
 
 
 def _link_flags() -> dict[int, int]:
-    links = [_LINK.unpack(head) for head, _ in _list(_GET_LINKS, _LINK)]
+    links = [_LINK.unpack(head) for head, _ in _ask_kernel(_GET_LINKS, _LINK)]
     return {index: flags for _, _, index, flags, _ in links}
 
 
-class _Held(NamedTuple):
+class _AssignedAddress(NamedTuple):
     link: int
     """The index of its interface."""
     address: IPInterface
     is_stable: bool
 
 
-def _addresses() -> list[_Held]:
+def _addresses() -> list[_AssignedAddress]:
     """Return the host's own addresses, IPv4 first."""
     found: list[tuple[int, IPInterface, int]] = []
-    for head, values in _list(_GET_ADDRESSES, _ADDRESS):
+    for head, values in _ask_kernel(_GET_ADDRESSES, _ADDRESS):
         _, prefix, flags, _, index = _ADDRESS.unpack(head)
         is_expiring = flags & (_DEPRECATED | _PERMANENT) == _DEPRECATED
         if is_expiring or values.get(_IFA_LABEL, b"").endswith(b":serfd\0"):
@@ -243,7 +242,7 @@ def _addresses() -> list[_Held]:
         if address.network.num_addresses > 1:
             subnets[index].add(address.network)
     return [
-        _Held(index, address, _is_stable(address, flags, subnets[index]))
+        _AssignedAddress(index, address, _is_stable(address, flags, subnets[index]))
         for index, address, flags in found
     ]
 
@@ -261,7 +260,7 @@ def _is_stable(address: IPInterface, flags: int, subnets: Collection[IPNetwork])
     return not (is_single and any(address.ip in subnet for subnet in subnets))
 
 
-def _list(kind: int, head: struct.Struct) -> list[tuple[bytes, dict[int, bytes]]]:
+def _ask_kernel(kind: int, head: struct.Struct) -> list[tuple[bytes, dict[int, bytes]]]:
     """Return the head and attributes of all links or all addresses. Raises UnavailableError."""
     try:
         return netlink_request(kind, bytes(head.size))

@@ -114,8 +114,7 @@ class PortOpener:
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
-        self._unused: dict[Place, Bound] = {}
-        """The sockets that closed ports have kept."""
+        self._kept_sockets: dict[Place, Bound] = {}
 
     def listen(
         self, key: str, where: str, factory: IProtocolFactory, *, mode: int, group: str
@@ -132,7 +131,7 @@ class PortOpener:
             bound = self.take(key, place)
             own = bound.socket
             served = self._reactor.adoptStreamPort(own.fileno(), own.family, factory)
-        return _Port(self._unused, place, bound, served)
+        return _Port(self._kept_sockets, place, bound, served)
 
     def listen_udp(self, key: str, where: str, received: Received) -> OpenPort:
         """Receive datagrams at `HOST:PORT`. Raises ConfigError."""
@@ -142,24 +141,24 @@ class PortOpener:
         if place.host in (ANYWHERE, "::"):
             own = _WildcardSocket(own)
         served = UdpPort(own, _Datagrams(received, own), self._reactor)
-        return _Port(self._unused, place, bound, served)
+        return _Port(self._kept_sockets, place, bound, served)
 
     def close_unused(self) -> None:
         """Close the sockets that closed ports have kept and no other port has taken over."""
-        while self._unused:
-            self._unused.popitem()[1].close()
+        while self._kept_sockets:
+            self._kept_sockets.popitem()[1].close()
 
     def keep(self, place: Place, bound: Bound) -> None:
         """Keep a socket for the next port at its place."""
         # `ChildCaller` uses this and `take` for sockets that it lends to a plugin's own process.
-        self._unused[place] = bound
+        self._kept_sockets[place] = bound
 
     def take(self, key: str, place: Place) -> Bound:
         """Return the unused socket at a place, or a new one; close one that is in the way."""
-        found = self._unused.pop(place, None)
-        for other in list(self._unused):
+        found = self._kept_sockets.pop(place, None)
+        for other in list(self._kept_sockets):
             if other.excludes(place):
-                self._unused.pop(other).close()
+                self._kept_sockets.pop(other).close()
         return found or self._bind(key, place)
 
     def _bind(self, key: str, place: Place) -> Bound:
@@ -177,7 +176,7 @@ class _Port:
     def __init__(self, unused: dict[Place, Bound], place: Place, bound: Bound, served: Any) -> None:
         """`unused` gets the socket if the port keeps it; `served` is Twisted's port."""
         self.address = bound.address
-        self._unused = unused
+        self._kept_sockets = unused
         self._place = place
         self._bound = bound
         self._is_ipv6 = bound.socket.family == socket.AF_INET6
@@ -199,7 +198,7 @@ class _Port:
         if served is None:
             return succeed(None)
         if keep:
-            self._unused[self._place] = self._bound
+            self._kept_sockets[self._place] = self._bound
         else:
             self._bound.close()
         return maybeDeferred(served.stopListening).addCallback(lambda _: None)

@@ -1,8 +1,7 @@
 """The daemon's Twisted reactor, which uses monotonic time, and a wrapper for an application's.
 
-`MonotonicReactor` also takes *shortcuts*: it replaces parts of Twisted's main loop to save CPU time
-in each iteration, or *turn*. One is its `Deadline`, a single timer outside Twisted's heap that is
-moved by a mere assignment.
+`MonotonicReactor` also takes shortcuts: it replaces parts of Twisted's main loop to save CPU time
+in each turn. One is its `Deadline`, a single timer outside Twisted's heap.
 """
 
 import math
@@ -59,7 +58,7 @@ class MonotonicReactor(EPollReactor):
         """Transports that got something to write in this turn."""
         self._plugin_pools: dict[str, ThreadPool] = {}
         self._listener: IterationListener | None = None
-        self._deadline = Deadline(_nobody)
+        self._deadline = Deadline(_not_lent)
         super().__init__(*args)  # type: ignore[no-untyped-call]
         self.installNameResolver(SystemResolver(self))
         self._takes_shortcuts = all(hasattr(self, name) for name in PRIVATE_NAMES)
@@ -92,7 +91,7 @@ class MonotonicReactor(EPollReactor):
 
     def lend_deadline(self, function: Callable[[], None]) -> Deadline | None:
         """Return the reactor's one `Deadline`, which now calls `function`; None if it is taken."""
-        if self._deadline.function is not _nobody or not self._takes_shortcuts:
+        if self._deadline.function is not _not_lent or not self._takes_shortcuts:
             return None
         self._deadline.function = function
         return self._deadline
@@ -193,8 +192,8 @@ class MonotonicReactor(EPollReactor):
                 super().addWriter(writer)  # type: ignore[no-untyped-call]
 
 
-def _nobody() -> None:
-    """The function of a deadline that has not been lent."""
+def _not_lent() -> None:
+    pass
 
 
 def install() -> MonotonicReactor:

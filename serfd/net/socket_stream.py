@@ -18,8 +18,7 @@ RECEIVE_SIZE = 65_536
 """The most bytes that one `read` returns."""
 
 _UNDER_WAY = (errno.EINPROGRESS, errno.EALREADY)
-_RESET = struct.pack("ii", 1, 0)
-"""The value of SO_LINGER with which closing discards what is unsent."""
+_LINGER_DISCARDS_UNSENT = struct.pack("ii", 1, 0)
 
 
 class SocketStream:
@@ -75,7 +74,9 @@ class SocketStream:
         self._reactor.removeWriter(self)
         with suppress(OSError):
             if self._unsent:
-                self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
+                self._socket.setsockopt(
+                    socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_DISCARDS_UNSENT
+                )
             else:  # A server that has sent a greeting would otherwise see only a reset.
                 self._socket.shutdown(socket.SHUT_RDWR)
         self._socket.close()

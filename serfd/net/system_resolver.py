@@ -53,8 +53,7 @@ class SystemResolver:
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
         self._threads = DeferredSemaphore(LOOKUPS_MAX)
-        self._waiting: dict[_Question, list[Deferred[_Addresses]]] = {}
-        """Those who wait for each lookup that is under way."""
+        self._waiters_by_question: dict[_Question, list[Deferred[_Addresses]]] = {}
 
     def look_up(self, host: str) -> Deferred[_Addresses]:
         """Return the addresses of a host. Fails as `socket.getaddrinfo` does."""
@@ -95,8 +94,8 @@ class SystemResolver:
             with suppress(ValueError):
                 waiting.remove(cancelled)
 
-        is_new = question not in self._waiting
-        waiting = self._waiting.setdefault(question, [])
+        is_new = question not in self._waiters_by_question
+        waiting = self._waiters_by_question.setdefault(question, [])
         answer = Deferred[_Addresses](forget)
         waiting.append(answer)
         if is_new:
@@ -110,7 +109,7 @@ class SystemResolver:
         return result
 
     def _ended(self, outcome: _Addresses | Failure, question: _Question) -> None:
-        waiting = self._waiting.pop(question)
+        waiting = self._waiters_by_question.pop(question)
         while waiting:
             waiting.pop(0).callback(outcome)
 

@@ -1,7 +1,6 @@
 """Twisted's protocols for gossip over UDP and TCP.
 
-They only move bytes between the sockets and a `Listener`, the driver that runs the gossip protocol.
-A *stream* is one TCP connection, and a *turn* is one iteration of the reactor.
+They only move bytes between the sockets and a `Listener`, which is the driver.
 """
 
 import os

@@ -31,14 +31,13 @@ class DiskDeadline:
         """
         self._clock = clock
         self._report = report
-        self._overdue: set[object] = set()
-        self._waiting: dict[Deferred[Any], None] = {}
-        """The results of `wait` that have not fired, oldest first."""
+        self._overdue_work: set[object] = set()
+        self._unfired_waits: dict[Deferred[Any], None] = {}
 
     @property
     def hangs(self) -> bool:
         """Whether some work has been going on for more than 5 s."""
-        return bool(self._overdue)
+        return bool(self._overdue_work)
 
     def run(
         self, begin: "Callable[P, Deferred[T]]", /, *args: P.args, **kwargs: P.kwargs
@@ -60,8 +59,8 @@ class DiskDeadline:
         def ended(outcome: T) -> T:
             if timer.active():
                 timer.cancel()
-            if key in self._overdue:
-                self._overdue.remove(key)
+            if key in self._overdue_work:
+                self._overdue_work.remove(key)
                 if not self.hangs:
                     self._report("")
             return outcome
@@ -77,24 +76,24 @@ class DiskDeadline:
         """
         if self.hangs:
             return fail(TimeoutError(HANGS))
-        result: Deferred[T] = Deferred(self._waiting.pop)
+        result: Deferred[T] = Deferred(self._unfired_waits.pop)
 
         def ended(outcome: Any) -> None:
-            if result in self._waiting:
-                del self._waiting[result]
+            if result in self._unfired_waits:
+                del self._unfired_waits[result]
                 result.callback(outcome)
 
         work = begin()
-        self._waiting[result] = None
+        self._unfired_waits[result] = None
         _ = work.addBoth(ended)
         return result
 
     def _expire(self, key: object) -> None:
         is_new = not self.hangs
-        self._overdue.add(key)
+        self._overdue_work.add(key)
         if is_new:
             self._report(HANGS)
-        while self._waiting:
-            result = next(iter(self._waiting))
-            del self._waiting[result]
+        while self._unfired_waits:
+            result = next(iter(self._unfired_waits))
+            del self._unfired_waits[result]
             result.errback(TimeoutError(HANGS))

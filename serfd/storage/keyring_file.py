@@ -138,14 +138,12 @@ class RotatedKeys(KeyringFile):
         self._digest = key_digest(configured)
         self.keys = [configured]
         """The keys to start with."""
-        self._is_outdated = False
-        """Whether `encrypt_key` has been edited since the file was written."""
+        self._is_encrypt_key_edited = False
         self._unknown = Unknowns()
         try:
             document = msgspec.json.decode(read_text(self._path))
-            # `_unknown` keeps the fields that a later release has added, and `_write` puts them
-            # back. The file is read as one entry, so that no single unreadable key is skipped:
-            # without the first key, another would encrypt.
+            # The file is read as one entry, so that no single unreadable key is skipped: without
+            # the first key, another would encrypt.
             stored = self._unknown.read_entry(document, _Rotated, at=())
             keys = [decode_key(text, what="one of its keys") for text in stored.keys]
         except FileNotFoundError:
@@ -156,8 +154,8 @@ class RotatedKeys(KeyringFile):
                 "encrypt_key to the cluster's current key"
             ) from None
         self.unknown.set(unknown_in_file(self._path, self._unknown.descriptions()))
-        self._is_outdated = stored.encrypt_key_sha256 != self._digest
-        if not self._is_outdated:
+        self._is_encrypt_key_edited = stored.encrypt_key_sha256 != self._digest
+        if not self._is_encrypt_key_edited:
             self.keys = keys
             _log.info("Restored keyring with %d keys from %s", len(keys), self._path)
         elif configured in keys:
@@ -168,7 +166,7 @@ class RotatedKeys(KeyringFile):
 
     def record_edit(self) -> None:
         """Rewrite the file if `encrypt_key` was edited, so that changing it back is noticed too."""
-        if self._is_outdated:
+        if self._is_encrypt_key_edited:
             _ = self.save(tuple(self.keys))
 
     def _write(self, keys: list[str]) -> None:

@@ -40,17 +40,17 @@ class Lookups:
             held_back.append(Deferred(held_back.remove))
             return held_back[-1].addCallback(lambda _: self.run(path, look))
         work = self._in_thread(look)
-        # `eagerly` blocks for a moment, so a quick lookup has its result already.
         if work.called:
             return work
-        # The deadline calls `_note` when watched work has taken 5 s, and when all such has ended.
-        deadline = self._deadlines.get(path) or DiskDeadline(self._clock, partial(self._note, path))
+        deadline = self._deadlines.get(path) or DiskDeadline(
+            self._clock, partial(self._set_hanging, path)
+        )
         self._deadlines.renew(path, deadline)
         result: Deferred[T] = Deferred()  # cancelling it must not end the watch over the thread
         _ = deadline.watch(work.chainDeferred(result))
         return result
 
-    def _note(self, path: str, why: str) -> None:
+    def _set_hanging(self, path: str, why: str) -> None:
         """Note why the disk of a path counts as hanging; an empty `why` says that it answers."""
         if why:
             self._held_back.setdefault(path, [])

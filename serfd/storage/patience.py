@@ -8,8 +8,7 @@ from collections.abc import Callable
 from time import monotonic
 
 WAIT_MAX = 0.05
-"""The most seconds of one wait, as for a line of the log or an event that is stored for a
-plugin."""
+"""The most seconds of one wait, as for a line of the log or a plugin's stored event."""
 SHARE_MAX = 0.1
 """The largest share of its time that the reactor spends waiting with one `Patience`."""
 

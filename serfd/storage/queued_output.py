@@ -47,16 +47,13 @@ class OutputQueue:
         self._waiting = bytearray()
         self._size = 0
         """The bytes that wait or are being written."""
-        self._ends_line = True
-        """Whether the last bytes that were accepted end with a newline."""
+        self._ends_with_newline = True
         self._is_dropping = False
-        self._uncounted = 0
-        """The dropped lines that `losses.dropped` has not been told of yet."""
-        self._in_gap = 0
+        self._unreported_drops = 0
+        self._lines_in_gap = 0
         """The lines that were dropped since `losses.resumed` was last called."""
         self._can_skip_thread = _may_write_without_waiting(descriptor)
         self._patience = Patience()
-        """Limits how long a caller waits for the thread to write its bytes."""
         self._thread: threading.Thread | None = None
         self.write: Callable[[bytes], object] = self._enqueue
         """Takes bytes for the descriptor."""
@@ -82,16 +79,16 @@ class OutputQueue:
             if self._thread is None and not self._start():
                 self._write_now(data)
                 return
-            if self._can_skip_thread and not (self._size or self._in_gap):
+            if self._can_skip_thread and not (self._size or self._lines_in_gap):
                 data = self._write_without_waiting(data)
                 if not data:
                     return
             # Once lines are dropped, all are until the queue is empty: the log gets one gap.
             if self._size and (self._is_dropping or self._size + len(data) > QUEUE_MAX):
-                if not (self._is_dropping or self._ends_line):
+                if not (self._is_dropping or self._ends_with_newline):
                     self._add(b"\n")
                 self._is_dropping = True
-                self._count(data)
+                self._count_dropped(data)
                 return
             keeps_up = self._is_empty()
             self._is_dropping = False
@@ -117,19 +114,19 @@ class OutputQueue:
     def _add(self, data: bytes) -> None:
         self._size += len(data)
         self._waiting += data
-        self._ends_line = data.endswith(b"\n")
+        self._ends_with_newline = data.endswith(b"\n")
         self._changed.notify_all()
 
-    def _count(self, lost: bytes) -> None:
+    def _count_dropped(self, lost: bytes) -> None:
         if lines := lost.count(b"\n"):
-            self._in_gap += lines
-            self._uncounted += lines
-            if self._uncounted == lines:  # otherwise a call is on its way
+            self._lines_in_gap += lines
+            self._unreported_drops += lines
+            if self._unreported_drops == lines:  # otherwise a call is on its way
                 self.losses.soon(self._pass_on_count)
 
     def _pass_on_count(self) -> None:
         with self._changed:
-            lines, self._uncounted = self._uncounted, 0
+            lines, self._unreported_drops = self._unreported_drops, 0
         self.losses.dropped(lines)
 
     def _start(self) -> bool:
@@ -148,9 +145,9 @@ class OutputQueue:
             lost = self._write_now(bytes(batch))
             with self._changed:
                 self._size -= len(batch)
-                self._count(lost)
-                if self._in_gap and not lost and self._is_empty():
-                    lines, self._in_gap = self._in_gap, 0
+                self._count_dropped(lost)
+                if self._lines_in_gap and not lost and self._is_empty():
+                    lines, self._lines_in_gap = self._lines_in_gap, 0
                     self.losses.soon(self.losses.resumed, lines)
                 self._changed.notify_all()
 

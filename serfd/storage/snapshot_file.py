@@ -41,22 +41,20 @@ class SnapshotFile:
         self._reactor = reactor
         self._in_thread = in_thread
         self._metrics = metrics
-        # A `Writer` runs its function on request, one run at a time, and repeats it after a
-        # failure. There are two, so that lines are still appended while a long copy is written.
+        # There are two writers, so that lines are still appended while a long copy is written.
         self._appender = Writer(self._append, self._report, reactor, retry=RETRY_AFTER)
         self._replacer = Writer(self._replace, self._report, reactor, retry=RETRY_AFTER)
-        self._turn = DeferredLock()
-        """Held while a thread uses the open file."""
+        self._file_lock = DeferredLock()
         self._unwritten = bytearray()
         """Lines that are neither in the file nor being written."""
         self._replacement: bytearray | None = None
         """The content that is to replace the file, with the lines appended since; else None."""
-        self._is_behind = False
+        self._awaits_replacement = False
         """Whether lines are missing from the file that only its replacement contains."""
-        self._is_lost = False
-        """Whether the file must be replaced by its own lines: it is gone, or was not synced."""
-        self._is_synced = False
-        """Whether lines must survive a power failure, since the first flush that asked for it."""
+        self._needs_rewrite = False
+        """The file is gone, or was not synced, and must be replaced by its own lines."""
+        self._must_sync = False
+        """Stays set from the first flush that has asked for it."""
         self._is_closed = False
         self._flush_call: IDelayedCall | None = None
         self.problem = ProblemSlot()
@@ -79,7 +77,7 @@ class SnapshotFile:
             return
         if self._replacement is not None:
             self._replacement += data
-        if not self._is_behind:
+        if not self._awaits_replacement:
             self._unwritten += data
             if self._flush_call is None:
                 self._flush_call = self._reactor.callLater(FLUSH_WITHIN, self._flush_due)
@@ -93,10 +91,8 @@ class SnapshotFile:
         if self._is_closed:
             return succeed("")
         self._cancel_flush()
-        self._is_synced |= sync
-        # `answered` starts a write, and fires with "" or with the reason why it has failed or
-        # hangs.
-        replaced = self._replacer.answered() if self._is_behind else succeed("")
+        self._must_sync |= sync
+        replaced = self._replacer.answered() if self._awaits_replacement else succeed("")
         return replaced.addCallback(lambda _: self._appender.answered())
 
     def replace(self, lines: Iterable[str]) -> None:
@@ -108,7 +104,7 @@ class SnapshotFile:
             # The replacement contains the waiting lines too; to keep both would need ever more
             # memory.
             self._unwritten.clear()
-            self._is_behind = True
+            self._awaits_replacement = True
         self._replacer.write_soon()
 
     def restore_if_gone(self) -> None:
@@ -125,7 +121,7 @@ class SnapshotFile:
         """Write and sync everything, and close the file; fires when that is done or has failed."""
         if self._is_closed:
             return succeed(None)
-        self._is_closed = self._is_synced = True
+        self._is_closed = self._must_sync = True
         self._cancel_flush()
         self._appender.stop()
         self._replacer.stop()
@@ -139,7 +135,7 @@ class SnapshotFile:
     async def _close(self) -> None:
         await self._appender.written()
         await self._replacer.written()
-        async with self._turn:
+        async with self._file_lock:
             await self._in_thread(self._file.close)
 
     # Appending.
@@ -156,10 +152,10 @@ class SnapshotFile:
     async def _append(self) -> str:
         """Append the waiting lines; return why that has failed, or an empty string."""
         began = self._reactor.seconds()
-        async with self._turn:
+        async with self._file_lock:
             batch, self._unwritten = self._unwritten, bytearray()
             has_lines = bool(batch)
-            sync = self._is_synced
+            sync = self._must_sync
 
             def append() -> bool:
                 is_gone = self._file.is_gone()
@@ -173,12 +169,12 @@ class SnapshotFile:
                 # the sync has failed, and a second one would succeed even if lines were lost.
                 if not batch:
                     self._write_again()
-                elif not self._is_behind:
+                elif not self._awaits_replacement:
                     self._unwritten[:0] = batch
                 return reason(error)
         if has_lines:
-            self._took("serf.snapshot.appendLine", began)
-        if is_gone and self._replacement is None and not self._is_lost:
+            self._sample_duration("serf.snapshot.appendLine", began)
+        if is_gone and self._replacement is None and not self._needs_rewrite:
             _log.warning("Snapshot %s was deleted or replaced: writing it again", self._file.path)
             self._write_again()
         return ""
@@ -187,26 +183,26 @@ class SnapshotFile:
     # old file. Then the lines appended since are added to the copy, and it replaces the file.
 
     def _write_again(self) -> None:
-        self._is_lost = True
+        self._needs_rewrite = True
         self._replacer.write_soon()
 
     async def _replace(self) -> str:
-        """Replace the file if that is wanted; return why it has failed, or an empty string."""
+        """Replace the file if that is wanted; return the failure."""
         began = self._reactor.seconds()
         try:
-            if self._is_lost:
+            if self._needs_rewrite:
                 await self._rescue_lines()
             replacement = self._replacement
             if replacement is None:
                 return ""
             copied = bytes(replacement)
             copy = await self._in_thread(partial(self._file.write_copy, copied))
-            async with self._turn:
+            async with self._file_lock:
                 if replacement is not self._replacement:  # `replace` was called again meanwhile
                     await self._in_thread(partial(self._file.drop, copy))
                     return ""
                 await self._take_over(copy, replacement, len(copied))
-            self._took("serf.snapshot.compact", began)
+            self._sample_duration("serf.snapshot.compact", began)
             await self._in_thread(partial(sync_directory, self._file.path))
         except OSError as error:
             return reason(error)
@@ -214,32 +210,35 @@ class SnapshotFile:
 
     async def _rescue_lines(self) -> None:
         """Make the file's lines the replacement, unless there is one. Raises OSError."""
-        async with self._turn:
+        async with self._file_lock:
             content = await self._in_thread(self._file.read) if self._replacement is None else b""
             if self._replacement is None:
                 self._replacement = bytearray(content + self._unwritten)
-            self._is_lost = False
+            self._needs_rewrite = False
 
-    async def _take_over(self, copy: int | None, replacement: bytearray, copied: int) -> None:
-        """Let the copy, which has `copied` bytes of the content, be the file. Raises OSError."""
-        # `copy` is a descriptor, or None if no copy can be made and the file is written in place.
+    async def _take_over(
+        self, copy_descriptor: int | None, replacement: bytearray, copied_size: int
+    ) -> None:
+        """Let the copy be the file; without a copy, write the file in place. Raises OSError."""
         content = bytes(replacement)
         included = len(self._unwritten)
         await self._in_thread(
-            partial(self._file.replace_by, copy, content, copied, sync=self._is_synced)
+            partial(
+                self._file.replace_by, copy_descriptor, content, copied_size, sync=self._must_sync
+            )
         )
         # The file now has `content`, so only the lines appended during that write still wait. If a
         # newer replacement has come meanwhile, it stays to be written.
         if replacement is self._replacement:
             self._unwritten = replacement[len(content) :]
             self._replacement = None
-            self._is_behind = False
+            self._awaits_replacement = False
         else:
             del self._unwritten[:included]
         if self._unwritten or (self._appender.failure and not self._is_closed):
             self._appender.write_now()
 
-    def _took(self, what: str, began: float) -> None:
+    def _sample_duration(self, what: str, began: float) -> None:
         self._metrics.sample(what, self._reactor.seconds() - began)
 
     def _report(self, failure: str) -> None:
@@ -255,7 +254,10 @@ class SnapshotFile:
                     failure,
                 )
         elif self.problem.current and not (
-            self._appender.failure or self._replacer.failure or self._is_behind or self._is_lost
+            self._appender.failure
+            or self._replacer.failure
+            or self._awaits_replacement
+            or self._needs_rewrite
         ):
             self.problem.set(None)
             _log.info("Snapshot %s is written again", path)

@@ -68,15 +68,13 @@ class StateFile:
         self._clock = clock
         self._writer = Writer(self._write_current, self._report, clock, retry=RETRY)
         self._unknown = Unknowns()
-        self._unknown_around = Unknowns()
-        """The file's top-level keys other than `version` and `state`, kept to be written back."""
+        self._unknown_top_level = Unknowns()
         self._unwritable: NodeProblem | None = None
         self._set_aside: NodeProblem | None = None
-        self._calls: list[Any] | None = []
-        """The pending timers, which `stop` cancels; None once `stop` has been called."""
+        self._timers: list[Any] | None = []
+        """None once `stop` has been called."""
         self.problem = ProblemSlot()
-        """Holds a problem while the file is unwritable, set aside as unreadable, or partly
-        unknown."""
+        """Holds a problem while the file is unwritable, set aside, or partly unknown."""
 
     def read(self, kind: type[T], *, sets_aside: bool = True) -> T | None:
         """Return the stored value as a type that msgspec can convert to; None without a file.
@@ -102,7 +100,7 @@ class StateFile:
         """After `delay` seconds, discard the parts of the file that this release cannot read."""
         if delay <= 0:
             self._forget_unknown()
-        elif self._unknown or self._unknown_around:
+        elif self._unknown or self._unknown_top_level:
             self._later(delay, self._forget_unknown)
 
     def save(self) -> Deferred[str]:
@@ -137,7 +135,7 @@ class StateFile:
 
         No retry follows, because the next daemon or plugin may already be using the file.
         """
-        calls, self._calls = self._calls or [], None
+        calls, self._timers = self._timers or [], None
         for call in calls:
             if call.active():
                 call.cancel()
@@ -154,7 +152,7 @@ class StateFile:
             _log.error("Cannot read %s, keeping it as %s: %s", self._path, aside.name, error)
             with suppress(OSError):
                 self._path.replace(aside)
-        self._name_aside(aside, os.path.exists(aside))
+        self._report_set_aside(aside, os.path.exists(aside))
         return found
 
     def _parsed(self, parse: Callable[[Any, Unknowns], T]) -> T | None:
@@ -164,7 +162,7 @@ class StateFile:
         try:
             state = msgspec.json.decode(self._path.read_bytes())
             if self._encode is _versioned:
-                content = self._unknown_around.read(state, _Content)
+                content = self._unknown_top_level.read(state, _Content)
                 if content.version != VERSION:
                     raise ValueError(f"its version is {content.version}, expected {VERSION}")
                 state = content.state
@@ -179,7 +177,7 @@ class StateFile:
         self._update_problem()
         return found
 
-    def _name_aside(self, aside: Path, is_there: object) -> None:
+    def _report_set_aside(self, aside: Path, is_there: object) -> None:
         """List the renamed, unreadable file `aside` as a problem, until somebody deletes it."""
         self._set_aside = None
         if is_there:
@@ -191,20 +189,20 @@ class StateFile:
 
     def _look_for(self, aside: Path) -> None:
         looked = self._in_thread(os.path.exists, aside).addErrback(lambda _: True)
-        _ = looked.addCallback(partial(self._name_aside, aside))
+        _ = looked.addCallback(partial(self._report_set_aside, aside))
 
     def _later(self, delay: float, function: Callable[[], None]) -> None:
-        if self._calls is not None:
-            pending = [call for call in self._calls if call.active()]
-            self._calls = [*pending, self._clock.callLater(delay, function)]
+        if self._timers is not None:
+            pending = [call for call in self._timers if call.active()]
+            self._timers = [*pending, self._clock.callLater(delay, function)]
 
     def _forget_unknown(self) -> None:
         self._unknown.forget()
-        self._unknown_around.forget()
+        self._unknown_top_level.forget()
         self._update_problem()
 
     def _unknown_problem(self) -> NodeProblem | None:
-        parts = [*self._unknown.descriptions(), *self._unknown_around.descriptions()]
+        parts = [*self._unknown.descriptions(), *self._unknown_top_level.descriptions()]
         return unknown_in_file(self._path, parts)
 
     def _update_problem(self) -> None:
@@ -212,8 +210,8 @@ class StateFile:
 
     def _write_current(self) -> Deferred[str]:
         content = self._encode(self._current())
-        if self._unknown or self._unknown_around:
-            document = self._unknown_around.restored(msgspec.json.decode(content))
+        if self._unknown or self._unknown_top_level:
+            document = self._unknown_top_level.restored(msgspec.json.decode(content))
             self._unknown.restored(document["state"] if self._encode is _versioned else document)
             content = msgspec.json.encode(document)
         return self._in_thread(_write, self._path, content)

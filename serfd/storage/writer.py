@@ -39,11 +39,8 @@ class Writer:
     ) -> None:
         """Set up the writer; nothing is written until a method asks for it.
 
-        Args:
-            write: has a thread write all changes so far; returns why that failed, or "".
-            report: is called with the result of each write, and with the reason if one hangs.
-            clock: the reactor.
-            retry: seconds after a failed write until the next attempt.
+        `write` has a thread write all changes so far. `report` gets the failure that it returns, or
+        that of a write that hangs. A failed write is repeated after `retry` seconds.
         """
         self._write = write
         self._report = report
@@ -52,11 +49,8 @@ class Writer:
         self._retry: Any = None
         self.is_stopped = False
         """Whether `stop` or `finish` has been called."""
-        self._is_wanted = False
-        """Whether another write is needed, because the content has changed since the last one
-        began."""
-        self._waiting: list[Deferred[str]] = []
-        """The Deferreds that `written` has returned, which fire when the next write has ended."""
+        self._needs_write = False
+        self._awaiting_next_write: list[Deferred[str]] = []
         self._deadline = DiskDeadline(clock, self._report_hanging)
         self._is_writing = False
         self.failure = ""
@@ -70,17 +64,17 @@ class Writer:
     def write_now(self) -> None:
         """Write the file now, or right after the write that is in progress."""
         self._cancel_retry()
-        self._is_wanted = True
+        self._needs_write = True
         if not self._is_writing:
-            _ = Deferred.fromCoroutine(self._write_while_wanted())
+            _ = Deferred.fromCoroutine(self._write_while_needed())
 
     def written(self) -> Deferred[str]:
-        """Write the file; fires with "" on success, or else with the reason for the failure.
+        """Write the file; fires with the failure, which is empty after a success.
 
         It waits for the disk without a time limit, so use it only while stopping.
         """
         written: Deferred[str] = Deferred()
-        self._waiting.append(written)
+        self._awaiting_next_write.append(written)
         self.write_now()
         return written
 
@@ -93,13 +87,10 @@ class Writer:
         return self._deadline.wait(self.written).addErrback(_why_it_hangs)
 
     def note(self, failure: str) -> None:
-        """Report the outcome of a write or other use of the file; after a failure, plan a retry.
-
-        `failure` is the reason, or empty after a success.
-        """
+        """Report the outcome of a write or other use of the file; after a failure, plan a retry."""
         self.failure = failure
         self._report(failure)
-        if failure and not (self._is_wanted or self.is_stopped):
+        if failure and not (self._needs_write or self.is_stopped):
             self._retry = self._clock.callLater(self._retry_after, self.write_now)
 
     def stop(self) -> None:
@@ -120,12 +111,12 @@ class Writer:
         if retry is not None and retry.active():
             retry.cancel()
 
-    async def _write_while_wanted(self) -> None:
+    async def _write_while_needed(self) -> None:
         self._is_writing = True
         try:
-            while self._is_wanted:
-                waiting, self._waiting = self._waiting, []
-                self._is_wanted = False
+            while self._needs_write:
+                waiting, self._awaiting_next_write = self._awaiting_next_write, []
+                self._needs_write = False
                 failure = await self._deadline.watch(Deferred.fromCoroutine(self._write_once()))
                 self.note(failure)
                 for written in waiting:

@@ -18,9 +18,9 @@ OWN_WAIT = 60.0
 """Seconds before a zombie of this process's own process group is reaped. It may be the child of a
 plugin that is still going to wait for it."""
 
-_GROUP = 2
-_PARENT = 1
-_STATE = 0
+_STAT_GROUP = 2
+_STAT_PARENT = 1
+_STAT_STATE = 0
 """Indexes of fields in /proc/PID/stat, after the name: proc(5)."""
 
 
@@ -39,8 +39,7 @@ class Orphans:
 
     def __init__(self, reactor: Reactor) -> None:
         self._reactor = reactor
-        self._seen: dict[int, float] = {}
-        """The time at which each zombie was first seen, by process ID."""
+        self._first_seen_by_pid: dict[int, float] = {}
         self._group = os.getpgrp()
 
     def start(self) -> None:
@@ -54,11 +53,13 @@ class Orphans:
     def look(self) -> None:
         """Reap the zombies that were first seen long enough ago."""
         now = self._reactor.seconds()
-        found = _zombies() if _is_any() else {}
-        self._seen = {
-            pid: self._seen.get(pid, now) for pid in found if not self._is_waited_for(pid)
+        found = _groups_of_zombie_children() if _has_zombie_child() else {}
+        self._first_seen_by_pid = {
+            pid: self._first_seen_by_pid.get(pid, now)
+            for pid in found
+            if not self._is_waited_for(pid)
         }
-        for pid, since in self._seen.items():
+        for pid, since in self._first_seen_by_pid.items():
             wait = OWN_WAIT if found[pid] == self._group else INTERVAL
             if now - since >= wait:
                 with suppress(ChildProcessError):
@@ -70,8 +71,7 @@ class Orphans:
         return pid in process.reapProcessHandlers
 
 
-def _is_any() -> bool:
-    """Return whether any child of this process is a zombie."""
+def _has_zombie_child() -> bool:
     try:
         options = os.WEXITED | os.WNOHANG | os.WNOWAIT
         return os.waitid(os.P_ALL, 0, options) is not None
@@ -79,8 +79,7 @@ def _is_any() -> bool:
         return False
 
 
-def _zombies() -> dict[int, int]:
-    """Return the process IDs of all zombie children, each with its process group."""
+def _groups_of_zombie_children() -> dict[int, int]:
     parent = str(os.getpid())
     found: dict[int, int] = {}
     for name in os.listdir("/proc"):
@@ -91,6 +90,6 @@ def _zombies() -> dict[int, int]:
                 fields = stat.read().rpartition(")")[2].split()
         except OSError:
             continue  # the process has just ended
-        if fields[_STATE] == "Z" and fields[_PARENT] == parent:
-            found[int(name)] = int(fields[_GROUP])
+        if fields[_STAT_STATE] == "Z" and fields[_STAT_PARENT] == parent:
+            found[int(name)] = int(fields[_STAT_GROUP])
     return found

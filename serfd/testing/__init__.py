@@ -2,6 +2,12 @@
 
 The names are imported at their first use: wherever serfd is installed, pytest imports this package
 at every start for the sake of `serfd.testing.pytest_plugin`.
+
+Words:
+
+    bare   a node that runs only the gossip protocol, until a plugin or a service needs a whole
+           daemon there. `n1` is never bare.
+    table  a plugin's section of the configuration
 """
 
 from importlib import import_module

@@ -1,8 +1,6 @@
 """`SerfCluster`: a simulated cluster whose nodes can run plugins, in real plugin hosts.
 
-Authors of plugins use it in their tests. A node other than `n1` is *bare*, which means that it runs
-only the gossip protocol, until a plugin or a service needs a whole daemon there. `_nodes` compares
-what the nodes see, `_hosts` has those with a daemon, and `_wait` lets virtual time pass.
+Authors of plugins use it in their tests.
 """
 
 from base64 import b64decode

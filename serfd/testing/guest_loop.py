@@ -31,9 +31,8 @@ class VirtualLoop(GuestLoop):
     def __init__(self, reactor: Any, in_thread: Callable[..., "Deferred[Any]"]) -> None:
         self._in_thread = in_thread
         self._from_threads: deque[Callable[[], None]] = deque()
-        self._poll = Timer(reactor, self._look)
-        # `_patience` is what is left of `PATIENCE`, and `_looked_at` the last poll's real time.
-        self._patience = self._looked_at = 0.0
+        self._poll_timer = Timer(reactor, self._poll_sockets)
+        self._patience_left = self._polled_at = 0.0
         super().__init__(reactor)
 
     def run_in_executor(self, executor: Any, func: Any, *args: Any) -> "asyncio.Future[Any]":  # type: ignore[override]
@@ -54,11 +53,11 @@ class VirtualLoop(GuestLoop):
 
     def _watch_sockets(self) -> None:
         """Poll the sockets at once, with the full `PATIENCE` again."""
-        self._patience = PATIENCE
-        self._looked_at = monotonic()
-        self._poll.set(0)
+        self._patience_left = PATIENCE
+        self._polled_at = monotonic()
+        self._poll_timer.set(0)
 
-    def _look(self) -> None:
+    def _poll_sockets(self) -> None:
         """Run the calls from threads, poll the sockets, and schedule the next poll.
 
         While patience is left and a task may be waiting for a socket, the next poll has no delay,
@@ -66,16 +65,15 @@ class VirtualLoop(GuestLoop):
         """
         while self._from_threads:
             self._from_threads.popleft()()
-        before, self._looked_at = self._looked_at, monotonic()
-        self._patience -= min(self._looked_at - before, LOOK_TIME_MAX)
-        # `_sockets` is the selector of `GuestLoop`, and `_due` has the callbacks that are ready to
-        # run. The poll blocks, for 5 ms, only if there is nothing else to do.
-        is_patient = bool(self._sockets.get_map()) and self._patience > 0
+        before, self._polled_at = self._polled_at, monotonic()
+        self._patience_left -= min(self._polled_at - before, LOOK_TIME_MAX)
+        # The poll blocks only if there is nothing else to do.
+        is_patient = bool(self._sockets.get_map()) and self._patience_left > 0
         is_patient = is_patient and any(map(_awaits_outside, asyncio.all_tasks(self)))
-        is_ready = self._sockets.select(0.005 if is_patient and not self._due else 0)
+        ready_sockets = self._sockets.select(0.005 if is_patient and not self._due else 0)
         if is_patient or self._sockets.get_map() or asyncio.all_tasks(self):
-            self._poll.set(0 if is_patient else POLL_INTERVAL)
-        if is_ready:
+            self._poll_timer.set(0 if is_patient else POLL_INTERVAL)
+        if ready_sockets:
             self._read_sockets()
 
 

@@ -1,7 +1,7 @@
 """The log of the plugins and their host, and the hook failures recorded in it.
 
-The *host* is the part of the daemon that loads plugins and calls their hooks. It logs a hook's
-exception instead of raising it, so `SerfCluster` learns of failures from the log.
+The plugin host logs a hook's exception instead of raising it, so `SerfCluster` learns of failures
+from the log.
 """
 
 import logging

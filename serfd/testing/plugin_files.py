@@ -1,6 +1,6 @@
 """Makes the plugins of a test available to the daemon's loader, which only knows files.
 
-For a plugin that is given as a class or a module, it writes a *stand-in*: a small file that fetches
+For a plugin that is given as a class or a module, it writes a stand-in: a small file that fetches
 that object from `CLASSES`.
 """
 

@@ -1,7 +1,6 @@
 """`PluginNodes`: the simulated nodes that run plugins, each in a daemon of its own.
 
-`SerfCluster` delegates its methods for plugins to these classes. A *bare* node runs only the gossip
-protocol, without a daemon. A *table* is a plugin's section of the configuration.
+`SerfCluster` delegates its methods for plugins to these classes.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -89,8 +88,7 @@ class PluginNode:
         """Release the daemon, whose process has ended."""
         self.daemon.end()
         for plugin in self.daemon.plugins:
-            # Drop the plugin's module from `sys.modules`. `as_built` finds the real plugin, also if
-            # it runs in a simulated process of its own.
+            # Drop the plugin's module from `sys.modules`.
             as_built(plugin).forget()
         self._daemon = None
 
@@ -105,13 +103,12 @@ class PluginNode:
             raise ValueError(f"[plugins.{name}] exists already: reload it, or choose another name")
         table = settings if name == file else {"plugin": file, **settings}
         plugin = self._change(name, table)
-        # Let simulated time pass until the events in durable mailboxes have been delivered.
         self._wait.stored_events()
         return plugin
 
     def reload(self, name: str, settings: Mapping[str, Any]) -> Any:
         """Replace a plugin's settings if there are any given, and return its instance."""
-        name = self._checked(name)
+        name = self._running_name(name)
         table = self._tables.get(name, {})
         if settings:
             file = {"plugin": table["plugin"]} if "plugin" in table else {}
@@ -120,12 +117,12 @@ class PluginNode:
 
     def unload(self, name: str) -> None:
         """Disable a plugin by removing its table."""
-        name = self._checked(name)
+        name = self._running_name(name)
         self._reload({other: table for other, table in self._tables.items() if other != name})
 
     def plugin(self, name: str) -> Any:
         """Return the current instance of a plugin, or its module if it has no class."""
-        name = self._checked(name)
+        name = self._running_name(name)
         plugin = next(
             as_built(loaded).plugin for loaded in self.daemon.plugins if loaded.name == name
         )
@@ -133,13 +130,13 @@ class PluginNode:
 
     def stats(self, name: str) -> PluginStats:
         """Return a plugin's counters."""
-        name = self._checked(name)
+        name = self._running_name(name)
         return next(stats for stats in self.daemon.host.stats() if stats.name == name)
 
     def file(self, name: str) -> str | None:
         """Return the loader's name for a plugin; None if it does not run here."""
         try:
-            name = self._checked(name)
+            name = self._running_name(name)
         except ValueError:
             return None
         return str(self._tables.get(name, {}).get("plugin", name))
@@ -162,7 +159,7 @@ class PluginNode:
             plugins={name: dict(table) for name, table in tables.items()},
         )
 
-    def _checked(self, name: str) -> str:
+    def _running_name(self, name: str) -> str:
         """Return the name of a running plugin, by default the only one. Raises ValueError."""
         names = [plugin.name for plugin in self.daemon.plugins]
         if not name and len(names) == 1:
@@ -233,7 +230,6 @@ class PluginNodes:
 
     def _add(self, name: str) -> None:
         process = self._nodes.running(name)
-        # `HOST` is `n1`.
         config = self._config if name == HOST else self._without_plugins(name)
         self._by_name[name] = node = PluginNode(
             name, self._simulation, self._nodes, self._wait, config, self._folders

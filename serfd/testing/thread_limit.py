@@ -35,18 +35,18 @@ class ThreadLimit:
     def __init__(self, now: Callable[[], float]) -> None:
         """`now` returns the virtual time."""
         self._now = now
-        self._moment = self._waited = 0.0
+        self._virtual_moment = self._real_seconds_waited = 0.0
 
     def wait_for(self, running: "Future[Any]") -> bool:
         """Wait for a call in a thread; return whether it has ended within the limit."""
-        if self._moment != self._now():
-            self._moment = self._now()
-            self._waited = 0.0
-        while self._waited < self.seconds:
+        if self._virtual_moment != self._now():
+            self._virtual_moment = self._now()
+            self._real_seconds_waited = 0.0
+        while self._real_seconds_waited < self.seconds:
             began = monotonic()
             is_done = bool(wait([running], LOOK_INTERVAL).done)
             if is_done or not any(map(is_in_debugger, sys._current_frames().values())):
-                self._waited += monotonic() - began
+                self._real_seconds_waited += monotonic() - began
             if is_done:
                 return True
         return False
@@ -64,4 +64,4 @@ class ThreadLimit:
         )
         _log.error("%s", error, extra={"cause": error})
         self.seconds = LATER_WAIT_MAX
-        self._waited = 0.0
+        self._real_seconds_waited = 0.0

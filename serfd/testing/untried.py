@@ -74,8 +74,6 @@ def unused_lists(cluster: SerfCluster) -> Iterator[str]:
     """Yield a sentence for each function of `keep_in_step` on n1 that has never got a member."""
     for plugin in cluster._hosts[HOST].daemon.plugins:
         for member_list in as_built(plugin).agent._in_step.values():
-            # `_service` is the service whose instances the list selects, if any. `_is_caller` is
-            # false if only the holder of a lease calls the function, and n1 is not the holder.
             if member_list._service:
                 why = "these members have no services, so write a test with serf_cluster"
             elif not member_list._is_caller:
