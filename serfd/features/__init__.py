@@ -18,4 +18,21 @@ They attach to it through subclasses, so the core names none of them:
 
 Each package's docstring has its tour. Failover itself is in `serfd.ownership`, which runs inside
 plugins.
+
+Words:
+
+    instance     one service that a member offers. Among the ids of instances, `NODE` ("") stands
+                 for the whole node.
+    scope        an instance, a service or the whole node
+    withdrawal   the record that an *author* (an operator, a deploy or a shutdown) wants a scope in
+                 maintenance. It is *ending* if it only waits for checks to pass, *lasting* if
+                 somebody must end it, and *unattended* if it should end without a person.
+    drain        withdraws a scope, and waits until the readers have stopped using it
+    return       the end of a withdrawal; `undrain` also waits for the readers
+    reader       a plugin or client that routes requests to a service, as by a load balancer's
+                 generated file. To other members, its member is the reader.
+    resource     something that runs on one member at a time, such as a virtual IP. A quorum of
+                 *voters* grants one of its *candidates*, the *holder*, a *lease* on it.
+    outage       a problem which says that something that should run does not
+    deploy       installs a version of a service on members that take turns
 """

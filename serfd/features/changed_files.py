@@ -27,15 +27,15 @@ class ChangedFiles:
         self.config = config
         """The configuration of the start, or of the last reload."""
         self._agent = agent
-        self._looks = DeferredSemaphore(LOOKS_MAX)
+        self._reading_threads = DeferredSemaphore(LOOKS_MAX)
 
     async def notes(self) -> list[Reminder]:
         """Return a note for each changed file; none if the files cannot be read in time."""
         texts = list(outside_texts(self.config.from_file))
-        if texts and self._looks.tokens:
+        if texts and self._reading_threads.tokens:
             # A Deferred of its own, so that the look keeps its token after the timeout.
             notes: Deferred[list[Reminder]] = Deferred()
-            _ = self._looks.run(self._agent.in_thread, _notes, texts).chainDeferred(notes)
+            _ = self._reading_threads.run(self._agent.in_thread, _notes, texts).chainDeferred(notes)
             with suppress(TimeoutError, RuntimeError):  # the system may allow no more threads
                 return await notes.addTimeout(LOOK_TIME_MAX, self._agent.reactor)
         return []

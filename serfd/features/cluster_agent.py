@@ -17,9 +17,6 @@ if TYPE_CHECKING:
     from serfd.features.services.withdrawals import Withdrawal
 
 
-# To *drain* is to put an instance, a service or the node into maintenance, and to wait until the
-# *readers*, the members that route requests to it, have dropped it. A `Withdrawal` is the record of
-# who (its *author*) has put what into maintenance.
 @checks_arguments
 class FullClusterAgent(ClusterAgent):
     """Adds this node's services, drains and the cluster's status. It wraps a `FullAgent`."""

@@ -1,8 +1,4 @@
-"""The kinds of checks, and how each of them runs.
-
-`Rounds` makes a `Check` of each HTTP, TCP, gRPC, DNS, systemd or command check, and runs it at its
-intervals. Each run ends in a `Finding`: a health status with a line of text.
-"""
+"""The kinds of checks, and how each of them runs."""
 
 import logging
 from collections.abc import Callable, Sequence
@@ -89,21 +85,21 @@ class Check:
         self._settings = settings
         self._timeout = timeout
         self._contexts = contexts
-        self._passing = parse_statuses(settings.statuses)
-        self._warning = parse_statuses(settings.warning_statuses)
-        self._expected: Callable[[str], bool] | None = None
+        self._passing_statuses = parse_statuses(settings.statuses)
+        self._warning_statuses = parse_statuses(settings.warning_statuses)
+        self._is_expected_body: Callable[[str], bool] | None = None
         if settings.expect:
-            self._expected = matcher(settings.expect, whole=False)
+            self._is_expected_body = matcher(settings.expect, whole=False)
 
     def run(self) -> Deferred[Finding]:
         """Run the check once; whatever goes wrong is a finding, after `timeout` at the latest."""
-        unfinished: list[Response] = []
-        running = Deferred.fromCoroutine(self._run(unfinished))
+        bodiless_responses: list[Response] = []
+        running = Deferred.fromCoroutine(self._run(bodiless_responses))
         if not running.called:
             _ = running.addTimeout(self._timeout, self._agent.reactor)
-        return running.addBoth(self._conclude, unfinished)
+        return running.addBoth(self._conclude, bodiless_responses)
 
-    def _conclude(self, outcome: Finding | Failure, unfinished: list[Response]) -> Finding:
+    def _conclude(self, outcome: Finding | Failure, bodiless_responses: list[Response]) -> Finding:
         """Turn a run's result, expected error or timeout into a finding; bugs propagate."""
         if not isinstance(outcome, Failure):
             return outcome._replace(note=one_line(outcome.note))
@@ -111,24 +107,24 @@ class Check:
             _ = outcome.trap(OSError, ValueError, ConnectError, CannotListenError)
             health = Health.CRITICAL
             note = str(outcome.value)
-        elif unfinished:
-            health, note = self._judge(unfinished[0])
+        elif bodiless_responses:
+            health, note = self._judge(bodiless_responses[0])
         else:
             health = Health.CRITICAL
             note = f"no answer within {self._timeout:g} s"
         return Finding(health, one_line(note))
 
-    async def _run(self, unfinished: list[Response]) -> Finding:
+    async def _run(self, bodiless_responses: list[Response]) -> Finding:
         """Run the check without a time limit.
 
         If an HTTP check without `complete_body` is cancelled while it reads the body, the
-        response's status and headers are appended to `unfinished`, so that the caller can still
-        judge them.
+        response's status and headers are appended to `bodiless_responses`, so that the caller can
+        still judge them.
         """
         settings = self._settings
         reactor = self._agent.reactor
         if settings.http:
-            return await self._http(unfinished)
+            return await self._http(bodiless_responses)
         if settings.tcp:
             return await self._tcp()
         if settings.grpc:
@@ -145,14 +141,14 @@ class Check:
     def _request(self) -> Request:
         return request_of(self._settings)
 
-    async def _http(self, unfinished: list[Response]) -> Finding:
+    async def _http(self, bodiless_responses: list[Response]) -> Finding:
         settings = self._settings
         response = await fetch(
             self._agent.reactor,
             self._request,
             tls=self._tls,
             follow_redirects=settings.follow_redirects,
-            without_body=None if settings.complete_body else unfinished.append,
+            without_body=None if settings.complete_body else bodiless_responses.append,
             # Until then, the unneeded rest of a body is read, so the server logs no broken pipe.
             discard_until=self._agent.reactor.seconds() + self._timeout,
         )
@@ -167,11 +163,13 @@ class Check:
 
     def _judge_answer(self, response: Response) -> Finding:
         note = f"{response.status} {response.reason}".strip()
-        if any(response.status in statuses for statuses in self._warning):
+        if any(response.status in statuses for statuses in self._warning_statuses):
             return Finding(Health.WARNING, note)
-        if not any(response.status in statuses for statuses in self._passing):
+        if not any(response.status in statuses for statuses in self._passing_statuses):
             return Finding(Health.CRITICAL, note)
-        if self._expected and not self._expected(response.body.decode("utf-8", "replace")):
+        if self._is_expected_body and not self._is_expected_body(
+            response.body.decode("utf-8", "replace")
+        ):
             return Finding(Health.CRITICAL, f"{note}, but the body is not as expected")
         return Finding(Health.PASSING, note)
 

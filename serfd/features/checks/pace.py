@@ -1,7 +1,7 @@
 """`Pace`: spreads the starts of health checks over time, so that they never come in a burst.
 
-Each start reserves a moment, and a moment is *free* if no reserved one is within a minimum gap of
-it. All times are seconds on the caller's clock.
+Each start reserves a moment that keeps a minimum gap to all other reserved ones. All times are
+seconds on the caller's clock.
 """
 
 from bisect import bisect_left, insort
@@ -23,8 +23,7 @@ class Pace:
         self._gap = GAPS / rate
         self._last_first = -inf
         self._rng = rng
-        self._taken: list[float] = []
-        """The times of the starts that are still to come, and of the last one, ascending."""
+        self._reserved_times: list[float] = []
 
     def first(self, now: float) -> float:
         """Return when a check starts for the first time: at the next free moment."""
@@ -38,24 +37,23 @@ class Pace:
 
     def _reserve(self, now: float, *, earliest: float, wanted: float) -> float:
         """Reserve and return the last free moment from `earliest` to `wanted`, or a later one."""
-        del self._taken[: bisect_left(self._taken, now - self._gap)]
+        del self._reserved_times[: bisect_left(self._reserved_times, now - self._gap)]
         time = wanted
         while time >= earliest:
-            near = self._near(time)
+            near = self._too_close_to(time)
             if near is None:
                 break
             time = near - self._gap
         if time < earliest:
             time = max(earliest, wanted)
-            while (near := self._near(time)) is not None:
+            while (near := self._too_close_to(time)) is not None:
                 time = near + self._gap
-        insort(self._taken, time)
+        insort(self._reserved_times, time)
         return time
 
-    def _near(self, time: float) -> float | None:
-        """Return a reserved time that is too close to this one, or None."""
-        place = bisect_left(self._taken, time)
-        for other in self._taken[max(0, place - 1) : place + 1]:
+    def _too_close_to(self, time: float) -> float | None:
+        place = bisect_left(self._reserved_times, time)
+        for other in self._reserved_times[max(0, place - 1) : place + 1]:
             if abs(time - other) < self._gap - 1e-6:  # what rounding may take away
                 return other
         return None

@@ -1,7 +1,5 @@
 """`Reports`: the latest report for each check with a `ttl`, kept across a restart.
 
-serfd does not run such a check: a program reports its status, and must do so again in time.
-
 The age of a report is measured on the reactor's clock. That clock counts from the machine's boot
 and cannot be set, so a step of the system clock neither ends a report early nor prolongs it, even
 if serfd is not running at the time. Only after a reboot is the date all that is left to go by.

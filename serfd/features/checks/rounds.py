@@ -1,11 +1,8 @@
 """`Rounds`: runs each check again and again, and knows the status of each.
 
 A node has one `Rounds` for the checks of its services, and one for each plugin that checks the
-whole node. serfd runs most checks itself. For a check with a `ttl`, a program sends *reports*
-instead, and the check becomes critical when they stop. With an infinite `ttl`, the caller sets the
-status by `decide`. Each result is a `Finding`. A check's `Verdict` has its status (`health`, None
-before the first result), which may change only after several findings that agree. A check's
-subject, an instance or the node, is *withdrawn* while it is in maintenance.
+whole node. A check with a `ttl` becomes critical when its reports stop. With an infinite `ttl`, the
+caller sets the status by `decide`.
 """
 
 import json
@@ -49,13 +46,12 @@ class Rounds:
         """
         self._agent = agent
         self._changed = changed
-        # Spreads the starts out: `first` and `next` each reserve a free moment, and return it.
         self._pace = Pace(agent.random, rate)
         # Shared, because each has a copy of all certificate authorities: more than 1 MB.
-        self._contexts: TlsContexts = {}
+        self._tls_contexts: TlsContexts = {}
         self._plans: dict[str, CheckPlan] = {}
-        self._timers: dict[str, Callable[[], None]] = {}
-        """For each check a function that cancels its next start, or the end of its `ttl`."""
+        self._timer_cancellers: dict[str, Callable[[], None]] = {}
+        """Each cancels a check's next start, or the end of its `ttl`."""
         self._running: dict[str, Deferred[Finding]] = {}
         self._early_failures: dict[str, int] = {}
         """For each check that has been critical from its start, how often it has run."""
@@ -99,14 +95,14 @@ class Rounds:
         self.unproven.add(name)
         self._halt(name)
         now = self._agent.reactor.seconds()
-        self._later(name, self._pace.first(now) - now, check)
+        self._plan_run(name, self._pace.first(now) - now, check)
 
     def hurry(self, name: str) -> None:
         """Run a check now, unless it is running or about to."""
         if name in self._checks and name not in self._running and name not in self.unproven:
-            self._timers.pop(name)()
+            self._timer_cancellers.pop(name)()
             now = self._agent.reactor.seconds()
-            self._later(name, self._pace.first(now) - now, self._checks[name])
+            self._plan_run(name, self._pace.first(now) - now, self._checks[name])
 
     def fault(self, name: str) -> str:
         """Return why a check cannot be relied on to pass; empty if nothing speaks against it."""
@@ -128,7 +124,7 @@ class Rounds:
 
     def reread_authorities(self) -> None:
         """Let the checks read their `ca_file` again."""
-        self._contexts.clear()
+        self._tls_contexts.clear()
 
     def stop(self) -> Deferred[str]:
         """End all checks; fires when the reports are stored."""
@@ -166,7 +162,9 @@ class Rounds:
         finding = Finding(health, one_line(note))
         self._reports.add(name, finding, is_news=health is not self.verdicts[name].health)
         self._halt(name)
-        self._timers[name] = self._agent.later(self._lifetime(name), self._missed, name)
+        self._timer_cancellers[name] = self._agent.later(
+            self._report_valid_for(name), self._report_missed, name
+        )
         self._record(name, finding)
 
     def decide(self, name: str, finding: Finding) -> None:
@@ -180,24 +178,26 @@ class Rounds:
             return
         now = self._agent.reactor.seconds()
         if plan.check.ttl is None:
-            check = Check(self._agent, plan.check, plan.timeout, self._contexts)
+            check = Check(self._agent, plan.check, plan.timeout, self._tls_contexts)
             self._checks[name] = check
             self._early_failures[name] = 0
-            self._later(name, self._pace.first(now) - now, check)
+            self._plan_run(name, self._pace.first(now) - now, check)
             return
-        seconds_left = self._lifetime(name)
+        seconds_left = self._report_valid_for(name)
         report = self._reports.latest(name)
         if report is not None:
             seconds_left -= now - report.received_at
             if seconds_left > 0 and self.verdicts[name].health is None:
                 self.verdicts[name].add(report.finding)
                 self._list_problem(name)
-        self._timers[name] = self._agent.later(max(0.0, seconds_left), self._missed, name)
+        self._timer_cancellers[name] = self._agent.later(
+            max(0.0, seconds_left), self._report_missed, name
+        )
 
     def _halt(self, name: str) -> None:
         self._early_failures.pop(name, None)
-        if name in self._timers:
-            self._timers.pop(name)()
+        if name in self._timer_cancellers:
+            self._timer_cancellers.pop(name)()
         if name in self._running:
             self._running.pop(name).cancel()
 
@@ -237,24 +237,25 @@ class Rounds:
 
     # Reports.
 
-    def _lifetime(self, name: str) -> float:
-        """Return for how many seconds a report is valid."""
+    def _report_valid_for(self, name: str) -> float:
         check = self._plans[name].check
         assert check.ttl is not None
         return check.ttl + (check.ttl / 2 if check.grace is None else check.grace)
 
-    def _missed(self, name: str) -> None:
-        del self._timers[name]
-        self._record(name, Finding(Health.CRITICAL, f"no report for {self._lifetime(name):g} s"))
+    def _report_missed(self, name: str) -> None:
+        del self._timer_cancellers[name]
+        self._record(
+            name, Finding(Health.CRITICAL, f"no report for {self._report_valid_for(name):g} s")
+        )
 
     # Checks that serfd runs.
 
-    def _later(self, name: str, delay: float, check: Check) -> None:
-        self._timers[name] = self._agent.later(delay, self._start, name, check)
+    def _plan_run(self, name: str, delay: float, check: Check) -> None:
+        self._timer_cancellers[name] = self._agent.later(delay, self._start, name, check)
 
     def _start(self, name: str, check: Check) -> None:
         """Begin a run. It is not returned to the timer, which would delay the daemon's end."""
-        del self._timers[name]
+        del self._timer_cancellers[name]
         started = self._agent.reactor.seconds()
         running = self._running[name] = check.run()
         _ = running.addBoth(self._ended, name, check, started)
@@ -275,7 +276,7 @@ class Rounds:
         if failures is not None and finding.health is Health.CRITICAL:
             self._early_failures[name] = failures + 1
             interval = min(interval, EARLY_RETRY.pause(failures + 1))
-        self._later(name, self._pace.next(now, started, interval) - now, check)
+        self._plan_run(name, self._pace.next(now, started, interval) - now, check)
         agent.metrics.count("checks")
         agent.metrics.count("failed", 0 if finding.health is Health.PASSING else 1)
         agent.metrics.sample("seconds", now - started)

@@ -1,10 +1,4 @@
-"""`DrainContext`: the node as its drains use it.
-
-A *drain* puts a scope (an instance, a service or the whole node) into maintenance, and waits until
-other members have stopped using it. Each drain or return is one `DrainWait`, a *wait* for short.
-While it checks that enough other instances stay, it *claims* its scope, so that two drains do not
-count on each other's instances.
-"""
+"""`DrainContext`: the node as its drains use it."""
 
 from typing import TYPE_CHECKING, Protocol
 

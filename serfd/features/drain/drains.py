@@ -1,10 +1,4 @@
-"""`Drains`: begins and ends maintenance, and waits until the readers have applied that.
-
-A *reader* is a member that directs requests to services, for example through DNS or a load
-balancer's generated configuration. A *drain* withdraws an instance, a service or this node, and
-waits until the readers have stopped using it. A *return* (`undrain`) does the opposite. A
-`DrainWait` carries out each. docs/spec/draining.md has the protocol.
-"""
+"""`Drains`: begins and ends maintenance, and waits until the readers have applied that."""
 
 from collections.abc import Coroutine
 from functools import partial
@@ -53,14 +47,14 @@ class Drains:
     ) -> Deferred[DrainState]:
         """Begin maintenance; fires `delay` seconds after all readers have applied it.
 
-        `instance` is an instance's id, a service's name, empty for the whole node, or a ready-made
-        `Withdrawal`. Unless `force` is set, `keep` other healthy instances of each service must
-        stay. `by` says who asks, such as `ada on n1`. `FullClusterAgent.drain` describes the rest.
+        `FullClusterAgent.drain` describes the arguments.
         """
         if keep < 0:
             raise ValueError(f"keep is {keep}, expected a number of instances")
         target = DrainTarget(self._context, instance)
-        asked = target.withdrawal(reason, by=by, until_restart=until_restart, until_gone=until_gone)
+        asked = target.new_withdrawal(
+            reason, by=by, until_restart=until_restart, until_gone=until_gone
+        )
         wait = self._new_wait(target, timeout, delay, progress)
         return self._run(wait, wait.drain(asked, 0 if force else keep, force=force))
 
@@ -75,8 +69,7 @@ class Drains:
     ) -> Deferred[DrainState]:
         """End maintenance when the checks pass, and wait until the readers have applied that.
 
-        With `healthy_for`, the checks must pass for that many seconds. `FullClusterAgent.undrain`
-        describes the rest.
+        `FullClusterAgent.undrain` describes the arguments.
         """
         _check_seconds("healthy_for", healthy_for or 0)
         wait = self._new_wait(DrainTarget(self._context, instance), timeout, delay, progress)

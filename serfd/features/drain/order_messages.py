@@ -1,8 +1,7 @@
 """The messages by which one member changes the maintenance of another (docs/spec/questions.md).
 
-The sender first asks the other member for a *ticket*, a random number that soon expires. It then
-sends its *order* with that ticket, and repeats the request to learn how far the order has got. A
-ticket begins only one order, so a repeated or delayed request cannot change the maintenance again.
+The sender first asks for a ticket. It then sends its order with that ticket, and repeats it to
+learn how far the order has got.
 """
 
 from typing import Annotated

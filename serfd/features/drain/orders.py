@@ -1,8 +1,8 @@
 """`Orders`: carries out the changes of maintenance that an operator asks for on another member.
 
-An order needs a *ticket* that this node has just issued to that member, and a ticket begins only
-one order. So a recorded packet changes nothing when it is sent again: not later, not after a
-restart, not on another node, and whatever the clocks say. docs/spec/questions.md has the messages.
+An order needs a ticket that this node has just issued to that member. So a recorded packet changes
+nothing when it is sent again: not later, not after a restart, not on another node, and whatever the
+clocks say. docs/spec/questions.md has the messages.
 """
 
 import logging
@@ -61,8 +61,8 @@ class Orders:
 
     def __init__(self, agent: _Agent) -> None:
         self._agent = agent
-        self._tickets: BoundedMap[tuple[str, int], float] = BoundedMap(TICKETS_MAX)
-        """When each expires, by member and ticket."""
+        self._ticket_expiries: BoundedMap[tuple[str, int], float] = BoundedMap(TICKETS_MAX)
+        """By member and ticket."""
         self._begun: BoundedMap[tuple[str, int], _Begun] = BoundedMap(ORDERS_MAX)
 
     def reply(self, member: str, ask: Ask) -> Reply:
@@ -79,15 +79,13 @@ class Orders:
         if key not in self._begun:
             if not agent.allows_remote_maint:
                 return Reply(error=_NOT_ALLOWED)
-            # A question with the ticket 0 asks for one. `knows_until_gone` tells the sender that
-            # this release does not ignore that field of an order.
             if not ask.ticket:
                 ticket = agent.random.randrange(1, 1 << 63)
-                self._tickets[member, ticket] = now + TICKET_TIME
+                self._ticket_expiries[member, ticket] = now + TICKET_TIME
                 return Reply(ticket=ticket, knows_until_gone=True)
             # An unknown ticket counts as expired. One that comes without an order is a cancellation
             # that has overtaken its order; it is used up, so that cannot begin.
-            if self._tickets.pop(key, now) <= now or ask.order is None:
+            if self._ticket_expiries.pop(key, now) <= now or ask.order is None:
                 return Reply(error=_UNKNOWN_TICKET)
             self._begun[key] = _Begun(self, member, ask.order)
         begun = self._begun[key]
@@ -112,9 +110,6 @@ class Orders:
     ) -> Deferred[DrainState]:
         drains = self._agent.drains
         registry = self._agent.registry
-        # `enable` begins maintenance, and its absence ends it. With `wait`, the order is a drain or
-        # an undrain, which lasts until load balancers and other readers have followed the change.
-        # An empty `instance` means the whole node.
         if order.wait and order.enable:
             return drains.drain(
                 order.instance,
@@ -136,11 +131,10 @@ class Orders:
                 delay=order.delay,
                 progress=progress,
             )
-        # Without `wait`, the order is done once it is stored. `kept` has a sentence for each
-        # resource, such as a floating IP, that stays on this node because only a drain moves it.
-        kept: list[str] = []
+        # Without `wait`, the order is done once it is stored.
+        kept_resources: list[str] = []
         if order.enable:
-            kept = [] if order.instance else self._agent.resources.kept_in_maintenance()
+            kept_resources = [] if order.instance else self._agent.resources.kept_in_maintenance()
             scope = registry.scope_of(order.instance)
             asked = requested(
                 scope,
@@ -152,7 +146,7 @@ class Orders:
             stored = registry.withdraw(asked)
         else:
             stored = registry.set_maintenance(order.instance, enable=False)
-        state = DrainState("done", {}, (), {}, tuple(kept), "not waited for")
+        state = DrainState("done", {}, (), {}, tuple(kept_resources), "not waited for")
         return stored.addCallback(lambda _: state)
 
 

@@ -1,12 +1,4 @@
-"""`Readers`: tells a draining member whether this node has stopped using its instances.
-
-A reader is a plugin or a client that follows a service, for example to configure a load balancer.
-A member that drains instances (puts them into maintenance) or returns them repeats a *request*,
-`Apply`. Each affected plugin here gets a *job* for it, and this node answers with their `Progress`.
-A job is *stuck* if its reader keeps the instance on purpose, for example as the last one.
-
-docs/spec/draining.md has the protocol.
-"""
+"""`Readers`: tells a draining member whether this node has stopped using its instances."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
@@ -62,13 +54,13 @@ class _Job(Struct):
 
 
 class _Request(Struct, eq=False):
-    """A member's open request. `tell` sends it news, and `told` is the last progress it got."""
+    """A member's open request."""
 
     member: str
     apply: Apply
     tell: Callable[[Progress], None]
     asked_at: float = 0.0
-    told: Progress | None = None
+    progress_told: Progress | None = None
     jobs: dict[_Reader, _Job] = {}
     is_isolated: bool = False
     """Whether the request's jobs began while this node was isolated from the cluster. Such jobs run
@@ -81,11 +73,9 @@ class _Index:
     def __init__(self, services: tuple[Service, ...]) -> None:
         self.services = services
         self.by_id = {service.id: service for service in services}
-        self.not_withdrawn = {
+        self.services_in_use = {
             service.name.lower() for service in services if service.health != MAINTENANCE
         }
-        """The lower-case names of the member's services that have an instance outside
-        maintenance."""
 
 
 def _shared_work(jobs: Mapping[_Reader, _Job]) -> tuple[str, ...]:
@@ -109,21 +99,18 @@ class Readers:
         self._node = node
         self._plugins = plugins
         self._watches = watches
-        self._declared: dict[str, set[str]] = {}
-        """The names of the services that each plugin reads. A stopped plugin keeps its entry,
-        because the program that it has configured, such as a proxy, goes on using those services.
-        """
-        self._unloaded: dict[str, set[str]] = {}
-        """The same for the plugins that cannot be loaded. Drains name them, but do not wait."""
-        self._for_clients: set[str] = set()
-        """The names of the services that RPC clients follow here, or once did."""
+        self._services_by_plugin: dict[str, set[str]] = {}
+        """A stopped plugin keeps its entry, because the program that it has configured, such as a
+        proxy, goes on using those services."""
+        self._services_by_unloaded_plugin: dict[str, set[str]] = {}
+        """Drains name these plugins, but do not wait for them."""
+        self._ever_read_by_clients: set[str] = set()
         self._attached: dict[_Reader, None] = {}
         self._requests: dict[tuple[str, Apply], _Request] = {}
         self._jobs: dict[int, _Job] = {}
         self._numbers = count()
         self._timer = Timer(node.reactor, self._review_all)
-        self._reported: dict[_Request, None] = {}
-        """The drain requests for which a plugin has reported progress since their last review."""
+        self._requests_with_news: dict[_Request, None] = {}
         self._report_timer = Timer(node.reactor, self._review_reported)
         self._last_index = _Index(())
 
@@ -131,10 +118,10 @@ class Readers:
 
     def declare(self, reads: Mapping[str, Collection[str]]) -> None:
         """Record and announce the services that each plugin reads; an empty name stands for all."""
-        self._declared = {plugin: set(services) for plugin, services in reads.items()}
+        self._services_by_plugin = {plugin: set(services) for plugin, services in reads.items()}
         for reader in self._attached:
-            if reader.plugin in self._declared:
-                self._declared[reader.plugin].add(reader.service)
+            if reader.plugin in self._services_by_plugin:
+                self._services_by_plugin[reader.plugin].add(reader.service)
         self._announce()
 
     def declare_unloaded(self, plugins: Collection[str], *, is_start: bool) -> None:
@@ -142,21 +129,23 @@ class Readers:
 
         Each keeps the services that it has read. At the daemon's start, those may have been any.
         """
-        known = self._declared | self._unloaded
-        self._unloaded = {name: {""} if is_start else known.get(name, set()) for name in plugins}
+        known = self._services_by_plugin | self._services_by_unloaded_plugin
+        self._services_by_unloaded_plugin = {
+            name: {""} if is_start else known.get(name, set()) for name in plugins
+        }
         self._announce()
 
     def attach(self, plugin: str, service: str, listener: Listener) -> Callable[[], None]:
         """Pass `listener` the drains of `service` (empty: all), until the result is called."""
         reader = _Reader(plugin, service.lower(), listener)
         self._attached[reader] = None
-        self._declared.setdefault(plugin, set()).add(reader.service)
+        self._services_by_plugin.setdefault(plugin, set()).add(reader.service)
         self._announce()
         return lambda: self._attached.pop(reader, None)
 
     def retire(self, plugin: str) -> None:
         """Announce only the services that `plugin` still follows after detaching a listener."""
-        self._declared[plugin] = {
+        self._services_by_plugin[plugin] = {
             reader.service for reader in self._attached if reader.plugin == plugin
         }
         self._announce()
@@ -168,7 +157,7 @@ class Readers:
             found.outcome = outcome
             found.why = one_line(why)
             self._report_timer.set_within(0)
-            self._reported[found.request] = None
+            self._requests_with_news[found.request] = None
 
     def share(self, job: int, name: str) -> None:
         """Note that the same plugin's readers on other members wait for the same work as a job."""
@@ -179,8 +168,8 @@ class Readers:
     def read_for_clients(self, service: str) -> None:
         """Make drains of `service` wait for this node from now on, as a client here follows it."""
         # Once that covers all services, more names add nothing, and would only grow the set.
-        if self._announced(self._for_clients) != READS_ALL:
-            self._for_clients.add(service.lower())
+        if self._trailer_for(self._ever_read_by_clients) != READS_ALL:
+            self._ever_read_by_clients.add(service.lower())
             self._announce()
 
     # For drains.
@@ -197,9 +186,9 @@ class Readers:
                 return Progress(apply.wait, apply.incarnation, Outcome.PENDING, why)
             request = self._requests[member, apply] = _Request(member, apply, tell)
         request.asked_at = self._node.reactor.seconds()
-        request.told = self._progress(request)
+        request.progress_told = self._progress(request)
         self._timer.set_within(REVIEW_INTERVAL)
-        return request.told
+        return request.progress_told
 
     def stop(self) -> None:
         """Forget all drain requests, because the daemon is stopping."""
@@ -209,16 +198,18 @@ class Readers:
 
     # Steps.
 
-    def _announced(self, services: set[str]) -> bytes:
+    def _trailer_for(self, services: set[str]) -> bytes:
         """Return the bytes after this node's tags that tell others that it reads `services`."""
         # This node's rules can derive services from tags, under names that only this node knows.
         reads_all = MEMBER_LIST in services or (services and self._watches.rules)
         return READS_ALL if reads_all else encode_trailer(services)
 
     def _announce(self) -> None:
-        services = self._for_clients.union(*self._declared.values(), *self._unloaded.values())
-        # `READS_ALL` is short, and is the fallback if the tags leave no room for the list.
-        self._node.announce_readers((self._announced(services), READS_ALL))
+        services = self._ever_read_by_clients.union(
+            *self._services_by_plugin.values(), *self._services_by_unloaded_plugin.values()
+        )
+        # The shorter `READS_ALL` is announced if the tags leave no room for the list.
+        self._node.announce_readers((self._trailer_for(services), READS_ALL))
 
     def _review_all(self) -> None:
         now = self._node.reactor.seconds()
@@ -232,7 +223,7 @@ class Readers:
             self._timer.set_within(REVIEW_INTERVAL)
 
     def _review_reported(self) -> None:
-        reported, self._reported = self._reported, {}
+        reported, self._requests_with_news = self._requests_with_news, {}
         for request in reported:
             # The request may have been dropped since the report.
             if self._requests.get((request.member, request.apply)) is request:
@@ -240,8 +231,8 @@ class Readers:
 
     def _review(self, request: _Request) -> None:
         progress = self._progress(request)
-        if progress != request.told:
-            request.told = progress
+        if progress != request.progress_told:
+            request.progress_told = progress
             request.tell(progress)
 
     def _end_jobs(self, request: _Request, readers: Collection[_Reader]) -> None:
@@ -253,13 +244,11 @@ class Readers:
 
     def _progress(self, request: _Request) -> Progress:
         """Have the affected plugins apply a drain or return; return the slowest one's progress."""
-        # Each answer repeats the request's id, `wait`, and its incarnation.
         progress = partial(Progress, request.apply.wait, request.apply.incarnation)
-        # Of the values of `Trust`, only TRUSTED is true.
         trust = self._node.trust
         # A confirmation is final, so a repeated question gets the same answer.
-        if request.told is not None and request.told.outcome is Outcome.APPLIED:
-            return request.told
+        if request.progress_told is not None and request.progress_told.outcome is Outcome.APPLIED:
+            return request.progress_told
         # Plugins work on a request only while this node trusts its member list. If another member's
         # request has arrived, an isolation is about to end, so the request can wait. This node's
         # own drain cannot count on that: its jobs run, but the result is STUCK at best.
@@ -276,7 +265,7 @@ class Readers:
         member = self._node.member(request.member)
         if member is None or not self._has_arrived(member, request.apply):
             return progress(Outcome.PENDING, "the change has not reached it")
-        services = self._affected(member, request.apply)
+        services = self._affected_services(member, request.apply)
         self._start_jobs(request, services)
         # A reader of `MEMBER_LIST` follows whole members, and may be a mere inventory. So for a
         # single instance it is optional: awaited while it works, but excused if it cannot.
@@ -285,7 +274,7 @@ class Readers:
         # A plugin that reads an affected service but is not running holds up the request, because
         # the proxy that it has configured may still send traffic.
         running = {reader.plugin for reader in self._attached}
-        for plugin, reads in self._declared.items():
+        for plugin, reads in self._services_by_plugin.items():
             if plugin in running:
                 continue
             if affected_reads := services.intersection(map(str.lower, reads)):
@@ -304,7 +293,7 @@ class Readers:
                     return progress(outcome, f"{reader.plugin}: {job.why}")
         if is_isolated:
             return progress(Outcome.STUCK, trust.reason)
-        for plugin, reads in self._unloaded.items():
+        for plugin, reads in self._services_by_unloaded_plugin.items():
             if not services.isdisjoint(map(str.lower, reads)):
                 excuses.append(f"drop-in {plugin} is not loaded")
         # APPLIED with a reason ends the wait, but the drain lists this node as unconfirmed.
@@ -322,7 +311,6 @@ class Readers:
         """Whether this node's view of `member` already shows the change that `apply` is about."""
         # The health alone would not do. n1 is drained, returned and drained again; lb has heard
         # only of the first drain, confirms, and then lists n1 once more.
-        # `apply.incarnation` is the member's first incarnation whose metadata has the change.
         if self._node.incarnation(member.name) < apply.incarnation:
             return False
         # For a return, this node must be able to list the instances, so it needs their definitions.
@@ -332,12 +320,12 @@ class Readers:
             return health_in(member.tags) == MAINTENANCE
         index = self._index_of(member)
         instance = index.by_id.get(apply.instance)
-        # An instance that is gone gets no requests either. `apply.service` is empty unless a whole
-        # service is drained, in which case none of its instances may be left in use.
+        # An instance that is gone gets no requests either. If a whole service is drained, none of
+        # its instances may be left in use.
         is_withdrawn = instance is None or instance.health == MAINTENANCE
-        return is_withdrawn and apply.service not in index.not_withdrawn
+        return is_withdrawn and apply.service not in index.services_in_use
 
-    def _affected(self, member: Member, apply: Apply) -> set[str]:
+    def _affected_services(self, member: Member, apply: Apply) -> set[str]:
         """Return the services that a drain or return affects, plus the empty name for "all"."""
         if apply.instance:
             instance = self._index_of(member).by_id.get(apply.instance)

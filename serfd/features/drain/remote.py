@@ -1,8 +1,4 @@
-"""Tells another member to change its maintenance, and follows it. `Orders` is the other side.
-
-The sender first gets a *ticket* from that member, a random number that can begin only one order. It
-can then repeat the order safely, and each answer says how far the order has come.
-"""
+"""Tells another member to change its maintenance, and follows it. `Orders` is the other side."""
 
 from collections.abc import Sequence
 from typing import Protocol

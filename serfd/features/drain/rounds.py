@@ -1,10 +1,6 @@
 """The two rounds of questions in a drain: pure classes that say whom to ask, and what follows.
 
-A *drain* puts instances of a service into maintenance. Before that, `PeerRound` asks the *peers*,
-the other members with that service, whether enough of their instances stay. An instance is
-*claimed* if a drain on its member is about to withdraw it. Afterwards, `ReaderRound` collects the
-confirmations of the *readers*, the members that route requests to the service. `DrainWait` sends
-the questions. docs/spec/draining.md has the rules.
+`DrainWait` sends the questions.
 """
 
 from collections.abc import Iterable, Mapping
@@ -34,30 +30,33 @@ class PeerRound:
         """`me` is this node's name, and `keep` the number of instances that must stay."""
         self._me = me
         self._keep = keep
-        self._listed: Mapping[str, int] = {}
+        self._healthy_by_gossip: Mapping[str, int] = {}
         self._answers: dict[str, Counted] = {}
         self._asked_at: dict[str, float] = {}
-        self._pending: set[str] = set()
-        """The members whose answer is awaited."""
+        self._open_questions: set[str] = set()
         self._due = -inf
 
     def update(self, listed: Mapping[str, int]) -> None:
         """Take the number of healthy instances on each member, as gossip has them."""
-        self._listed = listed
+        self._healthy_by_gossip = listed
 
     def answered(self, member: str, answer: Message | NoAnswer | None) -> None:
         """Take a peer's answer. For a peer that is too old to count, use the number from gossip."""
-        self._pending.discard(member)
+        self._open_questions.discard(member)
         if isinstance(answer, Counted):
             self._answers[member] = answer
         elif answer is not NoAnswer.SILENT:
-            self._answers[member] = Counted(self._listed.get(member, 0), 0)
+            self._answers[member] = Counted(self._healthy_by_gossip.get(member, 0), 0)
 
     @property
     def staying(self) -> int:
         """The number of instances that their members have confirmed will stay in service."""
         # An answer no longer counts once gossip shows no healthy instance on that member.
-        return sum(answer.staying for name, answer in self._answers.items() if name in self._listed)
+        return sum(
+            answer.staying
+            for name, answer in self._answers.items()
+            if name in self._healthy_by_gossip
+        )
 
     @property
     def is_granted(self) -> bool:
@@ -67,14 +66,14 @@ class PeerRound:
     @property
     def is_refused(self) -> bool:
         """Whether too few instances can stay."""
-        return sum(self._hoped_for(name) for name in self._listed) < self._keep
+        return sum(self._most_that_may_stay(name) for name in self._healthy_by_gossip) < self._keep
 
     @property
     def waiting(self) -> dict[str, str]:
         """The members whose answers the decision still needs, each with the reason."""
         found = {name: SILENT for name in self._asked_at if name not in self._answers}
         found |= {name: "it drains too" for name, answer in self._answers.items() if answer.claimed}
-        return {name: why for name, why in found.items() if name in self._listed}
+        return {name: why for name, why in found.items() if name in self._healthy_by_gossip}
 
     def to_ask(self, now: float) -> list[str]:
         """Return the peers to ask now, beginning with those that were asked longest ago.
@@ -86,9 +85,9 @@ class PeerRound:
         self._due = now + ROUND_INTERVAL
         doubtful = [
             name
-            for name in self._listed
+            for name in self._healthy_by_gossip
             if name != self._me
-            and name not in self._pending
+            and name not in self._open_questions
             and (name not in self._answers or self._answers[name].claimed)
         ]
         # Those that were never asked come first. Only as many are asked as would suffice with one
@@ -96,14 +95,13 @@ class PeerRound:
         doubtful.sort(key=lambda name: self._asked_at.get(name, -inf))
         chosen = doubtful[: min(BURST_MAX, self._keep - self.staying + SPARE_PEERS)]
         self._asked_at |= dict.fromkeys(chosen, now)
-        self._pending.update(chosen)
+        self._open_questions.update(chosen)
         return chosen
 
-    def _hoped_for(self, name: str) -> int:
-        """Return the most instances of a member that may yet turn out to stay."""
+    def _most_that_may_stay(self, name: str) -> int:
         answer = self._answers.get(name)
         if answer is None:
-            return self._listed[name]
+            return self._healthy_by_gossip[name]
         # Of two members that drain at once, the one whose name sorts first prevails. Say n1 and n2
         # drain the last two instances, and each finds the other's claim. n2 gives up. n1 asks
         # again, and finds that n2's instance stays.
@@ -121,59 +119,56 @@ class ReaderRound:
         self.confirmed: set[str] = set()
         self.unconfirmed: dict[str, str] = {}
         """The possible readers that cannot confirm and are not awaited, each with the reason."""
-        self._stuck: dict[str, str] = {}
-        """The readers that have said why they cannot confirm, and are not waited for."""
-        self._awaited: set[str] = set()
-        """The readers that have been in `waiting` at any time."""
-        self._shared: dict[str, tuple[str, ...]] = {}
+        self._excused: dict[str, str] = {}
+        """These have said why they cannot confirm."""
+        self._ever_awaited: set[str] = set()
+        self._shared_work: dict[str, tuple[str, ...]] = {}
         """For each reader, the names of work that any one of several readers can do for all. It
         names none while it has other work left."""
-        # The names of the shared work that some reader has confirmed.
-        self._shared_done: set[str] = set()
-        self._gone: set[str] = set()
-        """The readers in `waiting` that are not alive."""
+        self._confirmed_shared_work: set[str] = set()
+        self._awaited_but_down: set[str] = set()
         self._due: dict[str, float] = {}
         """When each reader may be asked again, if no answer of it is awaited."""
-        self._pending: set[str] = set()
+        self._open_questions: set[str] = set()
         self.silent: set[str] = set()
         """The readers that have not answered the last question."""
 
     def update(self, members: Iterable[tuple[str, Status, bool | None]]) -> None:
         """Take all members, each with whether it reads the service; None if it does not say."""
         before, self.waiting = self.waiting, {}
-        self.unconfirmed = dict(self._stuck)
-        self._gone.clear()
+        self.unconfirmed = dict(self._excused)
+        self._awaited_but_down.clear()
         for name, status, reads in members:
-            if reads is False or name in self.confirmed or name in self._stuck:
+            if reads is False or name in self.confirmed or name in self._excused:
                 continue
             if reads is None:
                 if status is Status.ALIVE:
                     self.unconfirmed[name] = "it runs Serf, or a serfd before 0.4.0"
             elif status is Status.ALIVE:
                 self.waiting[name] = before.get(name, SILENT)
-                self._awaited.add(name)
+                self._ever_awaited.add(name)
             elif status is Status.LEFT:
                 # It is not awaited, and is worth a mention only if it left during the wait.
-                if name in self._awaited:
+                if name in self._ever_awaited:
                     self.unconfirmed[name] = "it has left"
-            elif name in self._awaited:
+            elif name in self._ever_awaited:
                 # If a load balancer's serfd is restarted or cut off during the wait, its HAProxy
                 # goes on sending requests. So a reader that fails during the wait is still awaited.
                 self.waiting[name] = f"it is {status.text}"
-                self._gone.add(name)
+                self._awaited_but_down.add(name)
             else:
                 self.unconfirmed[name] = f"it is {status.text}"
         self._excuse_replaced()
 
     def answered(self, member: str, answer: Message | NoAnswer | None) -> None:
         """Take the outcome of a question."""
-        self._pending.discard(member)
+        self._open_questions.discard(member)
         if isinstance(answer, Progress):
             self.progressed(member, answer)
         elif member in self.waiting:
             self.silent.add(member)
             # For a reader that is not alive, its status is the more useful reason.
-            if member not in self._gone:
+            if member not in self._awaited_but_down:
                 self.waiting[member] = SILENT
 
     def progressed(self, member: str, progress: Progress) -> None:
@@ -182,37 +177,35 @@ class ReaderRound:
         if member not in self.waiting:
             return
         self.silent.discard(member)
-        self._shared[member] = progress.shared
+        self._shared_work[member] = progress.shared
         if progress.outcome is Outcome.APPLIED:
-            self._shared_done.update(progress.shared)
+            self._confirmed_shared_work.update(progress.shared)
             del self.waiting[member]
             if progress.why:  # It has done what it can, but had to leave out a plugin.
-                self.unconfirmed[member] = self._stuck[member] = progress.why
+                self.unconfirmed[member] = self._excused[member] = progress.why
             else:
                 self.confirmed.add(member)
             self._excuse_replaced()
-        # STUCK: the reader keeps the instance on purpose, for example because it has no other.
         elif progress.outcome is Outcome.STUCK and self._is_forced:
             del self.waiting[member]
-            self.unconfirmed[member] = self._stuck[member] = progress.why
+            self.unconfirmed[member] = self._excused[member] = progress.why
         else:
             self.waiting[member] = progress.why
 
     def to_ask(self, now: float) -> list[str]:
         """Return the readers to ask now."""
-        idle = (name for name in self.waiting if name not in self._pending)
+        idle = (name for name in self.waiting if name not in self._open_questions)
         due = [name for name in idle if self._due.get(name, -inf) <= now][:BURST_MAX]
         for name in due:
             self._due[name] = now + (RENEWAL if name in self._due else ROUND_INTERVAL)
-        self._pending.update(due)
+        self._open_questions.update(due)
         return due
 
     def _excuse_replaced(self) -> None:
         """Stop waiting for failed readers whose only work was shared, and has been done."""
-        for name in self._gone.intersection(self.waiting):
-            shared = self._shared.get(name)
-            # `shared` is empty if the reader had work of its own left, or no or too much shared
-            # work. It is None if the reader has never answered.
-            if shared and self._shared_done.issuperset(shared):
+        for name in self._awaited_but_down.intersection(self.waiting):
+            shared = self._shared_work.get(name)
+            # A reader that had work of its own left, or has never answered, names no shared work.
+            if shared and self._confirmed_shared_work.issuperset(shared):
                 del self.waiting[name]
                 self.unconfirmed[name] = "it has failed, and another member has done its work"

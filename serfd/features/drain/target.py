@@ -1,9 +1,4 @@
-"""`DrainTarget`: what a drain puts into maintenance, and what keeps it from returning to use.
-
-A *drain* adds a `Withdrawal`: a record that its *author* (an operator, a deploy or a shutdown)
-wants something in maintenance. A *return* ends it. Both then wait for the *readers*, the members
-that route requests to the instances. `NODE` stands for the whole node among the ids of instances.
-"""
+"""`DrainTarget`: what a drain puts into maintenance, and what keeps it from returning to use."""
 
 from twisted.internet.defer import Deferred
 
@@ -29,16 +24,15 @@ class DrainTarget:
         """
         self._context = context
         self._registry = registry = context.registry
-        self.own = subject if isinstance(subject, Withdrawal) else None
-        """The withdrawal that its author has passed; None if an operator has named the target."""
+        self.own_withdrawal = subject if isinstance(subject, Withdrawal) else None
+        """None if an operator has named the target."""
         if isinstance(subject, Withdrawal):
             registry.check_withdrawal(subject)
             self.scope = subject.scope
         else:
             self.scope = registry.scope_of(subject)
         kind = "the service " if self.scope.service else ""
-        self.what = f"{kind}{self.scope.name!r}" if self.scope.name else "this node"
-        """The words by which a message to the operator names the target."""
+        self.description = f"{kind}{self.scope.name!r}" if self.scope.name else "this node"
 
     def instances(self) -> list[Instance]:
         """Return the target's instances as this node announces them."""
@@ -54,7 +48,7 @@ class DrainTarget:
         # already, or if it has none.
         return healths <= {"critical", "maint"} if self.scope.service else healths == {"critical"}
 
-    def changed(self, *, is_withdrawn: bool) -> list[str]:
+    def ids_to_confirm(self, *, is_withdrawn: bool) -> list[str]:
         """Return the ids of the instances whose change readers must confirm, or `NODE`."""
         if is_withdrawn:
             # Readers may still list an instance that went a moment ago. So with none left they are
@@ -64,14 +58,14 @@ class DrainTarget:
 
     # Withdrawing.
 
-    def withdrawal(
+    def new_withdrawal(
         self, reason: str, *, by: str, until_restart: bool, until_gone: bool
     ) -> Withdrawal:
         """Return the `Withdrawal` that a drain of the target will add, without adding it.
 
         Raises the errors that `Registry.withdraw` would raise.
         """
-        asked = self.own or requested(
+        asked = self.own_withdrawal or requested(
             self.scope, reason, until_restart=until_restart, until_gone=until_gone, by=by
         )
         self._registry.check_withdrawal(asked)
@@ -80,29 +74,29 @@ class DrainTarget:
     def check_withdrawn(self) -> None:
         """Raise CommandError if somebody has ended the maintenance of a drained instance."""
         if not all(map(self._registry.authors, self._ids())):
-            raise CommandError(f"the maintenance of {self.what} was ended meanwhile")
+            raise CommandError(f"the maintenance of {self.description} was ended meanwhile")
 
     # Returning.
 
     def release(self) -> Deferred[None]:
         """End the target's maintenance at once; fires when the change is stored on disk."""
-        if self.own is not None:
-            return self._registry.release(self.own)
+        if self.own_withdrawal is not None:
+            return self._registry.release(self.own_withdrawal)
         return self._registry.set_maintenance(self.scope.name, enable=False)
 
-    def checked(self) -> list[str]:
+    def ids_that_must_pass(self) -> list[str]:
         """Return the ids of the instances whose checks must pass before the target returns.
 
         A deploy leaves out the instances that an operator has withdrawn too: they stay withdrawn
         anyway, and the operator may have stopped them.
         """
-        is_deploy = self.own is not None and self.own.author == "deploy"
+        is_deploy = self.own_withdrawal is not None and self.own_withdrawal.author == "deploy"
         awaited = self._registry.awaited_in(self.scope, is_deploy=is_deploy)
-        if self.own is None:
+        if self.own_withdrawal is None:
             return awaited
-        return [instance for instance in awaited if "operator" not in self._others(instance)]
+        return [instance for instance in awaited if "operator" not in self._other_authors(instance)]
 
-    def fault(self) -> str:
+    def why_checks_fail(self) -> str:
         """Return why the target's checks do not pass, or an empty string if they do.
 
         Raises CommandError if the target is an instance that has been removed.
@@ -113,21 +107,21 @@ class DrainTarget:
             # The instance does not exist now. If it still has a withdrawal, it is expected back,
             # like a stopped container. Otherwise its withdrawal has ended with it.
             if all(withdrawal.scope != self.scope for withdrawal in self._registry.withdrawals()):
-                raise CommandError(f"the instance {self.what} was removed meanwhile")
+                raise CommandError(f"the instance {self.description} was removed meanwhile")
             return "its plugin has not provided it yet"
-        return next(filter(None, map(self._registry.check_fault, self.checked())), "")
+        return next(filter(None, map(self._registry.check_fault, self.ids_that_must_pass())), "")
 
-    def obstacle(self) -> str:
+    def why_unusable(self) -> str:
         """Return why readers would not use the target's instances now, or an empty string.
 
         Raises CommandError if the target has been removed or withdrawn again during its return.
         """
-        fault = self.fault()
+        fault = self.why_checks_fail()
         registry = self._registry
-        ids = self.changed(is_withdrawn=False)
-        # `authors` ignores withdrawals that only wait for checks, so this one must be new.
+        ids = self.ids_to_confirm(is_withdrawn=False)
+        # Ending withdrawals have no authors here, so this one must be new.
         if any(map(registry.authors, ids)):
-            raise CommandError(f"the maintenance of {self.what} was begun again meanwhile")
+            raise CommandError(f"the maintenance of {self.description} was begun again meanwhile")
         # Without `ids`, other authors keep everything withdrawn: readers have nothing to see.
         if fault or not ids:
             return fault
@@ -150,21 +144,20 @@ class DrainTarget:
             return "its health is not announced yet"
         return ""
 
-    def consequence(self, *, has_begun: bool = True) -> str:
+    def maintenance_note(self, *, has_begun: bool = True) -> str:
         """Return a sentence for the end of an error message: whether maintenance is on now.
 
         `has_begun` says whether the drain had withdrawn anything before the error. The sentence is
         empty if a deploy or another plugin has asked for the drain, because that decides for
         itself whether maintenance stays on.
         """
-        if self.own is not None:
+        if self.own_withdrawal is not None:
             return ""
         if not has_begun:
             return ". Maintenance has not begun"
         registry = self._registry
         ids = self._ids()
-        # An *ending* withdrawal only waits for the checks. Without an instance to look at, the
-        # withdrawals of the scope itself must tell.
+        # Without an instance to look at, the withdrawals of the scope itself must tell.
         is_ending = any(
             withdrawal.is_ending
             for withdrawal in registry.withdrawals()
@@ -178,10 +171,11 @@ class DrainTarget:
     def _ids(self) -> list[str]:
         return self._registry.instances_in(self.scope)
 
-    def _others(self, instance: str) -> set[str]:
+    def _other_authors(self, instance: str) -> set[str]:
         """Return who has withdrawn `instance` or the node, besides this target's own author."""
-        assert self.own is not None
-        return (self._registry.authors(instance) | self._registry.authors(NODE)) - {self.own.author}
+        assert self.own_withdrawal is not None
+        authors = self._registry.authors(instance) | self._registry.authors(NODE)
+        return authors - {self.own_withdrawal.author}
 
     def _is_held_by_others(self, instance: str) -> bool:
-        return self.own is not None and bool(self._others(instance))
+        return self.own_withdrawal is not None and bool(self._other_authors(instance))

@@ -1,8 +1,4 @@
-"""What a drain shows to those who wait for it, and to the readers that take part.
-
-A *drain* puts instances into maintenance, and waits until their *readers*, such as plugins that
-configure a load balancer, have stopped using them. `undrain` does the opposite.
-"""
+"""What a drain shows to those who wait for it, and to the readers that take part."""
 
 from collections.abc import Callable, Mapping
 from typing import Any, Literal, TypeAlias

@@ -1,15 +1,8 @@
 """`DrainWait`: runs one drain or return, and waits until the other members have applied it.
 
-A *drain* first asks the *peers*, the other members with the same services, whether enough instances
-stay. Meanwhile it *claims* its own, so that no other drain counts on them. It then *withdraws* them
-(puts them into maintenance), waits until the *readers*, the members that route requests to them,
-have confirmed that, and waits `delay` seconds more. A drain of the whole node also hands over its
-*resources*, such as a virtual IP. A *return* waits for the checks, ends the maintenance, and
-likewise waits for the readers.
-
-The *target* is what is drained, and its `scope` says which kind: the whole node, a service or one
-instance. A *round* collects the answers of the peers about a service, or of the readers about an
-instance.
+A drain counts the peers, withdraws its target, waits for the readers, and then `delay` seconds
+more. A drain of the whole node also hands over its resources. A return waits for the checks, ends
+the maintenance, and likewise waits for the readers.
 """
 
 import logging
@@ -76,7 +69,7 @@ class DrainWait:
         self._target = target
         # Identifies this wait in its messages, and in the claims that it makes.
         self.number = node.random.getrandbits(63)
-        self._what = target.what
+        self._description = target.description
         self._timeout = timeout
         self._delay = delay
         self._deadline = self._now + timeout
@@ -84,31 +77,26 @@ class DrainWait:
         self._shown: DrainState | None = None
         self._shown_at = self._stage_began = -inf
         self._stage: Stage | None = None
-        self._peers: dict[str, PeerRound] = {}
-        """For each drained service, the count of the instances that stay."""
-        # The rounds in `_peers` that have not yet found enough instances that stay.
-        self._ungranted: set[PeerRound] = set()
-        self._readers: dict[Apply, ReaderRound] = {}
-        """For each drained or returning instance, the record of which members have confirmed it."""
-        self._kept: list[str] | None = []
+        self._peer_rounds: dict[str, PeerRound] = {}
+        self._ungranted_rounds: set[PeerRound] = set()
+        self._reader_rounds: dict[Apply, ReaderRound] = {}
+        self._kept_resources: list[str] | None = []
         """A sentence for each resource that the drained node could not hand over to another member;
         None while the handover is under way."""
         self._warnings: list[str] = []
-        self._handover_delay = "handing over what it holds"
+        self._why_handover_lasts = "handing over what it holds"
         self._is_handing_over = False
         """Whether the node is handing over its resources. The wait does not time out meanwhile: the
         handover ends at the same deadline, and only its result names the resources that stayed."""
         self._wakeup = Wakeup(node.reactor)
-        self._questions: set[Deferred[None]] = set()
-        """The questions to other members that have not been answered yet."""
+        self._open_questions: set[Deferred[None]] = set()
         self._unsubscribe = node.subscribe(self._happened)
 
     async def drain(self, withdrawal: Withdrawal, keep: int, *, force: bool) -> DrainState:
         """Make sure that `keep` other instances stay, withdraw the target, and wait for readers."""
         target = self._target
-        # A reader may keep the last instance on its list, and is then *stuck*. If that instance
-        # fails its checks anyway, waiting for the reader would only hold up the repair. This is
-        # read first, because the withdrawal turns the health into `maint`.
+        # If the instance fails its checks anyway, waiting for a stuck reader would only hold up the
+        # repair. This is read first, because the withdrawal turns the health into `maint`.
         is_broken = target.is_broken()
         is_node = target.scope == WHOLE_NODE
         try:
@@ -132,8 +120,8 @@ class DrainWait:
         finally:
             if handover is not None:
                 handover.cancel()
-        if self._kept and not force:
-            raise DrainIncomplete("; ".join(self._kept) + target.consequence())
+        if self._kept_resources and not force:
+            raise DrainIncomplete("; ".join(self._kept_resources) + target.maintenance_note())
         # A drained node still votes on who holds a resource, but only until its serfd is stopped.
         # So the operator is warned of each resource that would then lack a quorum.
         if is_node:
@@ -154,8 +142,8 @@ class DrainWait:
         target = self._target
         # A plain `undrain` of an operator leaves the end of maintenance to the registry, so it
         # still happens if this wait times out. With `healthy_for`, or for a caller that ends only
-        # its own withdrawal (`own`), as a deploy does, this wait judges the checks and ends it.
-        if healthy_for is None and target.own is None:
+        # its own withdrawal, as a deploy does, this wait judges the checks and ends it.
+        if healthy_for is None and target.own_withdrawal is None:
             stored = self._registry.end_maintenance_when_passing(target.scope.name)
         else:
             await self._await_steady_checks(healthy_for or 0.0)
@@ -163,15 +151,13 @@ class DrainWait:
         storing = self._outcome_of(stored)
         # If the checks fail again before all readers have confirmed, both steps start over.
         while True:
-            # `obstacle` returns why readers would not use the target yet, such as a failing check
-            # or a health that is not announced. It raises if the maintenance has begun again.
-            await self._await_checks(target.obstacle)
+            await self._await_checks(target.why_unusable)
             if await self._await_readers(is_withdrawn=False, is_forced=False):
                 return await self._finish(storing, is_withdrawn=False)
 
     def progressed(self, member: str, progress: Progress) -> None:
         """Record a member's unprompted report of how far it has applied this drain or return."""
-        for apply, readers in self._readers.items():
+        for apply, readers in self._reader_rounds.items():
             # One wait asks anew if its instance fails and recovers during the return. The
             # incarnation keeps a report about the first return from counting for the second.
             if (apply.wait, apply.incarnation) == (progress.wait, progress.incarnation):
@@ -201,12 +187,12 @@ class DrainWait:
         interval: float = INTERVAL,
     ) -> None:
         def ended(_: object) -> None:
-            self._questions.discard(question)
+            self._open_questions.discard(question)
             self._wake_if_done(round_)
 
         asked = self._context.ask(member, message, interval=interval)
         question = asked.addCallback(partial(round_.answered, member))
-        self._questions.add(question)
+        self._open_questions.add(question)
         _ = question.addErrback(lambda failure: failure.trap(CancelledError)).addCallback(ended)
 
     def _wake_if_done(self, round_: PeerRound | ReaderRound) -> None:
@@ -216,19 +202,20 @@ class DrainWait:
         have confirmed, and a round of peers that allows the drain only when all rounds allow it.
         """
         if isinstance(round_, ReaderRound):
-            rounds = reversed(self._readers.values())  # The one that began last usually ends last.
+            # The round that began last usually ends last.
+            rounds = reversed(self._reader_rounds.values())
             is_due = not any(readers.waiting for readers in rounds)
         elif round_.is_granted:
-            self._ungranted.discard(round_)
-            is_due = not self._ungranted
+            self._ungranted_rounds.discard(round_)
+            is_due = not self._ungranted_rounds
         else:
             is_due = True  # The answer may mean that the drain must be refused.
         if is_due:
             self._wakeup.wake()
 
     def _end_questions(self) -> None:
-        while self._questions:
-            self._questions.pop().cancel()
+        while self._open_questions:
+            self._open_questions.pop().cancel()
 
     # The peers.
 
@@ -242,9 +229,9 @@ class DrainWait:
         # This repeats if the drain has given way, so its last look is always made under its claim.
         while self.number not in resources.deciding:
             resources.deciding.add(self.number)
-            # An obstacle without `keeps_claim` goes first, so this drain *gives way*: it drops its
-            # claim, and renews it only when no obstacle is left. If it claimed at each look, the
-            # other drain could find that claim at each of its own looks, and never go on.
+            # If another drain goes first, this one drops its claim, and renews it only when no
+            # obstacle is left. If it claimed at each look, the other drain could find that claim at
+            # each of its own looks, and never go on.
             while obstacles := await resources.drain_obstacles():
                 if not all(obstacle.keeps_claim for obstacle in obstacles):
                     resources.deciding.discard(self.number)
@@ -265,13 +252,12 @@ class DrainWait:
             for instance in self._target.instances()
             if instance.is_healthy
         }
-        # `keep` is 0 for a forced drain, or on request. No peer is asked then.
         for service in sorted(services) if keep else ():
-            self._peers[service] = peers = PeerRound(node.name, keep)
+            self._peer_rounds[service] = peers = PeerRound(node.name, keep)
             # This node's instances outside the target count too, and need no question.
             peers.answered(node.name, context.count(service, without=self.number))
         version = None
-        while open_rounds := {k: v for k, v in self._peers.items() if not v.is_granted}:
+        while open_rounds := {k: v for k, v in self._peer_rounds.items() if not v.is_granted}:
             waiting = {node.name: node.trust.reason}
             # While the member list is being completed, as after a start, it may lack the very peers
             # that stay. The drain then waits, rather than being refused.
@@ -280,21 +266,25 @@ class DrainWait:
                     version = node.members_version
                     self._list_instances()
                 waiting = self._ask_peers(open_rounds, keep)
-            self._ungranted = {round_ for round_ in open_rounds.values() if not round_.is_granted}
-            if self._ungranted:
+            self._ungranted_rounds = {
+                round_ for round_ in open_rounds.values() if not round_.is_granted
+            }
+            if self._ungranted_rounds:
                 await self._pause("peers", waiting)
 
     def _list_instances(self) -> None:
         """Tell each round of peers how many healthy instances gossip shows on each member."""
         # A round counts only the answers of listed members, so this node is always listed.
-        listed: dict[str, dict[str, int]] = {name: {self._node.name: 0} for name in self._peers}
+        listed: dict[str, dict[str, int]] = {
+            name: {self._node.name: 0} for name in self._peer_rounds
+        }
         for instance in self._context.catalog.instances(self._node.members()):
             if not instance.is_healthy:
                 continue
             counts = listed.get(instance.service.name.lower())
             if counts is not None:
                 counts[instance.member.name] = counts.get(instance.member.name, 0) + 1
-        for service, peers in self._peers.items():
+        for service, peers in self._peer_rounds.items():
             peers.update(listed[service])
 
     def _ask_peers(self, rounds: Mapping[str, PeerRound], keep: int) -> dict[str, str]:
@@ -310,9 +300,12 @@ class DrainWait:
 
     def _refusal(self, service: str, keep: int) -> str:
         if keep > 1:
-            return f"without {self._what}, {service} would have fewer than {keep} healthy instances"
+            return (
+                f"without {self._description}, {service} would have "
+                f"fewer than {keep} healthy instances"
+            )
         verb = "is" if self._target.scope.instance else "has"
-        return f"{self._what} {verb} the last healthy instance of {service}"
+        return f"{self._description} {verb} the last healthy instance of {service}"
 
     # The checks.
 
@@ -325,50 +318,49 @@ class DrainWait:
         registry = self._registry
         self._recheck()
         while True:
-            # `fault` returns why the checks do not pass, or an empty string if they do.
-            await self._await_checks(target.fault)
+            await self._await_checks(target.why_checks_fail)
             until = self._now + seconds
-            while self._now < until and not target.fault():
+            while self._now < until and not target.why_checks_fail():
                 why = f"its checks must pass for {seconds:g} s"
                 await self._pause("checks", {self._node.name: why}, until=until)
-            if seconds and not target.fault():
+            if seconds and not target.why_checks_fail():
                 self._recheck()
-                while any(map(registry.is_rechecking, target.checked())):
-                    await self._pause("checks", {self._node.name: target.fault()})
-            if not target.fault():
+                while any(map(registry.is_rechecking, target.ids_that_must_pass())):
+                    await self._pause("checks", {self._node.name: target.why_checks_fail()})
+            if not target.why_checks_fail():
                 return
 
     def _recheck(self) -> None:
-        # `checked` lists the instances whose checks must pass before the target returns.
-        for instance in self._target.checked():
+        for instance in self._target.ids_that_must_pass():
             self._registry.recheck(instance)
 
-    async def _await_checks(self, fault: Callable[[], str]) -> None:
-        # Wait until `fault` returns no reason, and have failing checks run early meanwhile.
+    async def _await_checks(self, why_waiting: Callable[[], str]) -> None:
+        """Wait until no reason is left, and have failing checks run early meanwhile."""
         due = self._now + RECHECK_INTERVAL
-        while why := fault():
+        while why := why_waiting():
             if self._now >= due:
                 due = self._now + RECHECK_INTERVAL
-                for instance in self._target.checked():
+                for instance in self._target.ids_that_must_pass():
                     self._registry.hurry_checks(instance)
             await self._pause("checks", {self._node.name: why})
 
     # The readers.
 
     def _hand_over(self) -> Deferred[None]:
-        """Begin to hand this node's resources to other members; the outcome goes to `_kept`."""
+        """Begin to hand this node's resources over; the outcome goes to `_kept_resources`."""
 
         def done(kept: list[str]) -> None:
             self._is_handing_over = False
-            # After a timeout `_kept` stays None, so `_pause` raises its usual error, with these
-            # resources as the reason. An earlier result names those that nobody else can take.
+            # After a timeout `_kept_resources` stays None, so `_pause` raises its usual error, with
+            # these resources as the reason. An earlier result names those that nobody else can
+            # take.
             if kept and self._now >= self._deadline:
-                self._handover_delay = "; ".join(kept)
+                self._why_handover_lasts = "; ".join(kept)
             else:
-                self._kept = kept
+                self._kept_resources = kept
             self._wakeup.wake()
 
-        self._kept = None
+        self._kept_resources = None
         self._is_handing_over = True
         self._registry.give_up_resources()
         over = self._context.parts.resources.handed_over(max(0.0, self._deadline - self._now))
@@ -387,28 +379,30 @@ class DrainWait:
         incarnation = node.incarnation(node.name)
         # Set only for the drain of a whole service: readers must then see all of it withdrawn.
         service = target.scope.service if is_withdrawn else ""
-        self._readers = {}
-        for instance in target.changed(is_withdrawn=is_withdrawn):
+        self._reader_rounds = {}
+        for instance in target.ids_to_confirm(is_withdrawn=is_withdrawn):
             # A reader's `Progress` names no instance, so each instance needs a number of its own.
-            number = node.random.getrandbits(63) if self._readers else self.number
+            number = node.random.getrandbits(63) if self._reader_rounds else self.number
             apply = Apply(number, incarnation, instance, is_withdrawn, service)
-            self._readers[apply] = ReaderRound(is_forced=is_forced)
+            self._reader_rounds[apply] = ReaderRound(is_forced=is_forced)
         names = {covered.service.name for covered in target.instances()} | {target.scope.service}
-        # Each member gossips hashes of the services that it reads, in a *trailer* after its tags.
+        # Each member gossips hashes of the services that it reads, in a trailer after its tags.
         hashes = wire.hashes_of(names - {""})
         decode = lru_cache(TRAILERS_MAX)(wire.decode_trailer)
-        while self._holds(is_withdrawn=is_withdrawn):
+        while self._is_in_effect(is_withdrawn=is_withdrawn):
             if version != node.members_version:
                 version = node.members_version
-                for readers in self._readers.values():
+                for readers in self._reader_rounds.values():
                     readers.update(self._members(hashes, decode))
             is_burst = self._ask_readers()
             waiting = {
-                k: why for round_ in self._readers.values() for k, why in round_.waiting.items()
+                k: why
+                for round_ in self._reader_rounds.values()
+                for k, why in round_.waiting.items()
             }
             # While resources are being handed over, this node counts as one more awaited member.
-            if self._kept is None:
-                waiting.setdefault(node.name, self._handover_delay)
+            if self._kept_resources is None:
+                waiting.setdefault(node.name, self._why_handover_lasts)
             # A node that distrusts its member list may not know all readers, so it waits for trust
             # too. A forced drain does without that if the node is cut off or has left.
             is_hopeless = is_forced and is_on_its_own(node.trust)
@@ -425,7 +419,7 @@ class DrainWait:
     def _ask_readers(self) -> bool:
         """Ask a batch of readers for their progress; return whether more may be left to ask."""
         count = 0
-        for apply, readers in self._readers.items():
+        for apply, readers in self._reader_rounds.items():
             for member in readers.to_ask(self._now) if count < BURST_MAX else ():
                 # A reader that left the last question unanswered gets its copies at the slow pace.
                 interval = RENEWAL if member in readers.silent else INTERVAL
@@ -447,10 +441,10 @@ class DrainWait:
             else:
                 yield name, status, None if reads is None else not hashes.isdisjoint(reads)
 
-    def _holds(self, *, is_withdrawn: bool) -> bool:
+    def _is_in_effect(self, *, is_withdrawn: bool) -> bool:
         """Whether the drain or return is still in effect. Raises CommandError if it was undone."""
         if not is_withdrawn:
-            return not self._target.obstacle()
+            return not self._target.why_unusable()
         self._target.check_withdrawn()
         return True
 
@@ -462,14 +456,15 @@ class DrainWait:
         while self._now < until:
             await self._pause("delay", {}, until=until)
             if is_withdrawn:
-                self._holds(is_withdrawn=True)  # raises if somebody has ended the maintenance
+                # This raises if somebody has ended the maintenance.
+                self._is_in_effect(is_withdrawn=True)
         while not storing:
             await self._pause("delay", {self._node.name: "storing the change"})
         if storing[0] is not None:
             storing[0].raiseException()
         state = self._state("done", {})
         self._context.parts.record(
-            "maint", f"{self._what} is {'drained' if is_withdrawn else 'back'}"
+            "maint", f"{self._description} is {'drained' if is_withdrawn else 'back'}"
         )
         if self._progress is not None:
             self._progress(state)
@@ -504,9 +499,9 @@ class DrainWait:
                 self._progress(self._shown)
         if is_over:
             # The stage "peers" is the only one of a drain that comes before its withdrawal.
-            then = self._target.consequence(has_begun=stage != "peers")
+            then = self._target.maintenance_note(has_begun=stage != "peers")
             text = f"after {self._timeout:g} s, still waiting for {_named(waiting)}{then}"
-            _log.warning("maintenance of %s: %s", self._what, text)
+            _log.warning("maintenance of %s: %s", self._description, text)
             raise DrainIncomplete(text)
         # The deadline can have passed here only during a handover. It must not make the loop spin.
         deadline = self._deadline if self._now < self._deadline else inf
@@ -522,7 +517,7 @@ class DrainWait:
         return outcome
 
     def _state(self, stage: Stage, waiting: Mapping[str, str]) -> DrainState:
-        rounds = self._readers.values()
+        rounds = self._reader_rounds.values()
         # There is a round for each instance, and a reader must have confirmed in all of them.
         confirmed = sorted(
             set.intersection(*(round_.confirmed for round_ in rounds)) if rounds else ()
@@ -536,7 +531,7 @@ class DrainWait:
             text = f"confirmed by {_named(confirmed) or 'no reader'}"
             if unconfirmed:
                 text += f"; {_named(unconfirmed)} cannot confirm"
-        kept = tuple(self._kept or ())
+        kept = tuple(self._kept_resources or ())
         return DrainState(
             stage, dict(waiting), tuple(confirmed), unconfirmed, kept, text, tuple(self._warnings)
         )

@@ -1,7 +1,7 @@
 """What is known of past deploys, and which version each member has; for clients and plugins.
 
-In a *deploy*, each member takes a service out of use, runs a *job* that installs a version, and
-returns the service when it is healthy. The members take turns, `at_once` at a time.
+In a deploy, each member takes a service out of use, runs a job that installs a version, and returns
+the service when it is healthy. The members take turns, `at_once` at a time.
 """
 
 from msgspec import Struct

@@ -1,7 +1,7 @@
 """`DeploySurvey`: asks all members which versions they have, and one of them for the last deploys.
 
-This serves `serfctl deploys`. A *deploy* installs a version of a service on members that take
-turns. Plugins keep the records; this only passes them on. docs/spec/deploys.md has the messages.
+This serves `serfctl deploys`. Plugins keep the records; this only passes them on.
+docs/spec/deploys.md has the messages.
 """
 
 from collections.abc import Callable
@@ -23,8 +23,6 @@ SERVICES_MAX = 256
 
 
 class _Ask(Struct, frozen=True, array_like=True):
-    """The question. `LongTopic` fills in `serial` and `offset` to fetch the answer in parts."""
-
     serial: int = 0
     offset: Annotated[int, Meta(ge=0)] = 0
     service: str = ""
@@ -71,8 +69,7 @@ class DeploySurvey:
                 reports.setdefault(reported.service, {})[member] = reported
         silent = {name for name, answer in answers.items() if answer is NoAnswer.SILENT}
         services = []
-        # The members that some deploy was meant for, but that have not reported on its service.
-        unknown = set[str]()
+        unreported_members = set[str]()
         for service, by_member in sorted(reports.items()):
             # Each member is believed only about its own version.
             versions = {
@@ -81,8 +78,8 @@ class DeploySurvey:
             deploys = await self._records(service, by_member, silent)
             services.append(ServiceDeploys(service, versions, deploys))
             named = {name for deploy in deploys for name in (*deploy.members, *deploy.left_out)}
-            unknown.update(name for name in named - by_member.keys() if name in members)
-        return ClusterDeploys(services, sorted(unknown), sorted(silent))
+            unreported_members.update(name for name in named - by_member.keys() if name in members)
+        return ClusterDeploys(services, sorted(unreported_members), sorted(silent))
 
     async def _records(
         self, service: str, reports: dict[str, ServiceDeploys], silent: set[str]
@@ -91,7 +88,6 @@ class DeploySurvey:
 
         If that member does not answer, add it to `silent`, and return only the newest deploy.
         """
-        # A report lists its deploys with the newest first.
         known = {name: report.deploys[0] for name, report in reports.items() if report.deploys}
         if not known:
             return []

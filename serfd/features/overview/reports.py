@@ -1,8 +1,4 @@
-"""What one member says about itself, and how the answers of all become one `ClusterStatus`.
-
-`Overview` uses both for `serfctl status -all`. A *withdrawal* is a record that its *author* (an
-operator, a deploy or a shutdown) has put an instance, a service or the whole node into maintenance.
-"""
+"""What one member says about itself, and how the answers of all become one `ClusterStatus`."""
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -84,8 +80,6 @@ def own_report(
     ):
         withdrawn.insert(0, Withdrawn(author="operator"))  # `health=maint` was set by hand
     omitted = sum(len(entries[LISTED_MAX:]) for entries in (problems, withdrawn, deploys))
-    # A problem of the kind `UNMET` says that a service has fewer instances than `expected` asks
-    # for.
     short_services = {problem.subject for problem in problems[:LISTED_MAX] if problem.kind == UNMET}
     unmet = {service: count for service, count in expected.items() if service in short_services}
     return MemberReport(

@@ -1,7 +1,6 @@
 """`ProblemFeed`: collects the problems of all members for the plugins that follow them.
 
-Each member's `Beacon` gossips its *signs*: a digest of its problems, and which of its plugins
-follow problems. The feed asks a member only when a plugin calls `read`, and only if that digest has
+The feed asks a member only when a plugin calls `read`, and only if the digest in its signs has
 changed. So a cluster without problems costs no packet.
 """
 
@@ -41,8 +40,6 @@ _OF_A_SILENT_MEMBER = NodeProblem(
 
 
 class _Ask(Struct, frozen=True, array_like=True):
-    """The question. `LongTopic` fills in both fields to fetch the answer in parts."""
-
     serial: int = 0
     offset: Annotated[int, Meta(ge=0)] = 0
 
@@ -51,9 +48,7 @@ class _Answer(Struct, frozen=True):
     problems: list[AgedProblem] = []
 
 
-class _Heard(NamedTuple):
-    """The last answer of a member."""
-
+class _LastAnswer(NamedTuple):
     digest: str
     """The digest that the member announces with these problems; empty if it has not answered."""
     problems: list[AgedProblem]
@@ -76,15 +71,12 @@ class ProblemFeed:
             # Members of 0.6.0 do not know this field, and get answers without it.
             new_keys=["due_to"],
         )
-        # Callers of `read` share the runs of `_collect`, of which one is under way at a time.
         self._survey = SharedSurvey(self._collect)
-        self._heard: dict[str, _Heard] = {}
+        self._last_answers: dict[str, _LastAnswer] = {}
         self._listeners: Listeners[[]] = Listeners()
         self._notice = Timer(agent.reactor, self._notify)
-        self._critical = Watch(agent.watches, _is_critical, trusted=False)
+        self._critical_members = Watch(agent.watches, _is_critical, trusted=False)
         """Members before 0.6.0 announce no problems, but their health shows a failing check."""
-        # `signs.problems` has the digest, and `signs.listeners` the hashes of the following
-        # plugins, of each living member that announces any.
         signs.on_change = self._signs_changed
         self._beacon.signs_changed()
 
@@ -97,12 +89,12 @@ class ProblemFeed:
         def removed() -> None:
             self._beacon.remove_listener(_hashed(plugin))
             if not self._listeners:
-                self._critical.stop()
-                self._heard = {}
+                self._critical_members.stop()
+                self._last_answers = {}
 
         end = self._listeners.add(listener, removed)
         if len(self._listeners) == 1:
-            self._critical.start(self._health_changed)
+            self._critical_members.start(self._health_changed)
         self._beacon.add_listener(_hashed(plugin))
         return end
 
@@ -113,7 +105,9 @@ class ProblemFeed:
 
     def has_problems(self) -> bool:
         """Return whether `read` may find anything. This sends no packet."""
-        return bool(self._signs.problems or self._critical.by_name or self._beacon.announced())
+        return bool(
+            self._signs.problems or self._critical_members.by_name or self._beacon.announced()
+        )
 
     def read(self) -> "Deferred[MemberProblems]":
         """Return the problems of the living members; silent ones cost about a second."""
@@ -132,7 +126,7 @@ class ProblemFeed:
 
     def _health_changed(self) -> "Deferred[None]":
         # Mark the change as seen, or the watch would call this method again at once.
-        self._critical.take_due()
+        self._critical_members.take_due()
         self._notice.set_within(0)
         return succeed(None)
 
@@ -143,8 +137,10 @@ class ProblemFeed:
         """Ask this node and the members with a new digest; return all cached problems."""
         agent = self._agent
         # An announced digest replaces `_CRITICAL`. A member with neither has no problem any more.
-        digests = dict.fromkeys(self._critical.by_name, _CRITICAL) | self._signs.problems
-        heard = self._heard = {name: last for name, last in self._heard.items() if name in digests}
+        digests = dict.fromkeys(self._critical_members.by_name, _CRITICAL) | self._signs.problems
+        heard = self._last_answers = {
+            name: last for name, last in self._last_answers.items() if name in digests
+        }
         changed = [
             name
             for name, digest in digests.items()
@@ -159,30 +155,28 @@ class ProblemFeed:
                 problems = [_checked(aged) for aged in answer.problems[:ANNOUNCED_MAX]]
                 # The digest is that of the answer, not the gossiped one, which may be older. If the
                 # problems change back before gossip tells, the two differ, and it is asked again.
-                heard[name] = _Heard(digest_of(answer.problems) or _CRITICAL, problems, now)
+                heard[name] = _LastAnswer(digest_of(answer.problems) or _CRITICAL, problems, now)
             elif answer is not NoAnswer.SILENT:
                 # It does not know the question, so asking again is useless until its digest
                 # changes.
                 is_older = digests[name] == _CRITICAL
                 problems = [AgedProblem(_OF_AN_OLDER_MEMBER, 0.0)] if is_older else []
-                heard[name] = _Heard(digests[name], problems, now)
+                heard[name] = _LastAnswer(digests[name], problems, now)
             elif digests[name] != _CRITICAL:
                 # It announces problems but is silent, which is a problem in itself. The empty
                 # digest has it asked again, and an earlier such entry stays, to keep its age.
                 silent.append(name)
                 if name not in heard or heard[name].digest:
-                    heard[name] = _Heard("", [AgedProblem(_OF_A_SILENT_MEMBER, 0.0)], now)
+                    heard[name] = _LastAnswer("", [AgedProblem(_OF_A_SILENT_MEMBER, 0.0)], now)
         found = [
             problem for name in sorted(heard) for problem in _problems_of(name, heard[name], now)
         ]
         return MemberProblems(found, sorted(silent))
 
 
-def _problems_of(member: str, heard: _Heard, now: float) -> Iterator[MemberProblem]:
+def _problems_of(member: str, heard: _LastAnswer, now: float) -> Iterator[MemberProblem]:
     for aged in heard.problems:
         age = aged.age + now - heard.time
-        # The last field is the seconds until a person should be told: a problem that may pass by
-        # itself must first last for `delay_of`.
         yield MemberProblem(member, aged.problem, max(0.0, delay_of(aged.problem) - age))
 
 

@@ -1,10 +1,5 @@
 """`Downtime`: keeps the outage of a resource listed until some member has started the resource.
 
-A *resource*, such as a virtual IP, runs on one of its *candidates* at a time: the *holder*, to
-which a quorum of *voters* grants a *lease*. Each candidate has a lease object, which sends the
-daemon `Report`s. An *outage* is a problem which says that something that should run does not. A
-*subject* is the text by which problems name a resource.
-
 A lease reports that nobody holds it, and a holder reports that its start keeps failing. Both do so
 only after a delay, and begin anew when the holder changes or a reload replaces the lease. Without
 this class, a resource that no candidate can start would seem well after each such change.
@@ -32,7 +27,7 @@ INTERVAL = 1.0
 RELOAD = 5.0
 """Seconds for which a resource stays down without a lease, so that a reload ends no outage."""
 KEEPERS_MAX = 7
-"""How many of a resource's voters, the *keepers*, list its outage besides its holder."""
+"""The most keepers of a resource."""
 
 
 class Down(NamedTuple):
@@ -101,35 +96,33 @@ class Downtime:
         self._problems = ProblemSet(agent.report_problem)
         """By subject, a problem for each outage in `_down` that its lease does not report."""
         self._down: dict[str, Down] = {}
-        """By subject, the resources that are down."""
-        self._asking: set[str] = set()
-        """The subjects about which a question is under way."""
+        self._subjects_being_asked: set[str] = set()
         self._timer = Timer(agent.reactor, self._look)
         self._is_stopped = False
 
     def changed(self, report: Report) -> None:
         """Take a new report of one of this node's leases."""
         if _subject(report) in self._down or report.outage_at is not None:
-            self._plan(0.0)
+            self._plan_look(0.0)
         elif report.problem:
             # The problem may turn into an outage without a new report, so keep looking.
-            self._plan(INTERVAL)
+            self._plan_look(INTERVAL)
 
     def told(self, report: Report, outage_in: float) -> None:
         """A holder has failed to start a resource, which is an outage in `outage_in` seconds."""
-        self._note(_subject(report), self._agent.reactor.seconds() + outage_in)
-        self._plan(INTERVAL)
+        self._note_down(_subject(report), self._agent.reactor.seconds() + outage_in)
+        self._plan_look(INTERVAL)
 
     def stop(self) -> None:
         """Look and ask no more."""
         self._is_stopped = True
         self._timer.cancel()
 
-    def _plan(self, delay: float) -> None:
+    def _plan_look(self, delay: float) -> None:
         if not self._is_stopped:
             self._timer.set_within(delay)
 
-    def _note(self, subject: str, outage_at: float) -> None:
+    def _note_down(self, subject: str, outage_at: float) -> None:
         """Record that a resource is down beyond doubt, and is an outage by `outage_at`."""
         now = self._agent.reactor.seconds()
         self._down[subject] = _still_down(self._down.get(subject), outage_at, now)
@@ -158,14 +151,18 @@ class Downtime:
                 self._down.pop(subject, None)
                 continue
             self._down[subject] = down
-            if facts.report is not None and facts.report.holder and subject not in self._asking:
+            if (
+                facts.report is not None
+                and facts.report.holder
+                and subject not in self._subjects_being_asked
+            ):
                 _ = Deferred.fromCoroutine(self._ask(facts.report, down.outage_at - now))
         for subject in sorted({*map(str, listed), *self._down}):
             facts = self._facts(own.get(subject), reported.get(subject, ""))
             is_needed = needs_problem(self._down.get(subject), facts, now)
             self._problems.set(subject, _problem(subject) if is_needed else None)
         if self._down or any(report.problem for report in own.values()):
-            self._plan(INTERVAL)
+            self._plan_look(INTERVAL)
 
     def _facts(self, report: Report | None, reported: str) -> Facts:
         if report is None:
@@ -185,7 +182,7 @@ class Downtime:
         is_failing_here = report.outage_at is not None
         members = report.voters[:KEEPERS_MAX] if is_failing_here else (report.holder,)
         others = [name for name in members if name != self._agent.name]
-        self._asking.add(subject)
+        self._subjects_being_asked.add(subject)
         try:
             ask = Ask(
                 report.plugin,
@@ -194,23 +191,23 @@ class Downtime:
             )
             found = await self._survey(others, ask)
         finally:
-            self._asking.discard(subject)
+            self._subjects_being_asked.discard(subject)
         states = [
             lease.state
             for leases in found.reports.values()
             for lease in leases
             if lease.key == report.key
         ]
-        # `HELD` means that the holder has started the resource. A holder that is too old for the
-        # question (`older`, before 0.4.0) cannot say so, and is assumed to have started it.
+        # A holder before 0.4.0 cannot say whether it has started the resource, and is assumed to
+        # have.
         if not is_failing_here and (HELD in states or found.older):
             self._down.pop(subject, None)
             self._problems.set(subject, None)
         elif states and subject in self._down and self._down[subject].is_doubtful:
             # The holder answers, and has not started the resource, so the doubt is over. `inf`
             # leaves `outage_at` as it is, because the earlier time counts.
-            self._note(subject, inf)
-            self._plan(0.0)
+            self._note_down(subject, inf)
+            self._plan_look(0.0)
 
 
 def _still_down(

@@ -1,10 +1,5 @@
 """What the reports about one resource mean for a drain of this node (docs/spec/draining.md).
 
-A *resource*, such as a virtual IP, runs on one of its *candidates*, which needs the grants of a
-quorum of *voters*. A *witness* only votes, and an *unfit* candidate takes only what nobody holds. A
-*drain* makes a node hand over its resources. Before it begins, the node reports `DECIDING`: this
-*claim* tells the others not to count on it.
-
 `me` is this node's name, `reports` has each member's report by name, and `answering` names the
 living members that were not silent.
 """
@@ -45,8 +40,7 @@ def obstacles(me: str, reports: Reports, answering: Collection[str]) -> list[Obs
     # member is drained later, its own drain sees this one.
     if any(_may_run(report) and not report.drain for report in others.values()):
         return []
-    # This node cannot take it over, and so is no successor. `is_last_resort` is the exception: an
-    # unfit candidate still takes a resource that nobody holds.
+    # This node cannot take it over, and so is no successor, unless it is merely unfit.
     if not _may_run(own):
         if not own.is_last_resort:
             return []
@@ -86,8 +80,7 @@ def needed_vote(
     drained.update(name for name in in_maintenance if name not in reports)
     others = [name for name in own.voters if name != me and name in answering]
     staying = [name for name in others if name not in drained]
-    # `leader` names another resource that this one follows to the same member. The two have the
-    # same voters, so the warning about the leader covers both.
+    # A follower has its leader's voters, so the warning about the leader covers both.
     if own.leader or own.quorum < 2 or me not in own.voters or len(staying) >= own.quorum:
         return ""
     also = "".join(f" and {name}" for name in others if name in drained)
@@ -99,5 +92,4 @@ def needed_vote(
 
 def _may_run(report: Report) -> bool:
     """Whether a member runs the resource, or nothing hinders it from taking that over."""
-    # `hindrance` says why the resource cannot be moved to that member; it is empty if it can.
     return not report.hindrance or report.state in (HELD, TAKING)

@@ -1,8 +1,5 @@
 """`Failures`: keeps a warning listed from a resource's failure until it works on some member.
 
-A *resource*, such as a virtual IP, runs on one of its *candidates* at a time: the *holder*, to
-which the *voters* grant a *lease*. Each lease on this node sends the daemon `Report`s.
-
 A holder finds out that its resource fails only after a while, and forgets that when it lets go or
 a reload replaces the resource. Without this class, a resource that fails on each candidate in turn
 would never be a warning for long enough to raise an alert (docs/spec/leases.md §11).
@@ -40,8 +37,7 @@ class _Failure:
         """This node's latest report about the resource."""
         self.fault = fault
         """What this node has last found wrong while it held the resource."""
-        self.is_widespread = False
-        """Whether the resource has failed on another member too."""
+        self.has_failed_elsewhere = False
         self.timer = Timer(agent.reactor, ask)
         self.problem = ProblemSlot(agent.report_problem)
 
@@ -49,7 +45,7 @@ class _Failure:
         """List the warning, in the holder's words for as long as those are true."""
         # Without `may_pass`, the alert is due at once: a failover has been tried, and has not
         # helped.
-        problem = replace(self.fault, may_pass=not self.is_widespread)
+        problem = replace(self.fault, may_pass=not self.has_failed_elsewhere)
         # This node has let go, or has started the resource again and does not know yet if it works.
         if self.report.fault is None:
             cause = (
@@ -74,22 +70,21 @@ class Failures:
         self._agent = agent
         self._survey = survey
         self._ended = ended
-        self._open: dict[tuple[str, str], _Failure] = {}
-        """By the plugin and the name of the resource."""
+        self._by_resource: dict[tuple[str, str], _Failure] = {}
         self._is_stopped = False
 
     def has_failed(self, report: Report) -> bool:
         """Whether the resource of this node's report has failed here, and has not worked since."""
-        return (report.plugin, report.name) in self._open
+        return (report.plugin, report.name) in self._by_resource
 
     def changed(self, report: Report) -> None:
         """Take a new report of one of this node's leases."""
         key = report.plugin, report.name
-        failure = self._open.get(key)
+        failure = self._by_resource.get(key)
         if failure is None:
             if report.fault is None:
                 return
-            failure = self._open[key] = _Failure(
+            failure = self._by_resource[key] = _Failure(
                 self._agent, report, report.fault, lambda: Deferred.fromCoroutine(self._ask(key))
             )
         # It works here again, or all candidates are in maintenance, so that it need not run.
@@ -98,11 +93,11 @@ class Failures:
             return
         failure.report, failure.fault = report, report.fault or failure.fault
         failure.show()
-        self._plan(failure, FAILOVER_INTERVAL)
+        self._plan_question(failure, FAILOVER_INTERVAL)
 
     def end(self, plugin: str, name: str) -> None:
         """End the warning about a resource, if there is one."""
-        failure = self._open.pop((plugin, name), None)
+        failure = self._by_resource.pop((plugin, name), None)
         if failure is not None:
             failure.timer.cancel()
             failure.problem.set(None)
@@ -111,20 +106,20 @@ class Failures:
     def stop(self) -> None:
         """Ask no more."""
         self._is_stopped = True
-        for failure in self._open.values():
+        for failure in self._by_resource.values():
             failure.timer.cancel()
 
-    def _plan(self, failure: _Failure, delay: float) -> None:
+    def _plan_question(self, failure: _Failure, delay: float) -> None:
         if not self._is_stopped:
             failure.timer.set_within(delay)
 
     async def _ask(self, key: tuple[str, str]) -> None:
         """Ask the holder and voters; end the warning if the resource works, or else ask again."""
-        failure = self._open[key]
+        failure = self._by_resource[key]
         own = failure.report
         others = sorted({own.holder, *own.voters[:KEEPERS_MAX]} - {self._agent.name})
         found = await self._survey(others, Ask(*key))
-        if self._open.get(key) is not failure:  # the warning has ended during the question
+        if self._by_resource.get(key) is not failure:  # it has ended during the question
             return
         reports = [
             report
@@ -138,8 +133,8 @@ class Failures:
         if works_elsewhere and not is_failing_here:
             self.end(*key)
             return
-        failure.is_widespread |= any(report.condition == FAILS for report in reports)
+        failure.has_failed_elsewhere |= any(report.condition == FAILS for report in reports)
         failure.show()
         # Ask often only while a failover may be about to end the warning.
-        is_decided = is_failing_here or failure.is_widespread
-        self._plan(failure, INTERVAL if is_decided else FAILOVER_INTERVAL)
+        is_decided = is_failing_here or failure.has_failed_elsewhere
+        self._plan_question(failure, INTERVAL if is_decided else FAILOVER_INTERVAL)

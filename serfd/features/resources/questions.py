@@ -1,8 +1,6 @@
 """`ResourceQuestions`: asks other daemons for their reports about resources, and answers them.
 
-A *resource*, such as a virtual IP, runs on one member at a time. The same question also carries an
-operator's *move* of a resource to the member that is asked, and news of a failed start.
-
+The same question also carries a move to the member that is asked, and news of a failed start.
 docs/spec/leases.md has the messages. A daemon without resources never loads this module; its core
 sends an empty answer.
 """

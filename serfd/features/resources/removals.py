@@ -1,8 +1,6 @@
 """`Removals`: tells a resource that is gone from one whose plugin is being replaced or restarted.
 
-A *resource*, such as a virtual IP, runs on one member at a time, and a plugin has a *lease* object
-for each. The tag `unfit-NAME` asks the others to pass this node over for that resource. A plugin
-that stops cannot know whether it has a successor, so the daemon deletes the tag after it.
+A plugin that stops cannot know whether it has a successor, so the daemon cleans up after it.
 """
 
 from collections.abc import Callable, Collection
@@ -30,18 +28,16 @@ class Removals:
         """`reports` returns this node's current reports; `removed` gets a plugin and a name."""
         self._agent = agent
         self._reports = reports
-        # This is called for each resource that is gone for good, and ends the warning about it.
-        self._removed = removed
-        self._missing: set[tuple[str, str]] = set()
-        """The plugin and the name of each resource whose lease has ended, and may be replaced."""
+        self._gone_for_good = removed
+        self._ended_leases: set[tuple[str, str]] = set()
+        """By plugin and name. A new lease may yet replace each."""
         self._timer = Timer(agent.reactor, self._look)
         self._is_stopped = False
 
     def lease_ended(self, report: Report) -> None:
         """Take the last report of a lease, and check later whether a new lease has replaced it."""
-        # `RELOAD` is the seconds that a reload of the plugin is given for that.
         if not self._is_stopped:
-            self._missing.add((report.plugin, report.name))
+            self._ended_leases.add((report.plugin, report.name))
             self._timer.set(RELOAD)
 
     def stop(self) -> None:
@@ -55,17 +51,17 @@ class Removals:
         present = {(report.plugin, report.name) for report in self._reports()}
         # A plugin that is listed but does not run may yet come back with the same resource.
         awaited = {status.name for status in agent.plugins() if status.state != "running"}
-        missing = self._missing - present
-        self._missing = {(plugin, name) for plugin, name in missing if plugin in awaited}
+        missing = self._ended_leases - present
+        self._ended_leases = {(plugin, name) for plugin, name in missing if plugin in awaited}
         # The tag does not name the plugin, so resources with the same name share it.
-        in_use = {name for _, name in present | self._missing}
-        for plugin, name in sorted(missing - self._missing):
-            self._removed(plugin, name)
+        in_use = {name for _, name in present | self._ended_leases}
+        for plugin, name in sorted(missing - self._ended_leases):
+            self._gone_for_good(plugin, name)
             # Only these two values are serfd's own: "1" for an unfit node, `DRAINED` for a drained
             # one.
             if name not in in_use and agent.tags.get(UNFIT + name) in ("1", DRAINED):
                 # The deletion is announced even if it cannot be stored, so an error is ignored.
                 deleted = agent.update_tags({}, delete=[UNFIT + name], store_first=False)
                 _ = deleted.addErrback(lambda failure: failure.trap(CommandError))
-        if self._missing:
+        if self._ended_leases:
             self._timer.set(RELOAD)

@@ -1,9 +1,4 @@
-"""What each member reports about a resource, and what follows from the reports of all.
-
-A *resource*, such as a virtual IP, runs on one of its *candidates* at a time: the *holder*, to
-which a quorum of *voters* grants a *lease*. A *witness* is a voter that never holds. An operator
-can *move* a resource to a chosen member, or *drain* a member, which then hands over what it holds.
-"""
+"""What each member reports about a resource, and what follows from the reports of all."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Annotated, Final, TypeAlias

@@ -1,9 +1,6 @@
 """`Checks`: runs all health checks of this node, and knows the status of each.
 
-It is a part of `Registry`, which passes many calls on to it. One `Rounds` runs the checks of
-instances, and keeps a `Verdict` on each, whose `health` is None before the first result. A check
-with a `ttl` is not run: a program *reports* its status. A *withdrawal* puts an instance or the node
-into maintenance, and may end when its checks pass.
+It is a part of `Registry`, which passes many calls on to it.
 """
 
 import logging
@@ -55,8 +52,7 @@ class CheckStatus(Struct, frozen=True):
 
 
 class _BeforeResult(NamedTuple):
-    inherited: Health | None
-    """The check's status before a restart of serfd."""
+    before_restart: Health | None
     has_joined_passing: bool
     """Whether the check was added to an instance that passed, as a reload may do."""
 
@@ -106,10 +102,10 @@ class Checks:
         """The folder for reports and last results; set it before the first check is defined."""
         self._defined: Mapping[str, DefinedCheck] = {}
         self._rounds: Rounds | None = None
-        self._of_plugins: dict[str, NodeChecks] = {}
+        self._by_plugin: dict[str, NodeChecks] = {}
         self._last_health: LastHealth | None = None
         self._instances = registrations.instances
-        """The instances at the latest call of `follow_definitions`."""
+        """As of the latest call of `follow_definitions`."""
         self._before_result: dict[str, _BeforeResult] = {}
         """What stands in for the result of each check that has had none."""
         self.statuses: dict[str, Health] = {}
@@ -117,8 +113,8 @@ class Checks:
         self._outdated: dict[str, None] = {}
         """The checks that have come, gone or changed since that call."""
         self._was_in_maintenance = False
-        self._removals: dict[tuple[str, float], Callable[[], None]] = {}
-        """Functions that cancel the removal of an instance, by check and its `deregister_after`."""
+        self._removal_cancellers: dict[tuple[str, float], Callable[[], None]] = {}
+        """By check and its `deregister_after`."""
 
     def follow_definitions(self) -> None:
         """Run exactly the checks that are defined now."""
@@ -138,7 +134,7 @@ class Checks:
         if self._rounds is None and self._defined:
             file = self._path("service-reports.json")
             self._rounds = self._owner.rounds(self._result_came, rate=RATE_MAX, file=file)
-            self._rounds.is_in_maintenance = self._is_withdrawn
+            self._rounds.is_in_maintenance = self._is_subject_withdrawn
             self._rounds.is_outage = self._takes_node_down
         if self._rounds is not None:
             self._rounds.run(
@@ -151,12 +147,12 @@ class Checks:
 
     def of_plugin(self, plugin: str) -> NodeChecks:
         """Return the checks by which a plugin sets the tag `health`."""
-        if plugin not in self._of_plugins:
+        if plugin not in self._by_plugin:
             logger = logging.getLogger(f"serfd.plugins.{plugin}{self._node.log_suffix}")
             owner = NodeCheckOwner(
                 self._node, self._record, logger, lambda name: f"plugins.{plugin}.{name}"
             )
-            self._of_plugins[plugin] = NodeChecks(
+            self._by_plugin[plugin] = NodeChecks(
                 plugin,
                 self._path(plugin),
                 owner,
@@ -165,11 +161,11 @@ class Checks:
                 self._opened_last_health(),
                 self._node_checked,
             )
-        return self._of_plugins[plugin]
+        return self._by_plugin[plugin]
 
     def keep_plugins(self, plugins: Container[str]) -> None:
         """Stop waiting for the checks of all plugins but these."""
-        for plugin, checks in self._of_plugins.items():
+        for plugin, checks in self._by_plugin.items():
             if plugin not in plugins:
                 checks.removed()
         self._node_checked()
@@ -203,14 +199,14 @@ class Checks:
         """Let all checks read their `ca_file` again."""
         if self._rounds is not None:
             self._rounds.reread_authorities()
-        for checks in self._of_plugins.values():
+        for checks in self._by_plugin.values():
             checks.reread_authorities()
 
     def review_outages(self) -> None:
         """Update the problems of the node's own checks, which are no outages in maintenance."""
         if self._was_in_maintenance != self._health.is_in_maintenance:
             self._was_in_maintenance = self._health.is_in_maintenance
-            for rounds in (self._rounds, *(checks.rounds for checks in self._of_plugins.values())):
+            for rounds in (self._rounds, *(checks.rounds for checks in self._by_plugin.values())):
                 if rounds is not None:
                     rounds.review_outages()
 
@@ -236,9 +232,9 @@ class Checks:
 
     def stop(self) -> Deferred[Any]:
         """End all checks; fires when their reports and last results are stored."""
-        while self._removals:
-            self._removals.popitem()[1]()
-        stopped = [checks.stop() for checks in self._of_plugins.values()]
+        while self._removal_cancellers:
+            self._removal_cancellers.popitem()[1]()
+        stopped = [checks.stop() for checks in self._by_plugin.values()]
         if self._rounds is not None:
             stopped.append(self._rounds.stop())
         if self._last_health is not None:
@@ -250,7 +246,7 @@ class Checks:
     @property
     def is_plugin_running(self) -> bool:
         """Whether a plugin is checking the node."""
-        return any(checks.is_running for checks in self._of_plugins.values())
+        return any(checks.is_running for checks in self._by_plugin.values())
 
     def listed(self) -> list[CheckStatus]:
         """Return the defined checks with their latest output, sorted by id."""
@@ -277,14 +273,13 @@ class Checks:
         """Return why the checks of an instance do not pass; empty if they do."""
         if instance != NODE and instance not in self._registrations.defined.instances:
             return "its plugin has not provided it yet"
-        for plugin, checks in self._of_plugins.items() if instance == NODE else ():
-            # `is_awaited`: the plugin is loaded, but has yet to declare its checks.
+        for plugin, checks in self._by_plugin.items() if instance == NODE else ():
             if checks.is_awaited:
                 return f"plugin {plugin} has not started its checks"
         for rounds, check in self._checks_of([instance]):
             if fault := rounds.fault(check):
                 return fault
-            # `rounds.fault` has found nothing, but the check may still have its initial status.
+            # The check may still have its initial status.
             if rounds is self._rounds and self._status(check) is Health.CRITICAL:
                 return f"check {check!r} has no result yet"
         return ""
@@ -302,7 +297,7 @@ class Checks:
             verdicts.append(next(best for best in (True, None, False) if best in found))
         if name in self._defined:
             verdicts.append(self._check_passes(name))
-        for checks in self._of_plugins.values():
+        for checks in self._by_plugin.values():
             if checks.rounds is None:
                 continue
             if verdict := checks.rounds.verdicts.get(name):
@@ -312,7 +307,7 @@ class Checks:
         if verdicts:
             return _all_pass(verdicts)
         # The name may be that of a check which a plugin has yet to declare.
-        if any(checks.is_expected for checks in self._of_plugins.values()):
+        if any(checks.is_expected for checks in self._by_plugin.values()):
             return None
         raise LookupError(f"this node has no check or service {one_line(name)!r}")
 
@@ -336,7 +331,7 @@ class Checks:
         That is a command's exit status 1 without output, which may mean a failure. `instances` are
         those with the id or name `name`.
         """
-        all_rounds = self._rounds, *(checks.rounds for checks in self._of_plugins.values())
+        all_rounds = self._rounds, *(checks.rounds for checks in self._by_plugin.values())
         named = [
             (candidate, name)
             for candidate in all_rounds
@@ -372,14 +367,14 @@ class Checks:
             self._last_health = LastHealth(self._node, self._path(last_health.FILE))
         return self._last_health
 
-    # `take` returns the status that was stored before a restart. A check with a `ttl` does not
-    # inherit it, because its last report is stored.
+    # A check with a `ttl` inherits no status from before a restart, because its last report is
+    # stored.
     def _before_first_result(self, check: str, defined: DefinedCheck) -> _BeforeResult:
         earlier = self._opened_last_health().take(check)
         others = self._instances.checks.get(defined.instance, ())
         return _BeforeResult(
-            inherited=earlier if defined.plan.check.ttl is None else None,
-            has_joined_passing=defined.instance in self._instances.passing
+            before_restart=earlier if defined.plan.check.ttl is None else None,
+            has_joined_passing=defined.instance in self._instances.as_if_passing
             and all(map(self._check_passes, others)),
         )
 
@@ -388,7 +383,7 @@ class Checks:
             for check in self._registrations.instances.checks.get(instance, ()):
                 assert self._rounds is not None
                 yield self._rounds, check
-            for checks in self._of_plugins.values() if instance == NODE else ():
+            for checks in self._by_plugin.values() if instance == NODE else ():
                 rounds = checks.rounds
                 if rounds is not None:
                     yield from ((rounds, check) for check in rounds.verdicts)
@@ -400,11 +395,11 @@ class Checks:
         if health is not None:
             return health
         settings = self._defined[check].settings
-        inherited = self._before_result[check].inherited
+        before_restart = self._before_result[check].before_restart
         # A `status` that the check sets explicitly wins over the one from before the restart.
-        if settings.sets_status or inherited is None:
+        if settings.sets_status or before_restart is None:
             return _STATUSES[settings.status]
-        return inherited
+        return before_restart
 
     def _instance_passes(self, instance: Service) -> bool | None:
         if instance.health != Health.CRITICAL.text:
@@ -425,8 +420,7 @@ class Checks:
         # instance, it counts as passing meanwhile, so that nothing which depends on it stops.
         return True if self._before_result[check].has_joined_passing else None
 
-    # Whether somebody has put the check's instance or the node into maintenance.
-    def _is_withdrawn(self, check: str) -> bool:
+    def _is_subject_withdrawn(self, check: str) -> bool:
         authors = self._maintenance.authors
         return bool(authors(self._defined[check].instance) or authors(NODE))
 
@@ -450,17 +444,18 @@ class Checks:
         """Whether a command warns, so that each of its results may change `silent_warning`."""
         return bool(self._defined[check].settings.command) and self._status(check) is Health.WARNING
 
-    # Keeps a timer for each critical check with `deregister_after`, and cancels all others.
     def _plan_removals(self) -> None:
         due: set[tuple[str, float]] = {
             (check, definition.settings.deregister_after)
             for check, definition in self._defined.items()
             if definition.settings.deregister_after and self.statuses[check] is Health.CRITICAL
         }
-        for key in self._removals.keys() - due:
-            self._removals.pop(key)()
-        for check, after in sorted(due - self._removals.keys()):
-            self._removals[check, after] = self._owner.later(after, self._remove, check, after)
+        for key in self._removal_cancellers.keys() - due:
+            self._removal_cancellers.pop(key)()
+        for check, after in sorted(due - self._removal_cancellers.keys()):
+            self._removal_cancellers[check, after] = self._owner.later(
+                after, self._remove, check, after
+            )
 
     def _remove(self, check: str, after: float) -> None:
         _log.warning("check %r has been critical for %g s: removing its instance", check, after)

@@ -1,8 +1,4 @@
-"""`Definitions`: instances of this node with their checks, as one validated value.
-
-An *instance* is one service that this node offers. A check's *plan* is its validated settings, with
-the defaults for its interval, timeout and thresholds filled in.
-"""
+"""`Definitions`: instances of this node with their checks, as one validated value."""
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
@@ -111,7 +107,7 @@ class Definitions(NamedTuple):
         self._add_checks(checks, new, needs_extras=not are_stored)
         return self._replace(checks=checks)
 
-    def beside(self, configured: "Definitions") -> Self:
+    def yielding_to(self, configured: "Definitions") -> Self:
         """Return these definitions without the instances and checks that `configured` also has.
 
         The checks of an instance that no longer exists are dropped as well.
@@ -203,8 +199,8 @@ class Definitions(NamedTuple):
         plan = CheckPlan.of(
             check, interval=10.0, timeout=5.0, failures=3, successes=1, needs_extras=needs_extras
         )
-        # Remove the made-up origin again. `CheckPlan.of` has cut the timeout to the interval, but a
-        # timeout that the check sets itself is kept in full.
+        # Remove the made-up origin again. A timeout that the check sets itself is kept in full,
+        # even if it exceeds the interval.
         return plan._replace(check=given, timeout=check.timeout or plan.timeout)
 
 

@@ -78,7 +78,7 @@ class LastResults(Generic[T]):
         """Return what serfd's previous run stored; empty after a reboot or past `expires_at`."""
         return self._earlier if self._node.reactor.seconds() <= self.expires_at else {}
 
-    def keep(self, results: Mapping[str, T]) -> None:
+    def store_for_next_run(self, results: Mapping[str, T]) -> None:
         """Replace what is stored for serfd's next run, such as checks' statuses, with `results`."""
         if results != self._current and not self._is_stopped:
             self._current = dict(results)
@@ -143,12 +143,12 @@ class LastHealth:
     def note_checks(self, statuses: Mapping[str, Health]) -> None:
         """Store the current statuses of the registry's checks."""
         self._of_checks = _healthy(statuses)
-        self._results.keep({**self._of_checks, **self._of_node})
+        self._results.store_for_next_run({**self._of_checks, **self._of_node})
 
     def note_node(self, status: Health) -> None:
         """Store the status that the checks of plugins now give the node."""
         self._of_node = _healthy({NODE: status})
-        self._results.keep({**self._of_checks, **self._of_node})
+        self._results.store_for_next_run({**self._of_checks, **self._of_node})
 
     def stop(self) -> Deferred[str]:
         """Store the time at which serfd stops; fires when the file is written."""

@@ -1,10 +1,8 @@
 """`LastProvisions`: what plugins had provided before a restart of serfd, until they do again.
 
-A plugin can *provide* instances of services, such as one for each container, and `Provisions`
-*admits* those for which the node has room. After a restart, the plugin may need many seconds to
-learn its instances, and other members must not miss them meanwhile. So the stored ones are
-announced for up to `STOP_TIME_MAX` seconds, unless the machine has rebooted or serfd was down for
-longer than that.
+After a restart, a plugin may need many seconds to learn its instances, and other members must not
+miss them meanwhile. So the stored ones are announced for up to `STOP_TIME_MAX` seconds, unless the
+machine has rebooted or serfd was down for longer than that.
 """
 
 from collections.abc import Callable
@@ -37,38 +35,34 @@ class LastProvisions:
         self._admit = admit
         self._results = LastResults(node, path, dict[str, ProvidedInstance])
         earlier = self._results.earlier()
-        self._unconfirmed = set(earlier)
-        """The plugins that have not provided anything since the restart."""
-        self._is_used = bool(earlier)
+        self._plugins_yet_to_provide = set(earlier)
+        self._ever_had_instances = bool(earlier)
         self._expiry = Timer(node.reactor, self._expire)
         if earlier:
             self._expiry.set(STOP_TIME_MAX)
         for plugin, instances in earlier.items():
-            # These count as provided by the plugin, until it provides its real ones.
             provisions.presume(plugin, instances)
-        # `keep` sets what the file holds for the next start.
-        self._results.keep(earlier)
+        self._results.store_for_next_run(earlier)
 
     def provided(self, plugin: str) -> None:
         """Note that a plugin has provided its instances, and store those that were admitted."""
-        self._unconfirmed.discard(plugin)
+        self._plugins_yet_to_provide.discard(plugin)
         self.store()
 
     def store(self) -> None:
         """Store the admitted instances, with the node's current address in their checks' URLs."""
         lasting = self._provisions.outlasting_restart(self._member_ip())
-        self._is_used |= bool(lasting)
-        self._results.keep(lasting)
+        self._ever_had_instances |= bool(lasting)
+        self._results.store_for_next_run(lasting)
 
     def stop(self) -> Deferred[str]:
         """Store the time of the stop, if there ever were instances; fires when that is done."""
         self._expiry.cancel()
-        # The result is the error of the write; empty on success.
-        return self._results.stop() if self._is_used else succeed("")
+        return self._results.stop() if self._ever_had_instances else succeed("")
 
     def _expire(self) -> None:
         """Remove the stored instances of each plugin that has provided nothing since the start."""
-        for plugin in sorted(self._unconfirmed):
+        for plugin in sorted(self._plugins_yet_to_provide):
             self._provisions.presume(plugin, {})
             self._admit()
             self.provided(plugin)

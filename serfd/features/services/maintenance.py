@@ -1,10 +1,4 @@
-"""`Maintenance`: puts instances or the node into maintenance and back, and sets health=maint.
-
-A *withdrawal* records that its *author* (an operator, a deploy or a shutdown) wants a *scope* in
-maintenance: an instance, a service or the whole node (`NODE` among the ids of instances). It is
-*ending* if it only waits for the checks to pass, *lasting* if somebody must end it, and
-*unattended* if it should end without a person.
-"""
+"""`Maintenance`: puts instances or the node into maintenance and back, and sets health=maint."""
 
 import logging
 from collections.abc import Callable, Iterable, Mapping
@@ -28,7 +22,7 @@ _log = logging.getLogger("serfd.services")
 
 
 class Maintenance:
-    """Begins and ends this node's withdrawals, the records of what is in maintenance and why.
+    """Begins and ends this node's withdrawals.
 
     The registry of services, which owns this object, announces and stores them.
 
@@ -53,10 +47,9 @@ class Maintenance:
         self.is_drained = False
         """Whether the node has been drained, so that it may hold no resources, such as a virtual
         IP, until its maintenance ends."""
-        # Called after each change of `is_drained`.
-        self.drained_changed: Callable[[], None] = lambda: None
+        self.on_drained_change: Callable[[], None] = lambda: None
         self._is_overdue = False
-        self._old_files: set[Path] = set()
+        self._old_markers: set[Path] = set()
         """The empty marker files by which the health plugin of 0.2.0 and 0.3.0 remembered
         health=maint."""
 
@@ -127,7 +120,7 @@ class Maintenance:
         if self.withdrawals.remove(withdrawal):
             self._ended(withdrawal.scope)
 
-    def hand_down(self, shutdown: Withdrawal, instances: Iterable[str]) -> None:
+    def split_among_instances(self, shutdown: Withdrawal, instances: Iterable[str]) -> None:
         """Replace the whole node's `shutdown` withdrawal with one for each of `instances`.
 
         After a restart, this lets the node return while its failing instances stay out.
@@ -152,9 +145,8 @@ class Maintenance:
         # A tag that was set by hand needs a withdrawal now, so that something waits for checks.
         if scope == WHOLE_NODE and self._is_only_a_tag:
             ending.append(Withdrawal(author="operator"))
-        # `exempt` takes the instance out of the withdrawals of its whole service, and returns
-        # those. It must not return unchecked, so it gets its own copy of each, without `returned`,
-        # which lists the exempted instances of a service.
+        # An instance that leaves the withdrawals of its whole service must not return unchecked, so
+        # it gets its own copy of each.
         for withdrawal in self.withdrawals.exempt(scope.instance):
             ending.append(replace(withdrawal, instance=scope.instance, service="", returned=()))
         for withdrawal in ending:
@@ -164,10 +156,10 @@ class Maintenance:
             self._write_tag()
 
     def set_drained(self, *, is_drained: bool) -> None:
-        """Set whether the node must give up its resources; a change calls `drained_changed`."""
+        """Set whether the node must give up its resources; a change calls `on_drained_change`."""
         if is_drained != self.is_drained:
             self.is_drained = is_drained
-            self.drained_changed()
+            self.on_drained_change()
 
     def set_overdue(self, *, is_overdue: bool) -> None:
         """Tell the other members whether the node's maintenance has outlasted `return_timeout`."""
@@ -178,17 +170,14 @@ class Maintenance:
 
     def follow_instances(self, defined: Definitions, provisions: Provisions) -> None:
         """Record which instances exist now, and end the withdrawals of instances that are gone."""
-        # `provisions` are the instances that plugins provide. Some are absent only for now: the
-        # `awaited` ones have not been provided since serfd's start, and the `returning` ones may
-        # come back. A new identity shows that an instance was replaced.
         ended = self.withdrawals.follow(
             {instance: settings.name for instance, settings in defined.instances.items()},
-            awaited=provisions.awaited,
-            returning=provisions.returning(),
+            awaited=provisions.awaited_since_start,
+            keeping_maintenance=provisions.keeping_maintenance(),
             identities=provisions.identities(),
         )
         for withdrawal in ended:
-            if withdrawal.until_gone:  # it was meant to last until the instance goes
+            if withdrawal.until_gone:
                 self._log(withdrawal.scope, "ends with the instance")
 
     def follow_tag(self, *, remember: bool) -> None:
@@ -204,11 +193,11 @@ class Maintenance:
             self.begin(Withdrawal(author="operator"))
             self._changed_by_hand()
 
-    def take_over(self, old_file: Path) -> None:
+    def adopt_old_marker(self, old_file: Path) -> None:
         """Delete `old_file`, an older release's marker of maintenance, once maintenance ends."""
-        self._old_files.add(old_file)
+        self._old_markers.add(old_file)
         if not self._health.is_in_maintenance:
-            self._remove_old_files()
+            self._remove_old_markers()
 
     @property
     def _is_only_a_tag(self) -> bool:
@@ -238,7 +227,7 @@ class Maintenance:
             # and take that for a deletion by hand.
             self.set_drained(is_drained=False)
             self._health.end_maintenance()
-            self._remove_old_files()
+            self._remove_old_markers()
 
     def _log(self, scope: Scope, what: str) -> None:
         kind = "the service " if scope.service else ""
@@ -247,9 +236,9 @@ class Maintenance:
         )
         self._record("maint", f"maintenance of {kind}{scope.name or 'the node'} {what}")
 
-    def _remove_old_files(self) -> None:
-        while self._old_files:
-            removed = self._node.in_thread(self._old_files.pop().unlink, missing_ok=True)
+    def _remove_old_markers(self) -> None:
+        while self._old_markers:
+            removed = self._node.in_thread(self._old_markers.pop().unlink, missing_ok=True)
             _ = removed.addErrback(_not_removed)
 
 

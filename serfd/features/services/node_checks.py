@@ -1,8 +1,7 @@
 """`NodeChecks`: the checks of the whole node that one plugin declares, and the registry runs.
 
-The *registry* keeps this node's services and their health. A plugin calls `first_tags` before the
-node joins, then `start`, and `run` with its checks. `Rounds` runs those, and keeps a *verdict* for
-each. `_announce` passes the worst one to `NodeHealth`, which sets the tag `health`.
+A plugin calls `first_tags` before the node joins, then `start`, and `run` with its checks.
+`_announce` passes their worst verdict to `NodeHealth`, which sets the tag `health`.
 """
 
 import os
@@ -56,12 +55,9 @@ class NodeChecks:
         announced: Callable[[], None],
     ) -> None:
         """`folder` is the plugin's `state_dir`, which need not exist."""
-        # `owner` gives the checks their reactor, log and metrics. `last_health` carries the status
-        # over a restart of serfd. `announced` tells the registry of each new set of results.
         self._last_health = last_health
-        self._announced = announced
+        self._on_results = announced
         self._is_awaited = False
-        """Whether the plugin is about to run its checks for the first time."""
         self._is_expected = True
         self._plugin = plugin
         self._folder = folder
@@ -70,7 +66,7 @@ class NodeChecks:
         self._maintenance = maintenance
         self._announcement = BatchedCall(owner.reactor, self._announce)
         self._rounds: Rounds | None = None
-        self._failed: Callable[[str], object]
+        self._on_tag_failure: Callable[[str], object]
         self._hold = 0.0
         self._tag_each = False
         self._is_complete = False
@@ -96,7 +92,7 @@ class NodeChecks:
             rate: the most checks that will start per second.
         """
         _ = self.stop()
-        self._failed = failed
+        self._on_tag_failure = failed
         self._is_complete = False
         # The file stores what programs have reported for the checks that have a `ttl`.
         file = None if self._folder is None else self._folder / "reports.json"
@@ -111,7 +107,7 @@ class NodeChecks:
         self._maintenance.follow_tag(remember=True)
         old_file = self._old_maintenance_file()
         if old_file is not None:
-            self._maintenance.take_over(old_file)  # deletes it when maintenance ends
+            self._maintenance.adopt_old_marker(old_file)
         return self.stop
 
     def run(self, plans: "Mapping[str, CheckPlan]", *, hold: float, tag_each: bool) -> None:
@@ -217,7 +213,7 @@ class NodeChecks:
 
     def _announce(self) -> None:
         verdicts = self._running.verdicts
-        # A verdict's `health` is None until its check has a result. A greater `Health` is worse.
+        # A greater `Health` is worse.
         known = {
             name: verdict.health for name, verdict in verdicts.items() if verdict.health is not None
         }
@@ -230,9 +226,9 @@ class NodeChecks:
             tagged=unwell if self._tag_each else {},
             hold=self._hold,
             owner=self._owner,
-            failed=self._failed,
+            failed=self._on_tag_failure,
         )
         self._health.set_results(self._plugin, results)
         if results.is_complete:
             self._last_health.note_node(self.status)
-        self._announced()
+        self._on_results()

@@ -54,18 +54,16 @@ class NodeHealth:
 
     def __init__(self, node: RunningNode) -> None:
         self._node = node
-        self._registered: Health | None = None
+        self._worst_registered: Health | None = None
         """The worst status of the checks that programs have registered; None without any."""
         self._plugins: dict[str, PluginResults] = {}
-        self._listeners: Listeners[[str]] = Listeners()
-        """Plugins that write the tag `health` themselves; see `leave_tag_to`."""
+        self._tag_writers: Listeners[[str]] = Listeners()
         # Stays true until `end_maintenance`, so that a deletion of the tag by hand is noticed.
         self._was_in_maintenance = False
         # The health tags that `_announce` last wrote, and when. A time of None lifts the `hold`.
         self._announced: Mapping[str, str] = {}
         self._announced_at: float | None = None
-        self._held = Timer(node.reactor, self._review)
-        """Runs while a change of the health tags waits for the end of `PluginResults.hold`."""
+        self._hold_timer = Timer(node.reactor, self._review)
         self._lacks_room = False
         """Whether a health tag did not fit into the node's tags at the last announcement. If so,
         the next change of the node's tags triggers another attempt."""
@@ -85,9 +83,9 @@ class NodeHealth:
 
     def set_registered(self, status: Health | None) -> None:
         """Record the worst status of the node's registered checks, and update the tag `health`."""
-        before, self._registered = self._registered, status
+        before, self._worst_registered = self._worst_registered, status
         if status is not before:
-            self._listeners.call(self._registered_text)
+            self._tag_writers.call(self._registered_text)
         # A node that neither has nor had registered checks must keep a tag that a person has set.
         if status is not None or before is not None:
             self._review()
@@ -102,7 +100,7 @@ class NodeHealth:
         """Forget a stopped plugin's results. The tags stay, as a reload or restart may follow."""
         self._plugins.pop(plugin, None)
         if not self._plugins:
-            self._held.cancel()
+            self._hold_timer.cancel()
             self._announced_at = None
 
     def begin_maintenance(self, *, is_lasting: bool = True, unattended: Unattended = "") -> None:
@@ -142,7 +140,7 @@ class NodeHealth:
 
     def leave_tag_to(self, listener: Callable[[str], object]) -> Callable[[], None]:
         """Let a plugin write the tag `health` itself; see `Registry.follow_node_checks`."""
-        remove = self._listeners.add(listener)
+        remove = self._tag_writers.add(listener)
         listener(self._registered_text)
         return remove
 
@@ -150,12 +148,12 @@ class NodeHealth:
 
     @property
     def _registered_text(self) -> str:
-        return "" if self._registered is None else self._registered.text
+        return "" if self._worst_registered is None else self._worst_registered.text
 
     def _worst_known(self) -> Health | None:
         statuses = [results.worst for results in self._plugins.values()]
-        if self._registered is not None:
-            statuses.append(self._registered)
+        if self._worst_registered is not None:
+            statuses.append(self._worst_registered)
         return max(statuses, default=None)
 
     def _review(self) -> None:
@@ -171,10 +169,10 @@ class NodeHealth:
 
         A status that has become critical is announced at once.
         """
-        self._held.cancel()
+        self._hold_timer.cancel()
         before = {tag: value for tag, value in self._node.tags.items() if self._is_own(tag, value)}
         self._lacks_room = False
-        tags = self._wanted(before)
+        tags = self._wanted_tags(before)
         if tags == before:
             self._problem.set(None)
             return
@@ -188,7 +186,7 @@ class NodeHealth:
             hold = max((results.hold for results in self._plugins.values()), default=0.0)
             wait = self._announced_at + hold - now
             if wait > 0:
-                self._held.set(wait)
+                self._hold_timer.set(wait)
                 return
         self._announced = tags
         self._announced_at = now
@@ -203,9 +201,9 @@ class NodeHealth:
         is_of_a_check = tag.startswith(_CHECK_PREFIX) and value in _UNWELL
         return tag == HEALTH_TAG or (is_of_a_check and bool(self._plugins))
 
-    def _wanted(self, before: Mapping[str, str]) -> Mapping[str, str]:
+    def _wanted_tags(self, before: Mapping[str, str]) -> Mapping[str, str]:
         """Return the health tags that the node should have, given its current ones in `before`."""
-        if self._listeners and not self._plugins:
+        if self._tag_writers and not self._plugins:
             # A plugin writes the tag itself. When maintenance ends, `maint` must go all the same:
             # `critical` stands in until the plugin writes, since no tag would mean healthy.
             return {HEALTH_TAG: Health.CRITICAL.text} if self.is_in_maintenance else before

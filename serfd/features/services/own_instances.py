@@ -21,15 +21,15 @@ class OwnInstances:
         self.defined = Definitions()
         self.checks: dict[str, list[str]] = {}
         """The ids of the checks, by instance; those of the whole node have the key "" (`NODE`)."""
-        self.passing: dict[str, Service] = {}
-        """The instances as if they passed, sorted by id so that equal hosts are equal."""
+        self.as_if_passing: dict[str, Service] = {}
+        """Sorted by id, so that equal hosts are equal."""
 
     def changed_to(self, defined: Definitions) -> "OwnInstances":
         """Return the `OwnInstances` for `defined`, rebuilding only the instances that differ."""
         after = OwnInstances()
         after.defined = defined
         after.checks = self.checks.copy()
-        passing = self.passing.copy()
+        passing = self.as_if_passing.copy()
         changed = changed_keys(self.defined.checks, defined.checks)
         with_changed_checks = {
             version.checks[check].instance
@@ -49,7 +49,7 @@ class OwnInstances:
                 passing[instance] = after._service(instance)
             else:
                 passing.pop(instance, None)
-        after.passing = {instance: passing[instance] for instance in sorted(passing)}
+        after.as_if_passing = {instance: passing[instance] for instance in sorted(passing)}
         return after
 
     def with_health(
@@ -69,7 +69,7 @@ class OwnInstances:
         healths = {
             self.defined.checks[check].instance: status.text for status, check in sorted(unwell)
         }
-        services = self.passing.copy()
+        services = self.as_if_passing.copy()
         for instance, health in (healths | dict.fromkeys(in_maintenance, MAINTENANCE)).items():
             if instance in services:
                 services[instance] = replace(services[instance], health=health)

@@ -1,9 +1,7 @@
 """`Provisions`: the instances that plugins provide, and which of them the node has room for.
 
-These instances of services mirror something else, such as the containers of a host, so after a
-restart their plugin provides them again. Until then, `LastProvisions` passes the stored ones to
-`presume`. An instance is *admitted*, and so announced, if it is valid, its ids are free, and it
-fits; otherwise it is *refused*. `Definitions` hold instances and their checks, each by its id.
+These instances mirror something else, such as the containers of a host, so after a restart their
+plugin provides them again. Until then, `LastProvisions` passes the stored ones to `presume`.
 """
 
 from bisect import bisect_left
@@ -67,9 +65,8 @@ class Provisions:
         self._refused: dict[_Key, str] = {}
         self.definitions = Definitions()
         """All that were admitted."""
-        # The registry fills this from its stored state, so that the maintenance of these instances
-        # is kept although nobody has provided them yet.
-        self.awaited: dict[str, str] = {}
+        # The registry fills this from its stored state, so that their maintenance is kept.
+        self.awaited_since_start: dict[str, str] = {}
         """Instances that were in maintenance before a restart, each with its plugin, until that
         has provided its instances again."""
 
@@ -81,17 +78,21 @@ class Provisions:
             if entry is None or entry.provided != provided:
                 entry = self._validated(plugin, instance, provided)
             entries[plugin, instance] = entry
-        awaited = {instance: owner for instance, owner in self.awaited.items() if owner != plugin}
-        has_changed = (entries, awaited) != (self._entries, self.awaited)
+        awaited = {
+            instance: owner
+            for instance, owner in self.awaited_since_start.items()
+            if owner != plugin
+        }
+        has_changed = (entries, awaited) != (self._entries, self.awaited_since_start)
         self._entries = entries
-        self.awaited = awaited
+        self.awaited_since_start = awaited
         return has_changed
 
     def presume(self, plugin: str, instances: Mapping[str, ProvidedInstance]) -> None:
-        """Like `replace`, for instances from before a restart: `awaited` stays as it is."""
-        awaited = self.awaited
+        """Like `replace`, for instances from before a restart: the awaited ones stay so."""
+        awaited = self.awaited_since_start
         self.replace(plugin, instances)
-        self.awaited = awaited
+        self.awaited_since_start = awaited
 
     def admit(self, others: Definitions) -> Definitions:
         """Return `others` together with the provided instances that fit beside them.
@@ -143,7 +144,7 @@ class Provisions:
         """Return the ids of the admitted instances whose programs have ended."""
         return [key[1] for key in self._admitted if self._entries[key].provided.has_ended]
 
-    def returning(self) -> set[str]:
+    def keeping_maintenance(self) -> set[str]:
         """Return the admitted instances whose maintenance stays while they are gone."""
         return {key[1] for key in self._admitted if self._entries[key].provided.keeps_maintenance}
 
@@ -168,11 +169,13 @@ class Provisions:
 
     def plugins(self) -> set[str]:
         """Return the plugins that provide instances, or are expected to."""
-        return {plugin for plugin, _ in self._entries} | {*self.awaited.values()}
+        return {plugin for plugin, _ in self._entries} | {*self.awaited_since_start.values()}
 
     def owners(self, instances: Container[str]) -> dict[str, str]:
         """Return the plugin of each of these instances that is provided or awaited."""
-        owners = self.awaited | {instance: plugin for plugin, instance in self._admitted}
+        owners = self.awaited_since_start | {
+            instance: plugin for plugin, instance in self._admitted
+        }
         return {instance: plugin for instance, plugin in owners.items() if instance in instances}
 
     def refuse_change(self, instances: Iterable[str], checks: Iterable[str]) -> None:
@@ -242,14 +245,13 @@ def _with_urls(provided: ProvidedInstance, definitions: Definitions) -> Provided
         for definition in definitions.checks.values()
         if has_only_path(definition.settings)
     ]
-    # `settings.http` is the path as the plugin gave it; `plan.check.http` is the full URL.
-    urls = {definition.settings.http: definition.plan.check.http for definition in checks}
-    if not urls:
+    url_by_path = {definition.settings.http: definition.plan.check.http for definition in checks}
+    if not url_by_path:
         return provided
 
     def with_url(check: Any) -> Any:
-        has_path = isinstance(check, Mapping) and check.get("http") in urls
-        return {**check, "http": urls[check["http"]]} if has_path else check
+        has_path = isinstance(check, Mapping) and check.get("http") in url_by_path
+        return {**check, "http": url_by_path[check["http"]]} if has_path else check
 
     table = dict(provided.table)
     if "check" in table:

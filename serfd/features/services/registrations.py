@@ -42,8 +42,8 @@ class Registrations:
         """The instances and checks of all three sources."""
         self.instances = OwnInstances()
         """The instances of `defined`, in the form in which they are announced."""
-        self._proposed = self.instances
-        """The instances whose room was checked last, kept because they are usually taken next."""
+        self._last_checked_for_room = self.instances
+        """Kept because these instances are usually taken next."""
         # This one has no file; `resume` replaces it.
         self._last_provisions = LastProvisions(
             node, None, self.provisions, self._admit_provided, self._member_ip
@@ -72,9 +72,7 @@ class Registrations:
         """Return the definitions of the tables [services.ID]. Raises ConfigError."""
         try:
             configured = Definitions.configured(tables)
-            # `beside` drops the registered instances and checks whose ids the configuration has
-            # taken. `together_with` merges, and raises if there are too many checks.
-            self._check_room(self.registered.beside(configured).together_with(configured))
+            self._check_room(self.registered.yielding_to(configured).together_with(configured))
         except ValueError as error:
             raise ConfigError(str(error)) from None
         except CommandError as error:
@@ -86,7 +84,7 @@ class Registrations:
     def declare(self, configured: Definitions) -> None:
         """Replace the configuration's instances by those that `checked` has returned."""
         # Programs may have come and gone since `checked`, while a reload waited for its plugins.
-        registered = self.registered.beside(configured)
+        registered = self.registered.yielding_to(configured)
         try:
             self._check_room(registered.together_with(configured))
         except CommandError as error:
@@ -100,8 +98,6 @@ class Registrations:
         self, instance: str, settings: ServiceSettings, *, keep_checks: bool, take_ids: bool
     ) -> None:
         """Add or replace an instance, as `Registry.register` describes."""
-        # `keep_checks`: its old checks that `settings` lacks stay. `take_ids`: a check may replace
-        # one with the same id on another registered instance.
         self._change(
             self.registered.with_instance(
                 instance, settings, keep_checks=keep_checks, take_ids=take_ids
@@ -113,7 +109,7 @@ class Registrations:
         _refuse_configured("instance", {instance}, self._configured.instances)
         self.provisions.refuse_change({instance}, ())
         instances = _without(self.registered.instances, instance)
-        self._change(self.registered._replace(instances=instances).beside(self._configured))
+        self._change(self.registered._replace(instances=instances).yielding_to(self._configured))
 
     def register_check(self, instance: str, check: ServiceCheck, *, take_ids: bool) -> None:
         """Add or replace a check of an existing instance, or of the node if `instance` is empty."""
@@ -179,13 +175,12 @@ class Registrations:
 
     def _check_room(self, wanted: Definitions) -> None:
         """Raise CommandError if the node could not announce these instances."""
-        # `passing` has the instances as they would be announced if all their checks passed.
-        self._node.check_services([*self._instances_of(wanted).passing.values()])
+        self._node.check_services([*self._instances_of(wanted).as_if_passing.values()])
 
     def _instances_of(self, wanted: Definitions) -> OwnInstances:
-        if wanted != self._proposed.defined:
-            self._proposed = self.instances.changed_to(wanted)
-        return self._proposed
+        if wanted != self._last_checked_for_room.defined:
+            self._last_checked_for_room = self.instances.changed_to(wanted)
+        return self._last_checked_for_room
 
 
 def _without(values: Mapping[str, T], key: str) -> dict[str, T]:

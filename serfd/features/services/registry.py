@@ -5,11 +5,6 @@ withdrawn on purpose, `Returns` ends withdrawals when checks pass, and `ReturnLi
 that last too long. The registry connects these parts, and announces and stores their state. Every
 change is announced first and stored afterwards, so a disk that is full or hangs never holds back a
 withdrawal.
-
-A *withdrawal* records that its *author* (an operator, a deploy or a shutdown) wants a *scope* in
-maintenance: an instance, a service or the whole node, whose id is the empty `NODE`. It is *ending*
-if it only waits for checks to pass. A *resource*, such as a virtual IP, runs on one member at a
-time.
 """
 
 from collections.abc import Callable, Container, Mapping, Sequence
@@ -59,7 +54,7 @@ class Registry:
         self._node = node
         self._health = NodeHealth(node)
         self._registrations = Registrations(node, self._follow_definitions)
-        self._maintenance = Maintenance(node, self._health, record, self._changed_by_hand)
+        self._maintenance = Maintenance(node, self._health, record, self._tag_changed_by_hand)
         self._announcement = BatchedCall(node.reactor, self._publish)
         self._checks = Checks(
             node,
@@ -74,12 +69,11 @@ class Registry:
         self._returns = Returns(
             self._registrations, self._checks, self._maintenance, lambda: self._file.save_soon()
         )
-        self._limit = ReturnLimit(node, self._maintenance, self._returns, self._publish)
+        self._return_limit = ReturnLimit(node, self._maintenance, self._returns, self._publish)
         self._first_review = Timer(node.reactor, self._publish)
         """Is set at serfd's start until plugins have declared their checks. While it is set, no
         stored maintenance ends on the grounds that all checks pass."""
-        # Ends the wait for the plugins that have called `expect_instances`.
-        self._providers_wait = Timer(node.reactor, self._expect_no_providers)
+        self._providers_timeout = Timer(node.reactor, self._expect_no_providers)
         self._is_past_start = False
         # The cached JSON of the state file, and the parts of it that this release cannot read.
         self._converted = services_file.Converted()
@@ -166,9 +160,11 @@ class Registry:
 
     def maintenance(self) -> Mapping[str, str]:
         """Return the reason for each instance in maintenance; the node's id is empty."""
-        # `awaited` has the instances that were in maintenance before a restart, and that their
-        # plugins have not provided again yet.
-        known = {NODE, *self._all.instances, *self._registrations.provisions.awaited}
+        known = {
+            NODE,
+            *self._defined.instances,
+            *self._registrations.provisions.awaited_since_start,
+        }
         return {k: reason for k, reason in self._maintenance.current().items() if k in known}
 
     def withdrawals(self) -> list[Withdrawal]:
@@ -227,9 +223,9 @@ class Registry:
         For `NODE`, raise CommandError if the node's tags have no room for the tag `health`.
         """
         if instance == NODE:
-            # `critical` is longer than `maint`, and may have to replace it when maintenance ends.
+            # The longer `critical` may have to replace `maint` when maintenance ends.
             self._node.check_tags({HEALTH_TAG: Health.CRITICAL.text})
-        elif instance not in self._all.instances:
+        elif instance not in self._defined.instances:
             raise LookupError(f"this node has no instance {one_line(instance)!r}")
 
     def check_withdrawal(self, withdrawal: Withdrawal) -> None:
@@ -264,7 +260,7 @@ class Registry:
 
     def awaited_in(self, scope: Scope, *, is_deploy: bool) -> list[str]:
         """Like `instances_in`, but without ended instances for which a return does not wait."""
-        return self._returns.awaited(scope, is_deploy=is_deploy)
+        return self._returns.awaited_in(scope, is_deploy=is_deploy)
 
     def authors(self, instance: str) -> set[str]:
         """Return who has withdrawn an instance or the node, ignoring ending withdrawals."""
@@ -285,21 +281,19 @@ class Registry:
 
     def recheck(self, instance: str) -> None:
         """Run the checks of an instance or of the whole node now; earlier results do not count."""
-        # `deciding` returns the ids whose checks must pass before `instance` can come back. For the
-        # node, these include the instances that have not exited and do not stay in maintenance.
-        self._checks.recheck(self._returns.deciding(instance))
+        self._checks.recheck(self._returns.ids_that_must_pass(instance))
 
     def hurry_checks(self, instance: str) -> None:
         """Run the failing checks of an instance or of the whole node now, ahead of schedule."""
-        self._checks.hurry(self._returns.deciding(instance))
+        self._checks.hurry(self._returns.ids_that_must_pass(instance))
 
     def is_rechecking(self, instance: str) -> bool:
         """Whether a check of an instance or of the whole node has had no result since `recheck`."""
-        return self._checks.is_rechecking(self._returns.deciding(instance))
+        return self._checks.is_rechecking(self._returns.ids_that_must_pass(instance))
 
     def check_fault(self, instance: str) -> str:
         """Return why the checks of an instance or of the node do not pass; empty if they do."""
-        return self._returns.fault(instance)
+        return self._returns.why_not_ready(instance)
 
     def give_up_resources(self) -> None:
         """Make this node give up its resources until maintenance ends, even across a restart."""
@@ -308,7 +302,7 @@ class Registry:
 
     def follow_drained(self, listener: Callable[[bool], None]) -> None:
         """Tell `listener` when the node must give up its resources, and when it may have them."""
-        self._maintenance.drained_changed = lambda: listener(self._maintenance.is_drained)
+        self._maintenance.on_drained_change = lambda: listener(self._maintenance.is_drained)
 
     # For those who own resources.
 
@@ -384,11 +378,11 @@ class Registry:
 
         The daemon copies the setting `return_timeout` here at its start and at each reload.
         """
-        return self._limit.timeout
+        return self._return_limit.timeout
 
     @return_timeout.setter
     def return_timeout(self, seconds: float) -> None:
-        self._limit.timeout = seconds
+        self._return_limit.timeout = seconds
         if self.withdrawals():
             self._announcement.request()
 
@@ -411,18 +405,18 @@ class Registry:
         parse = partial(services_file.from_json, converted=self._converted)
         stored = load_with_unknowns(self._file, parse)
         if stored is not None:
-            registrations.registered, maintenance, registrations.provisions.awaited = stored
-            self._limit.resume(maintenance.since)
+            registrations.registered, maintenance, awaited = stored
+            registrations.provisions.awaited_since_start = awaited
+            self._return_limit.resume(maintenance.since)
             self._maintenance.resume(maintenance)
         registrations.resume(folder)
         if self._maintenance.ending():
             self._first_review.set(0)
         self._is_past_start = True
         if self._returns.expected_providers:
-            self._providers_wait.set(PROVIDERS_WAIT)
+            self._providers_timeout.set(PROVIDERS_WAIT)
         self.prepare(tables)()
-        # `since` and `dates` say when each withdrawal that `return_timeout` limits began.
-        if stored is not None and stored[1].since != self._limit.dates():
+        if stored is not None and stored[1].since != self._return_limit.dates():
             self._file.save_soon()  # an earlier release has stored no dates
         _ = node.subscribe(self._happened)
         node.built_in_queries.add("_checks", self._checks.answer)
@@ -438,20 +432,20 @@ class Registry:
         """Stop all health checks; fires when the registry's state files are written."""
         self._announcement.flush()
         self._first_review.cancel()
-        self._providers_wait.cancel()
-        self._limit.stop()
+        self._providers_timeout.cancel()
+        self._return_limit.stop()
         return gatherResults([self._checks.stop(), self._file.stop(), self._registrations.stop()])
 
     # Steps.
 
     @property
-    def _all(self) -> Definitions:
+    def _defined(self) -> Definitions:
         return self._registrations.defined
 
     def _stored(self) -> Any:
         registrations = self._registrations
         plugins = registrations.provisions.owners(self._maintenance.withdrawals.by_instance())
-        maintenance = self._maintenance.stored()._replace(since=self._limit.dates())
+        maintenance = self._maintenance.stored()._replace(since=self._return_limit.dates())
         return services_file.as_json(
             registrations.registered, maintenance, plugins, self._converted
         )
@@ -465,7 +459,7 @@ class Registry:
 
     def _follow_definitions(self) -> None:
         before = self._maintenance.stored()
-        self._maintenance.follow_instances(self._all, self._registrations.provisions)
+        self._maintenance.follow_instances(self._defined, self._registrations.provisions)
         self._checks.follow_definitions()
         self._publish()
         if before != self._maintenance.stored():
@@ -490,8 +484,7 @@ class Registry:
     def _remove(self, instance: str) -> None:
         _ = self.deregister(instance).addErrback(_logged_already)
 
-    # `Maintenance` calls this when somebody has set or deleted the tag health=maint directly.
-    def _changed_by_hand(self) -> None:
+    def _tag_changed_by_hand(self) -> None:
         self._announcement.request()
         self._file.save_soon()
 
@@ -504,7 +497,10 @@ class Registry:
         return [
             instance
             for instance in self._maintenance.withdrawals.by_instance()
-            if not (self._limit.is_given_up(instance) and self._checks.is_critical(instance))
+            if not (
+                self._return_limit.is_return_overdue(instance)
+                and self._checks.is_critical(instance)
+            )
         ]
 
     def _publish(self) -> None:
@@ -514,13 +510,13 @@ class Registry:
         self._checks.update_statuses()
         if not self._first_review.is_set:
             self._returns.review()
-        self._limit.review()
+        self._return_limit.review()
         services = self._registrations.instances.with_health(
             self._checks.statuses,
             self._announced_as_withdrawn(),
             self._registrations.provisions.ended(),
         )
-        self._limit.report(services)
+        self._return_limit.report(services)
         if services != self._published:
             self._published = services
             self._node.publish_services(services)
@@ -548,6 +544,6 @@ class Registry:
                 self._file.save_soon()
 
 
-# Swallows the error of a failed write, which the state file has reported itself.
+# The state file has reported a failed write itself.
 def _logged_already(failure: Any) -> None:
     failure.trap(CommandError)

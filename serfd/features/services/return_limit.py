@@ -1,12 +1,7 @@
 """`ReturnLimit`: notices maintenance that should have ended by itself, and has not.
 
-A *withdrawal* records who has put an instance, a service or the node (its *scope*) into
-maintenance. One that `is_ending` lasts only until the checks pass.
-
-A withdrawal for a shutdown or a deploy is *unattended*: no person has decided that the instance may
-stay away. So is an operator's, once the operator has asked for its end. When an unattended
-withdrawal has lasted for `return_timeout`, it is *overdue*, and what it covers counts as down. The
-withdrawal itself stays, so that load balancers get no instance that has not passed its checks.
+What an overdue withdrawal covers counts as down. The withdrawal itself stays, so that load
+balancers get no instance that has not passed its checks.
 """
 
 import shlex
@@ -85,7 +80,7 @@ class ReturnLimit:
             is_overdue=any(_key(withdrawal) in self._overdue for withdrawal in of_node)
         )
 
-    def is_given_up(self, instance: str) -> bool:
+    def is_return_overdue(self, instance: str) -> bool:
         """Whether an instance is withdrawn only until its checks pass, and that is overdue.
 
         While such an instance fails a check, it is announced as critical like any other.
@@ -99,8 +94,7 @@ class ReturnLimit:
         """List a problem for each overdue withdrawal, given this node's announced instances.
 
         An instance that is announced as critical needs none, because all members see its outage.
-        Nor does a rebooted *standby*, a node whose checks may pass only while it holds a resource.
-        Its instances were critical before the reboot too, so the node does not count as down.
+        Nor does a rebooted standby: its instances were critical before the reboot too.
         """
         self._problems.replace(self._overdue_problems(announced) if self._overdue else ())
 
@@ -144,11 +138,9 @@ class ReturnLimit:
             is_overdue = _key(withdrawal) in self._overdue
             if not is_overdue or self._has_attended_withdrawal(withdrawal.scope):
                 continue
-            # After a reboot, the checks of a standby may pass only once it holds the resource.
             if self._returns.may_wait_as_standby(withdrawal):
                 continue
             instances = withdrawals.instances_in(withdrawal.scope)
-            # `returned` has the instances that an operator has brought back singly.
             away = [
                 instance
                 for instance in instances
@@ -172,7 +164,7 @@ class ReturnLimit:
     def _problem(self, withdrawal: Withdrawal, away: list[str]) -> NodeProblem:
         name = withdrawal.scope.name
         if withdrawal.is_ending:
-            fault = next(filter(None, map(self._returns.fault, away)), "it has no instance")
+            fault = next(filter(None, map(self._returns.why_not_ready, away)), "it has no instance")
             why = fault
             action = "repair it"
         elif withdrawal.author == "shutdown":

@@ -1,12 +1,6 @@
 """`Returns`: ends maintenance as soon as the checks for which it waits pass.
 
-A *withdrawal* puts a scope into maintenance: an instance, a service or the whole node. It is
-*ending* if it only waits for checks. An instance has *exited* if the plugin that provides it says
-that its program has ended, as for a container that has crashed.
-
-A withdrawal's `author` is the kind of its maker, such as `operator`, `deploy` or `shutdown`. `NODE`
-stands for the whole node in place of an instance's id. The `Registry` calls `review` after it has
-updated the statuses of the checks.
+The `Registry` calls `review` after it has updated the statuses of the checks.
 """
 
 from collections.abc import Callable
@@ -62,7 +56,7 @@ class Returns:
         if withdrawal.author == "deploy" and withdrawal.service and is_new_run:
             self._deploys[withdrawal.scope] = _Deploy(withdrawal.run, self._exited())
 
-    def awaited(self, scope: Scope, *, is_deploy: bool) -> list[str]:
+    def awaited_in(self, scope: Scope, *, is_deploy: bool) -> list[str]:
         """Return the instances in a scope that must pass for it to come back, or `NODE`.
 
         An instance that has exited is left out, so that it does not keep the others in maintenance.
@@ -76,7 +70,7 @@ class Returns:
             excused &= self._deploys[scope].exited_before if scope in self._deploys else set()
         return [instance for instance in instances if instance not in excused] or instances
 
-    def deciding(self, instance: str) -> list[str]:
+    def ids_that_must_pass(self, instance: str) -> list[str]:
         """Return the ids whose checks must pass for an instance, or `NODE`, to come back.
 
         The node needs its own checks and those of all instances that do not stay in maintenance,
@@ -87,17 +81,16 @@ class Returns:
         exited = self._exited()
         return [NODE, *(other for other in self._instances_in_service() if other not in exited)]
 
-    def fault(self, instance: str) -> str:
+    def why_not_ready(self, instance: str) -> str:
         """Return why an instance, or `NODE`, cannot come back yet; empty if it can."""
         if instance == NODE and self.expected_providers:
             return f"plugin {min(self.expected_providers)} has not provided its instances yet"
-        return next(filter(None, map(self._checks.fault, self.deciding(instance))), "")
+        return next(filter(None, map(self._checks.fault, self.ids_that_must_pass(instance))), "")
 
     def may_wait_as_standby(self, withdrawal: Withdrawal) -> bool:
         """Whether the node is back from a reboot, and its instances may only lack a resource."""
         is_back = withdrawal.author == "shutdown" and withdrawal.is_ending
         is_node_well = withdrawal.scope == WHOLE_NODE and not self._checks.fault(NODE)
-        # A standby is a member that does not hold the resource, so checks that need it fail there.
         return self.may_hold_resources and is_back and is_node_well
 
     def review(self) -> None:
@@ -107,15 +100,14 @@ class Returns:
                 deploy.exited_before.intersection_update(self._exited())
         for withdrawal in self._maintenance.ending():
             # If this is empty, no check can show that the scope works, and the withdrawal stays.
-            instances = self.awaited(withdrawal.scope, is_deploy=False)
+            instances = self.awaited_in(withdrawal.scope, is_deploy=False)
             if withdrawal.author == "shutdown" and withdrawal.scope == WHOLE_NODE:
                 self._review_shutdown(withdrawal)
-            elif instances and not any(map(self.fault, instances)):
+            elif instances and not any(map(self.why_not_ready, instances)):
                 self._maintenance.end(withdrawal)
                 self._store()
 
     def _exited(self) -> set[str]:
-        """Return the ids of the instances whose programs have ended."""
         return set(self._registrations.provisions.ended())
 
     def _only_awaits_version(self, instance: str) -> bool:
@@ -126,7 +118,6 @@ class Returns:
 
     def _instances_in_service(self) -> list[str]:
         """Return the ids of all instances but those that stay in maintenance."""
-        # `authors` ignores the withdrawals that are ending, so it is empty unless one stays.
         authors = self._maintenance.authors
         return [
             instance for instance in self._registrations.defined.instances if not authors(instance)
@@ -160,8 +151,7 @@ class Returns:
         if not self.may_hold_resources:
             passing &= self._registrations.instances.checks.keys()
         if is_ready or passing or self.health_tag_users:
-            # This replaces the node's withdrawal with one for each failing instance.
-            maintenance.hand_down(shutdown, failing)
+            maintenance.split_among_instances(shutdown, failing)
             self._store()
         elif maintenance.is_drained and not maintenance.authors(NODE):
             # The tag stays, but the node may take resources again, unless another author, such as

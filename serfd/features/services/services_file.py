@@ -4,8 +4,8 @@ Every release since 0.3.0 reads the file. Those up to 0.5.0 ignore unknown keys 
 instance or a check, not within one, so what is newer than they are is stored apart (spec/formats
 3). Withdrawals are stored whole, and also as one reason for each instance (spec/draining 7).
 
-A *withdrawal* records who has put what into maintenance. What this release cannot read, because a
-later one has written it, is collected in `Unknowns` and written back.
+What this release cannot read, because a later one has written it, is collected in `Unknowns` and
+written back.
 """
 
 import re
@@ -139,17 +139,16 @@ class Converted:
             "fields", lambda settings: later_values(settings) or None
         )
         self.checks = _Table("checks", stored_check)
-        self.checks_left_out: dict[str, str] = {}
-        """For each stored check that was skipped because its instance is unreadable, the id of that
-        instance, by the check's key in the file."""
+        self.skipped_check_owners: dict[str, str] = {}
+        """By the key of each stored check whose instance is unreadable, the id of that instance."""
 
     def drop_unknown(self, instance: str) -> None:
         """Drop an unreadable instance and its checks from what is written back to the file."""
         self.unknown.forget("instances", escaped(instance))
         self.unknown.forget("fields", escaped(instance))
-        for check in [key for key, owner in self.checks_left_out.items() if owner == instance]:
+        for check in [key for key, owner in self.skipped_check_owners.items() if owner == instance]:
             self.unknown.forget("checks", check)
-            del self.checks_left_out[check]
+            del self.skipped_check_owners[check]
 
 
 def as_json(
@@ -164,13 +163,12 @@ def as_json(
     """
     converted = converted or Converted()
     unknown = converted.unknown
-    for instance in registered.instances.keys() & converted.checks_left_out.values():
+    for instance in registered.instances.keys() & converted.skipped_check_owners.values():
         converted.drop_unknown(instance)  # It was registered anew, with checks of its own.
     withdrawals, services, is_drained, since = maintenance
     whole = _StoredWithdrawals(_WITHDRAWALS_VERSION, withdrawals, services)
     covered = WithdrawalSet(withdrawals, services).by_instance()
-    # `covered` has the foremost withdrawal of each instance, whose reason is all that older
-    # releases read. One that `is_lasting` stays until somebody ends it.
+    # Older releases read only the reason of each instance's foremost withdrawal.
     has_whole = withdrawals or unknown.has("withdrawals")
     stored = _Stored(
         instances={},
@@ -221,7 +219,9 @@ def from_json(
     converted.fields.resume(instances, state, unknown)
     converted.checks.resume(checks, state, unknown)
     owners = {key: unescaped(check.instance) for key, check in stored.checks.items()}
-    converted.checks_left_out = {key: owner for key, owner in owners.items() if owner in left_out}
+    converted.skipped_check_owners = {
+        key: owner for key, owner in owners.items() if owner in left_out
+    }
     plugins = {unescaped(k): name for k, name in stored.plugins.items()}
     return Definitions(instances, checks), maintenance, plugins
 
@@ -322,7 +322,7 @@ def _temporary(reason: str) -> Withdrawal:
 
 def _stored_instance(settings: ServiceSettings) -> ServiceSettings:
     """Return an instance in the form that 0.3.0 reads; `_instance_of` converts it back."""
-    # `warning_weight` is packed into `meta`. Later fields are reset here, and stored in `fields`.
+    # Later fields are reset here, and stored in `fields`.
     meta = pack_warning_weight(settings.meta, settings.warning_weight)
     name, tags, meta = escaped((settings.name, settings.tags, meta))
     later = later_defaults(ServiceSettings)

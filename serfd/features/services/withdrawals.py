@@ -2,7 +2,6 @@
 
 An instance is in maintenance while at least one withdrawal covers it. Each author has at most one
 withdrawal for a scope, and ends only its own; an operator can also end all that cover a scope.
-Among the ids of instances, `NODE` stands for the whole node.
 
 A deploy withdraws the service `web`, and meanwhile an operator withdraws its instance `web-1` to
 look into a fault. The deploy finishes and ends its own withdrawal, so `web-2` returns and `web-1`
@@ -122,7 +121,7 @@ def requested(
 
 
 class WithdrawalSet:
-    """All withdrawals (reasons for maintenance) on this node, and the instances they cover."""
+    """All withdrawals on this node, and the instances that they cover."""
 
     def __init__(
         self, withdrawals: Iterable[Withdrawal] = (), services: Mapping[str, str] = {}
@@ -132,12 +131,10 @@ class WithdrawalSet:
         """Every withdrawal, by its scope and author."""
         self._services = dict(services)
         """The service of each instance that exists, is awaited, or is outlasted by a withdrawal."""
-        self._present: Collection[str] = ()
-        """The ids of the instances that exist."""
-        self._returning: Collection[str] = ()
+        self._existing_ids: Collection[str] = ()
+        self._keeping_maintenance: Collection[str] = ()
         """The ids of the instances that may go and come back."""
         self._identities: Mapping[str, str] = {}
-        """The `identity` of each instance that has one, by its id."""
 
     def __iter__(self) -> Iterator[Withdrawal]:
         """Yield all withdrawals, sorted by scope; within a scope, an operator's comes first."""
@@ -177,7 +174,7 @@ class WithdrawalSet:
             return [NODE]
         return sorted(
             instance
-            for instance in self._present
+            for instance in self._existing_ids
             if scope.includes(instance, self._services[instance])
         )
 
@@ -244,7 +241,7 @@ class WithdrawalSet:
         services: Mapping[str, str],
         *,
         awaited: Collection[str],
-        returning: Collection[str],
+        keeping_maintenance: Collection[str],
         identities: Mapping[str, str],
     ) -> list[Withdrawal]:
         """Record which instances exist now; remove and return the withdrawals of those that went.
@@ -252,11 +249,11 @@ class WithdrawalSet:
         Args:
             services: the name of each instance's service, by the id of the instance.
             awaited: instances that their plugin has not provided since serfd's start.
-            returning: instances that may go and come back, and whose withdrawals outlast them.
+            keeping_maintenance: instances that may go and come back; their withdrawals stay.
             identities: the `identity` of each provided instance that has one, by its id.
         """
-        self._present = set(services)
-        self._returning = returning
+        self._existing_ids = set(services)
+        self._keeping_maintenance = keeping_maintenance
         self._identities = identities
         ended = []
         of_instances = [withdrawal for withdrawal in self._all.values() if withdrawal.instance]
@@ -264,7 +261,7 @@ class WithdrawalSet:
             if self._has_lost_instance(withdrawal, awaited):
                 self.remove(withdrawal)
                 ended.append(withdrawal)
-            elif withdrawal.instance in self._present:
+            elif withdrawal.instance in self._existing_ids:
                 self.add(withdrawal)  # brings `outlasts_instance` and `identity` up to date
         self._record_services(services, awaited)
         return ended
@@ -284,17 +281,17 @@ class WithdrawalSet:
         """Whether a withdrawal that is being added is to stay while its instance is gone."""
         if withdrawal.until_gone:
             return False
-        if withdrawal.instance and withdrawal.instance not in self._present:
+        if withdrawal.instance and withdrawal.instance not in self._existing_ids:
             # Only the withdrawals remember whether an instance that is gone may come back.
             others = self.of(withdrawal.scope)
             return withdrawal.outlasts_instance or any(other.outlasts_instance for other in others)
-        return withdrawal.instance in self._returning and not withdrawal.is_from_node
+        return withdrawal.instance in self._keeping_maintenance and not withdrawal.is_from_node
 
     def _has_lost_instance(self, withdrawal: Withdrawal, awaited: Collection[str]) -> bool:
         """Whether a withdrawal must end because its instance is gone or has been replaced."""
         if withdrawal.outlasts_instance or withdrawal.instance in awaited:
             return False
-        if withdrawal.instance not in self._present:
+        if withdrawal.instance not in self._existing_ids:
             return True
         # Only a withdrawal with `until_gone` has an identity, and so notices a replacement.
         if not withdrawal.identity:
