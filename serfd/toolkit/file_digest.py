@@ -1,8 +1,7 @@
 """The digest by which a generated file tells its versions apart.
 
 Whatever renders the file writes any word of the digest's form, such as `BLANK`, and `Digests` fills
-in the digits. With the setting `verify`, the program that reads the file shows that word, and so
-tells serfd which version it has loaded.
+in the digits.
 """
 
 import re

@@ -5,11 +5,8 @@ take servers that work away from the program that reads the file. So if no membe
 this node does not trust its member list, `judge` may refuse the selection. The file then keeps its
 old list, and the log and `serfctl status` say why. It is still written in two cases:
 
-- Members in the old list have died, and `KeptList` knows a *replacement*: the old list's survivors
-  or, if there are none, live members whose checks fail.
+- Members in the old list have died, and `KeptList` knows a replacement.
 - Another program has changed or deleted the file, which gets the old list back.
-
-A *run* is one attempt to bring the file up to date; it calls `selected` and then `to_write`.
 """
 
 import logging
@@ -70,12 +67,11 @@ class FileMembers:
         self._settings = settings
         self._runs = runs
         self._disk = disk
-        self._changed = changed
+        self._request_run = changed
         self._problem = ProblemSlot(agent.report_problem)
         self._objection = ""
         """Why the selected members may be wrong for the file, as last logged; else empty."""
-        self._is_outdated = False
-        """Whether the latest run has refused the selection, so that the file has an older list."""
+        self._keeps_old_list = False
         self._open_lists()
 
     @property
@@ -110,23 +106,22 @@ class FileMembers:
             allow_empty=self._settings().allow_empty,
         )
         verdict = judge(facts)
-        # `is_refused` keeps the selection out of the file, and `is_problem` also lists that in
-        # `serfctl status`. A file that this process has never rendered may be a placeholder made of
-        # lines of the template. That has no list which could be outdated, and so is no problem.
+        # A file that this process has never rendered may be a placeholder made of lines of the
+        # template. That has no list which could be outdated, and so is no problem.
         if verdict.is_problem and template and not self._disk.was_rendered:
-            is_bare = await self._disk.has_only_lines_of(template)
-            verdict = verdict._replace(is_problem=not is_bare)
+            is_placeholder = await self._disk.has_only_lines_of(template)
+            verdict = verdict._replace(is_problem=not is_placeholder)
         self._report(verdict, facts.trust)
-        self._is_outdated = verdict.is_refused and has_content
+        self._keeps_old_list = verdict.is_refused and has_content
         if verdict.is_refused:
             members = await self._stand_ins(facts)
         else:
             # This only stops the watch for a replacement; `replacement` opens it again if need be.
-            self._kept.close()
+            self._kept_list.close()
             members = selected.members
         if members is not None:
             # A list from an incomplete view is not worth restoring later.
-            self._kept.members = members if selected.is_complete else None
+            self._kept_list.members = members if selected.is_complete else None
         return members
 
     def old_list(self) -> tuple[str, set[str] | None]:
@@ -134,9 +129,9 @@ class FileMembers:
 
         The reason is empty if the file follows the selected members.
         """
-        if not self._is_outdated:
+        if not self._keeps_old_list:
             return "", None
-        kept = self._kept.members
+        kept = self._kept_list.members
         return self._objection, None if kept is None else {member.name for member in kept}
 
     def settings_changed(self, old: SettingsView) -> None:
@@ -168,10 +163,13 @@ class FileMembers:
         has_failed = "failed" in settings.statuses
         self._remembered = Remembered(agent, follow) if has_failed else None
         """The failed members that the member list lacks since a restart, if the file lists such."""
-        self._kept = KeptList(
-            agent, self._follow_kept, tags=settings.tags, exclude=settings.exclude, service=service
+        self._kept_list = KeptList(
+            agent,
+            self._replacement_changed,
+            tags=settings.tags,
+            exclude=settings.exclude,
+            service=service,
         )
-        """The members that were last written to the file from a complete member list."""
 
     def _selects_remembered(self, member: Member) -> bool:
         names = service_names(self._settings().service)
@@ -182,15 +180,14 @@ class FileMembers:
 
     def _close_lists(self) -> None:
         self._watch.close()
-        self._kept.close()
+        self._kept_list.close()
         if self._remembered is not None:
             self._remembered.close()
 
-    def _follow_kept(self) -> None:
-        # `KeptList` calls this when the replacement may have changed. Until the first run has read
-        # the members (`is_following`), no further run is needed.
-        if self._runs.is_following and self._kept.replacement() is not None:
-            self._changed()
+    def _replacement_changed(self) -> None:
+        # Until the first run has read the members, no further run is needed.
+        if self._runs.is_following and self._kept_list.replacement() is not None:
+            self._request_run()
 
     async def _stand_ins(self, facts: FileFacts) -> Sequence[Member] | None:
         """Return the members to write in place of a refused selection; None to leave the file."""
@@ -198,8 +195,8 @@ class FileMembers:
             replacement = self._replacement(facts.trust)
             if replacement is not None:
                 return replacement
-        if self._kept.members is not None and await self._disk.is_damaged():
-            return self._kept.members
+        if self._kept_list.members is not None and await self._disk.is_damaged():
+            return self._kept_list.members
         return None
 
     def _replacement(self, trust: Trust) -> Sequence[Member] | None:
@@ -210,8 +207,8 @@ class FileMembers:
         is_about_the_living = "alive" in self._settings().statuses
         # If this node distrusts its view, members that seem dead may merely be out of its reach.
         if trust and is_about_the_living and not self._runs.is_stopping:
-            return self._kept.replacement()
-        self._kept.close()
+            return self._kept_list.replacement()
+        self._kept_list.close()
         return None
 
     def _report(self, verdict: FileVerdict, trust: Trust) -> None:

@@ -6,11 +6,7 @@ sees half of it. Where a rename is impossible or would change the owner, the fil
 Two hidden files may lie beside the file NAME of the plugin PLUGIN:
 
 - `.NAME.serfd-PLUGIN.tmp` has the new content until the rename.
-- `.NAME.serfd-PLUGIN.reload-due`, the *marker*, exists from just before the file changes until its
-  `reload` command has succeeded. If serfd ends in between, the next serfd finds it and reloads.
-
-The file is *damaged* if it differs from what was last rendered. What the file's own `reload`
-command has done to it, such as reformatting it or moving it away, is no damage.
+- `.NAME.serfd-PLUGIN.reload-due` is the marker.
 """
 
 import os
@@ -30,7 +26,7 @@ from serfd.toolkit.file_settings_view import SettingsView
 T = TypeVar("T")
 
 
-class _Edit(NamedTuple):
+class _ReloadEdit(NamedTuple):
     """Hashes of the file's content before and after its `reload` command, which may change it.
 
     A hash is None if the file could not be read.
@@ -53,9 +49,8 @@ class FileOnDisk:
         self._agent = agent
         self._target = target
         self._deadline = DiskDeadline(agent.reactor, report_hanging)
-        self._expected: int | None = None
-        """The hash of the file's content as it was last rendered."""
-        self._edit: _Edit | None = None
+        self._rendered_hash: int | None = None
+        self._reload_edit: _ReloadEdit | None = None
         """How the last successful `reload` command changed the file; None once the file is
         rewritten."""
 
@@ -75,21 +70,19 @@ class FileOnDisk:
 
     def has_only_lines_of(self, template: str) -> Deferred[bool]:
         """Return whether each line of the file is also a line of the file `template`."""
-        # If so, the caller takes the file for a placeholder that was cut from the template, and
-        # that has no list of members which could be outdated.
         return self._in_thread(_has_only_lines_of, self._target(), template)
 
     # What should be there.
 
     @property
     def was_rendered(self) -> bool:
-        """Whether `expect` has been called, so that the right content is known."""
-        return self._expected is not None
+        """Whether the right content is known."""
+        return self._rendered_hash is not None
 
-    def expect(self, content: bytes) -> bool:
+    def note_rendered(self, content: bytes) -> bool:
         """Note what has been rendered; return whether it differs from the rendering before."""
-        is_new = hash(content) != self._expected
-        self._expected = hash(content)
+        is_new = hash(content) != self._rendered_hash
+        self._rendered_hash = hash(content)
         return is_new
 
     def is_up_to_date(self, *, old: bytes | None, new: bytes) -> bool:
@@ -98,7 +91,7 @@ class FileOnDisk:
 
     async def is_damaged(self) -> bool:
         """Return whether the file differs from what was last rendered."""
-        return self._unedited(await self.content_hash(self._target())) != self._expected
+        return self._unedited(await self.content_hash(self._target())) != self._rendered_hash
 
     def is_damaged_unless_hanging(self) -> Deferred[bool]:
         """Like `is_damaged`, but fail with OSError instead of waiting for a disk that hangs."""
@@ -113,16 +106,16 @@ class FileOnDisk:
         await self._in_thread(_remove, self.marker_of(path))
         after = await self.content_hash(target)
         if target == self._target():
-            self._edit = _Edit(before, after)
+            self._reload_edit = _ReloadEdit(before, after)
 
     def forget_edit(self) -> None:
         """Count what the last `reload` command has done to the file as damage from now on."""
-        self._edit = None
+        self._reload_edit = None
 
     def _unedited(self, found: int | None) -> int | None:
         """Return the hash that the file would have if the reload command had left it alone."""
-        if self._edit is not None and found == self._edit.after:
-            return self._edit.before
+        if self._reload_edit is not None and found == self._reload_edit.after:
+            return self._reload_edit.before
         return found
 
     # Replacing it.
@@ -155,7 +148,7 @@ class FileOnDisk:
             if settings.check or old is None or not settings.in_place:
                 mode = int(settings.mode, 8)
                 can_replace = await self._in_thread(
-                    _write_beside, beside, path, new, mode=mode, must=bool(settings.check)
+                    _write_beside, beside, path, new, mode=mode, is_required=bool(settings.check)
                 )
             if settings.check:
                 await check(beside)
@@ -231,13 +224,13 @@ def _content_hash(path: str) -> int | None:
         return None
 
 
-def _write_beside(beside: str, path: str, content: bytes, *, mode: int, must: bool) -> bool:
+def _write_beside(beside: str, path: str, content: bytes, *, mode: int, is_required: bool) -> bool:
     """Write the content to `beside` and return whether that file may replace `path`.
 
     It may not if it cannot have the same owner, or if it could not be created, which is an OSError
-    if it `must` be.
+    if it `is_required`.
     """
-    fd = atomic_file.create(beside, 0o600, instead_of="" if must else path)
+    fd = atomic_file.create(beside, 0o600, instead_of="" if is_required else path)
     if fd is None:
         return False
     try:
@@ -263,8 +256,7 @@ def _replace(
 ) -> Literal["renamed", "overwritten", "refused"]:
     """Replace the content of the file, by renaming `beside` if that is not empty. Raises OSError.
 
-    Refuse, and change nothing, if the content is no longer `old`. The marker is a file that says,
-    after a crash, that a reload is due.
+    Refuse, and change nothing, if the content is no longer `old`.
     """
     if content_of(path) != old:
         return "refused"

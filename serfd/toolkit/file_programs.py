@@ -64,15 +64,13 @@ class FilePrograms:
         self._disk = disk
         self._failed = failed
         self.is_reload_due = False
-        self._reload_failures = 0
-        """How often in a row the reload of the current content has failed."""
-        self._written_by = -inf
-        """The time by which the run that is under way should have written and checked the file."""
+        self._reload_failures_in_a_row = 0
+        self._write_deadline = -inf
         self._reloads = agent.shared(SharedReloads)
         self._sharer = Sharer(
             lambda: argv_of(settings().reload),
             # The run under way or the planned one, whichever should have written it later.
-            lambda: max(self._written_by, runs.begins_by + settings().check_timeout),
+            lambda: max(self._write_deadline, runs.begins_by + settings().check_timeout),
             runs.hurry,
         )
         self._digest: str | None = None
@@ -97,11 +95,11 @@ class FilePrograms:
     @contextmanager
     def awaited_by_others(self) -> Iterator[None]:
         """Make shared reloads wait for the run in this block, for at most `check_timeout`."""
-        self._written_by = self._agent.reactor.seconds() + self._settings().check_timeout
+        self._write_deadline = self._agent.reactor.seconds() + self._settings().check_timeout
         try:
             yield
         finally:
-            self._written_by = -inf
+            self._write_deadline = -inf
 
     async def check(self, settings: SettingsView, path: str) -> None:
         """Run the `check` command on the new file at `path`. Raises ProgramError or OSError."""
@@ -116,7 +114,7 @@ class FilePrograms:
         self._digest = _digest_of(content) if settings.verify else None
         self.is_reload_due = bool(settings.reload)
         if is_new:
-            self._reload_failures = 0
+            self._reload_failures_in_a_row = 0
 
     async def reload(self) -> float | None:
         """Run the file's `reload` command if due; return the seconds until a retry, or None."""
@@ -128,18 +126,19 @@ class FilePrograms:
             return None
         self._verifier.pause()
         before = await self._disk.content_hash(settings.target)
-        self._written_by = -inf  # the file is written, so no other file's reload need wait for it
+        # The file is written, so no other file's reload need wait for it.
+        self._write_deadline = -inf
         run = partial(self._run, "reload", settings.reload)
         try:
             await self._reloads.reload(self._sharer, agent.reactor, run, settings.reload_timeout)
         except (ProgramError, OSError) as error:
-            self._reload_failures += 1
-            retry = RELOAD_RETRY.pause(self._reload_failures)
+            self._reload_failures_in_a_row += 1
+            retry = RELOAD_RETRY.pause(self._reload_failures_in_a_row)
             agent.logger.error("%s: %s; next attempt in %g s", settings.target, error, retry)
             self._failed(error)
             return retry
         self.is_reload_due = False
-        self._reload_failures = 0
+        self._reload_failures_in_a_row = 0
         agent.logger.info("%s: reloaded", settings.target)
         agent.metrics.count("reloads")
         await self._disk.note_reloaded(settings.target, before=before)

@@ -1,8 +1,7 @@
 """Decides whether a generated file may follow the members, or has to keep its old list.
 
 An empty or incomplete list would take working servers away from the program that reads the file.
-`Trust` says whether this node's member list is fit to act on; it is not while the node joins or is
-isolated, for example. The setting `allow_empty` accepts an empty list. `FileMembers` calls `judge`.
+The setting `allow_empty` accepts an empty list.
 """
 
 from typing import NamedTuple

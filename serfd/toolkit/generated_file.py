@@ -3,9 +3,9 @@
 A program that works must keep working. A command can check a new file before it atomically replaces
 the old one. After a failure the old file stays, and the next attempt follows automatically.
 
-This module has the classes that plugins use, and the steps of one *run*, which brings the file up
-to date. `Runs` starts a run soon after the members have changed or the file has been damaged, and
-repeats one that has failed. `GeneratedFile._bring_up_to_date` is the run:
+This module has the classes that plugins use, and the steps of one run. `Runs` starts a run soon
+after the members have changed or the file has been damaged, and repeats one that has failed.
+`GeneratedFile._bring_up_to_date` is the run:
 
 1. `FileMembers` says whom the file is to list, or that it is left alone.
 2. The plugin's `render` function makes the content, in a thread.
@@ -183,7 +183,6 @@ class GeneratedFile:
         self._template: Callable[[], str] = lambda: ""
         """Returns the path of the file's template, if it has one."""
         self._runs = Runs(agent, self._bring_up_to_date, self._inputs)
-        # A drain takes instances out of service, and learns here when the file has followed that.
         self._progress = self._runs.progress
         self._is_rendering = False
         """Whether a thread is still rendering the file, even if that rendering has timed out."""
@@ -202,8 +201,7 @@ class GeneratedFile:
         self._me = agent.watch(
             lambda member: member.name == agent.name, self._runs.follow, trusted=False
         )
-        # Each of these ends a subscription or a timer; `stop` calls them.
-        self._ends = [
+        self._cleanups = [
             self._me.close,
             agent.on_trust_change(self._verify),  # which a reload of the daemon calls too
             agent.every(VERIFY_INTERVAL, self._verify),
@@ -238,7 +236,7 @@ class GeneratedFile:
     async def stop(self) -> None:
         """Stop updating the file, and wait for a running update; cancelling aborts that update."""
         self._listed.close()
-        for end in self._ends:
+        for end in self._cleanups:
             end()
         await self._runs.stop()
 
@@ -286,8 +284,6 @@ class GeneratedFile:
         retry = min((delay for delay in retries if delay is not None), default=None)
         # Only a run that leaves nothing to repeat has applied the members for a drain.
         if retry is None:
-            # `old_list` says why the file still has an old list of members, if it does, and whom
-            # that lists.
             self._progress.run_succeeded(*self._listed.old_list())
         return retry
 
@@ -304,11 +300,9 @@ class GeneratedFile:
         )
         if members is None:  # the file keeps its old list; a change of the members brings a new run
             return None
-        # The marker is a file beside the target that says that a reload is due.
         marker = self._disk.marker_of(path) if settings.reload else ""
         old, new = await self._rendered(path, marker, members)
-        # `expect` remembers the content, and says whether it differs from the rendering before.
-        is_new = self._disk.expect(new)
+        is_new = self._disk.note_rendered(new)
         if self._disk.is_up_to_date(old=old, new=new):
             return None
         check = partial(self._programs.check, settings)

@@ -21,9 +21,9 @@ KEPT_FOR = 30.0
 class HostNames:
     """Caches the addresses of the host names in one generated file.
 
-    A *rendering* makes the file's content in a thread, and calls `begin` and `addresses`. The
-    reactor calls `refresh`, which never waits. Each lookup has a thread of its own, because the
-    system's resolver blocks for ten seconds or more while its servers are silent.
+    A rendering calls `begin` and `addresses`. The reactor calls `refresh`, which never waits. Each
+    lookup has a thread of its own, because the system's resolver blocks for ten seconds or more
+    while its servers are silent.
     """
 
     def __init__(
@@ -36,9 +36,9 @@ class HostNames:
         self._lock = Lock()
         self._addresses: dict[str, str] = {}
         """The names in use, each with its address; empty if it has none."""
-        self._due: dict[str, float] = {}
-        """When to look each name up again; missing while a lookup is under way."""
-        self._given: dict[str, str] = {}
+        self._next_lookup_at: dict[str, float] = {}
+        """A name is missing while its lookup is under way."""
+        self._given_addresses: dict[str, str] = {}
         """What the current or last rendering was told."""
         self._unanswered: set[str] = set()
         """The names in use for which no name server has given an address, or denied one."""
@@ -48,10 +48,10 @@ class HostNames:
     def begin(self) -> None:
         """A rendering begins: forget the names that the last one did not need."""
         with self._lock:
-            for name in self._due.keys() - self._given.keys():
-                del self._addresses[name], self._due[name]
+            for name in self._next_lookup_at.keys() - self._given_addresses.keys():
+                del self._addresses[name], self._next_lookup_at[name]
                 self._unanswered.discard(name)
-            self._given = {}
+            self._given_addresses = {}
             self.lacks_answers = False
 
     def addresses(self, names: Iterable[str]) -> dict[str, str]:
@@ -69,19 +69,25 @@ class HostNames:
             thread.join(max(0.0, deadline - time.monotonic()))
         with self._lock:
             found = {name: self._addresses.get(name, "") for name in names}
-            self._given |= found
+            self._given_addresses |= found
             self.lacks_answers |= not self._unanswered.isdisjoint(names)
         return found
 
     def refresh(self) -> bool:
         """Begin the lookups that are due; return whether the last rendering is outdated."""
         with self._lock:
-            due = [name for name in self._given if self._due.get(name, float("inf")) <= self._now()]
+            due = [
+                name
+                for name in self._given_addresses
+                if self._next_lookup_at.get(name, float("inf")) <= self._now()
+            ]
             for name in due:
-                del self._due[name]
-            is_outdated = any(self._addresses.get(k, "") != ip for k, ip in self._given.items())
-            if len(self._given) <= NAMES_MAX:  # names that found no room can have it now
-                is_outdated |= any(name not in self._addresses for name in self._given)
+                del self._next_lookup_at[name]
+            is_outdated = any(
+                self._addresses.get(k, "") != ip for k, ip in self._given_addresses.items()
+            )
+            if len(self._given_addresses) <= NAMES_MAX:  # names that found no room can have it now
+                is_outdated |= any(name not in self._addresses for name in self._given_addresses)
         for name in due:
             self._start(name)
         return is_outdated
@@ -109,7 +115,7 @@ class HostNames:
                 # The same choice whatever the order of the answer, or each lookup would reload.
                 usable = filter(is_reachable_ip, ips)
                 self._addresses[name] = min(usable, key=lambda ip: (":" in ip, ip), default="")
-            self._due[name] = self._now() + (KEPT_FOR if self._addresses[name] else 0.0)
+            self._next_lookup_at[name] = self._now() + (KEPT_FOR if self._addresses[name] else 0.0)
 
 
 @lru_cache(JUDGED_MAX)

@@ -1,9 +1,4 @@
-"""`KeptList`: the members that a generated file keeps while none is selected.
-
-A file, such as a load balancer's list of servers, normally has the healthy members that its
-settings select. If there is none, it keeps its last list instead of becoming empty. `FileMembers`
-then asks this class whether dead members in that list should be replaced.
-"""
+"""`KeptList`: the members that a generated file keeps while none is selected."""
 
 from collections.abc import Callable, Mapping, Sequence
 
@@ -40,7 +35,6 @@ class KeptList:
         self._changed = changed
         self._candidates: Watch | None = None
         """The members that the file would select if they were well. Open only while it is used."""
-        # `FileMembers` sets this attribute.
         self.members: Sequence[Member] | None = None
         """Those in the file, as they were when they were selected; None if that is unknown."""
 

@@ -1,8 +1,7 @@
 """`LongTopic` for plugins: questions whose answers may be longer than a packet.
 
-A *topic* is a named kind of question that members ask each other. The base class splits an answer
-into parts, which the asker fetches. This subclass only sends those messages through the plugin's
-agent, so that the answering ends when the plugin stops.
+The base class splits an answer into parts, which the asker fetches. This subclass only sends those
+messages through the plugin's agent, so that the answering ends when the plugin stops.
 """
 
 from collections.abc import Callable
@@ -36,13 +35,11 @@ class LongTopic(surveys.LongTopic[Q, A]):
         super().__init__(asker, name, question, answer, reply)
 
     def _listen(self) -> None:
-        # `_part_for` returns the part of this node's answer that begins at the question's `offset`.
         self._plugin.answer(self._topic, self._part_for)
 
     def _ask_part(
         self, member: str, question: Q, timeout: float, interval: float
     ) -> "Deferred[Any]":
-        # Ask for one part, and repeat the question every `interval` seconds until `timeout`.
         return self._plugin._topics.request(
             member, self._topic, question, timeout=timeout, interval=interval
         )

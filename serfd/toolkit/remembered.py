@@ -21,8 +21,7 @@ class Remembered:
         self._agent = agent
         self._changed = changed
         self._by_name: Mapping[str, Member] | None = None
-        # `outages` is the daemon's record of failed members. The subscription begins once the
-        # plugin runs, and ends at its stop or with `close`.
+        # The subscription begins once the plugin runs, and ends at its stop or with `close`.
         self.close = agent._while_running(
             lambda: agent._agent.outages.follow_remembered(self._outdate)
         )

@@ -1,10 +1,4 @@
-"""`RunProgress`: tells a drain whether a run has succeeded with its change.
-
-A *run* brings something outside serfd, such as a load balancer's file, in step with the members. A
-*drain* withdraws a member's instances (puts them into maintenance), and waits until each *reader*,
-a plugin that routes requests to them, has applied that change. The return of the instances waits in
-the same way. A change is applied when a run that has read it succeeds.
-"""
+"""`RunProgress`: tells a drain whether a run has succeeded with its change."""
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import NamedTuple
@@ -52,16 +46,13 @@ class RunProgress:
         self._is_current = is_current
         self._phrases = Phrases("", "", "")
         self._tags: Mapping[str, str] = {}
-        self._readers: dict[str, Callable[[], None]] = {}
-        """By service, the function that ends its reader; the empty name stands for all."""
-        self._begun = self._succeeded = 0
-        """The numbers of the latest run, and of the latest one without a failure."""
+        self._reader_closers: dict[str, Callable[[], None]] = {}
+        """By service; the empty name stands for all."""
+        self._latest_run = self._latest_success = 0
         self._failure = ""
-        self._hold = ""
-        """Why no change counts as applied for now; empty if changes do. See `hold`."""
-        # What the last call of `run_succeeded` has said about an old list that stays in place.
-        self._refusal = ""
-        self._kept: Collection[str] | None = None
+        self._why_held = ""
+        self._why_old_list = ""
+        self._names_in_old_list: Collection[str] | None = None
         self.changes = Wakeup(agent.reactor)
         """To be woken when the result of `is_current` may have changed."""
         # The code that uses this object may replace the next two functions.
@@ -89,21 +80,23 @@ class RunProgress:
             tag: value for tag, value in tags.items() if tag not in (HEALTH_TAG, SERVICES_TAG)
         }
         # Keep the readers of services that stay, and end only the others.
-        before, self._readers = self._readers, {}
+        before, self._reader_closers = self._reader_closers, {}
         for name in service_names(service) or ("",):
             kept = before.pop(name, None)
-            self._readers[name] = kept or self._agent.add_reader(wait or self._wait, service=name)
+            self._reader_closers[name] = kept or self._agent.add_reader(
+                wait or self._wait, service=name
+            )
         for end in before.values():
             end()
 
     def close(self) -> None:
         """Let drains no longer wait for the runs."""
-        for end in self._readers.values():
+        for end in self._reader_closers.values():
             end()
 
     def run_begins(self) -> None:
         """Note that a run reads the members now."""
-        self._begun += 1
+        self._latest_run += 1
         self.changes.wake()
 
     def run_failed(self, why: str) -> None:
@@ -117,15 +110,15 @@ class RunProgress:
         With a `refusal`, the run has left the old list in place. `kept` has the names of the
         members in that list, or is None if they are unknown.
         """
-        self._succeeded = self._begun
+        self._latest_success = self._latest_run
         self._failure = ""
-        self._refusal = refusal
-        self._kept = kept
+        self._why_old_list = refusal
+        self._names_in_old_list = kept
         self.changes.wake()
 
     def hold(self, why: str) -> None:
         """Let no change count as applied, whatever the runs have done; an empty `why` ends this."""
-        self._hold = why
+        self._why_held = why
         self.changes.wake()
 
     def has_tags(self, name: str) -> bool:
@@ -135,10 +128,9 @@ class RunProgress:
 
     def is_optional(self, instance: str) -> bool:
         """Whether a drain of the instance with this id waits only for runs that work."""
-        # `instance` is empty if a whole member is drained. `MEMBER_LIST` stands in for the service
-        # if the runs follow the list of members. Such runs may route to the instance or be a mere
-        # inventory, so their failure must not block its drain.
-        return bool(instance) and MEMBER_LIST in self._readers
+        # Runs that follow the list of members may route to the instance or be a mere inventory, so
+        # their failure must not block its drain.
+        return bool(instance) and MEMBER_LIST in self._reader_closers
 
     def judge(
         self, member: str, *, is_withdrawn: bool, needed: int = 0, instance: str = ""
@@ -152,23 +144,23 @@ class RunProgress:
             return ChangeVerdict(needed)
         # 0 means a first verdict. The next run is sure to read the change. The latest run will do
         # instead if it has read the members as they are now.
-        needed = needed or self._begun + 1
+        needed = needed or self._latest_run + 1
         if self._is_current():
-            needed = min(needed, self._begun)
-        has_run = self._succeeded >= needed
+            needed = min(needed, self._latest_run)
+        has_run = self._latest_success >= needed
         # A run that has kept its old list counts too, unless this is the withdrawal of a member
         # that may be in that list. But while there is a `hold`, no run confirms the change.
-        may_be_listed = self._kept is None or member in self._kept
-        if has_run and not (is_withdrawn and self._refusal and may_be_listed):
-            return ChangeVerdict(needed, self._hold)
+        may_be_listed = self._names_in_old_list is None or member in self._names_in_old_list
+        if has_run and not (is_withdrawn and self._why_old_list and may_be_listed):
+            return ChangeVerdict(needed, self._why_held)
         if self._failure:
             return ChangeVerdict(needed, self._failure, is_stuck=self.is_optional(instance))
         subject, before_run, during_run = self._phrases
         if has_run:
-            why = f"{subject} keeps its old list, because {self._refusal}"
+            why = f"{subject} keeps its old list, because {self._why_old_list}"
             return ChangeVerdict(needed, why, is_stuck=True)
         return ChangeVerdict(
-            needed, f"{subject} {before_run if self._begun < needed else during_run}"
+            needed, f"{subject} {before_run if self._latest_run < needed else during_run}"
         )
 
     async def _wait(self, change: MaintenanceChange) -> None:

@@ -1,8 +1,7 @@
 """`Runs`: the mechanism that keeps something outside of serfd in step with the members.
 
-A *run* reads the members and makes the outside equal to them. `GeneratedFile` and `keep_in_step`
-each supply their kind of run; this module decides when one takes place. A *drain*, which takes a
-member's instances out of use, waits through `Runs.progress` for a run that has applied it.
+`GeneratedFile` and `keep_in_step` each supply their kind of run; this module decides when one takes
+place.
 
 `watch_served` gives both users their watch of the members.
 """
@@ -66,17 +65,14 @@ class Runs:
         """What is kept in step, for the log and the testing kit."""
         self.wait = WAIT
         self.wait_max = WAIT_MAX
-        # The lambda tells drains whether the latest run has read the inputs as they are now.
-        self.progress = RunProgress(agent, lambda: self._used == inputs())
-        self._used: object = None
-        """The inputs of the latest run; None while changes are not followed."""
+        self.progress = RunProgress(agent, lambda: self._inputs_of_latest_run == inputs())
+        self._inputs_of_latest_run: object = None
+        """None while changes are not followed."""
         self._timer = Timer.in_plugin(agent, self._start_work)
         self._is_repeating = False
         """Whether the timer is set for a repetition, and not for a change."""
-        # The end of the pause that `hold_off` has asked for.
-        self._not_before = -inf
-        self._changed_since: float | None = None
-        """The time of the first change that no run has read yet."""
+        self._held_off_until = -inf
+        self._first_unread_change_at: float | None = None
         self._work = _Work.NONE
         self._running: Deferred[Any] | None = None
         self._has_ended: Deferred[None] | None = None
@@ -85,7 +81,7 @@ class Runs:
     @property
     def is_following(self) -> bool:
         """Whether a run has read the members since `start`, so that changes cause further runs."""
-        return self._used is not None
+        return self._inputs_of_latest_run is not None
 
     @property
     def is_running(self) -> bool:
@@ -105,35 +101,35 @@ class Runs:
     @property
     def begins_by(self) -> float:
         """The latest time for the next run; -inf if at most a distant repetition is planned."""
-        if self._changed_since is not None:
-            return self._changed_since + self.wait_max
+        if self._first_unread_change_at is not None:
+            return self._first_unread_change_at + self.wait_max
         is_soon = self._timer.due <= self._agent.reactor.seconds() + self.wait
         return self._timer.due if is_soon else -inf
 
     def start(self) -> None:
         """Run as soon as possible. No earlier run counts as current any longer."""
-        self._used = None
+        self._inputs_of_latest_run = None
         self._schedule(0)
 
     def begin(self) -> None:
         """Note that the run reads the members now."""
-        self._used = self._inputs()
+        self._inputs_of_latest_run = self._inputs()
         self.progress.run_begins()
 
     def follow(self, _: object = None) -> None:
         """Plan a run if the inputs differ from those of the latest one; a listener for watches."""
         self.progress.changes.wake()
         # None: no run has read the members since `start`, and the first one will see this change.
-        if self._used not in (None, self._inputs()):
+        if self._inputs_of_latest_run not in (None, self._inputs()):
             self.changed()
 
     def changed(self) -> None:
         """Run once the members have stopped changing."""
         now = self._agent.reactor.seconds()
-        if self._changed_since is None:
-            self._changed_since = now
+        if self._first_unread_change_at is None:
+            self._first_unread_change_at = now
         # Each change restarts the `wait`, but not beyond `wait_max` after the first one.
-        self._schedule(max(0.0, min(self.wait, self._changed_since + self.wait_max - now)))
+        self._schedule(max(0.0, min(self.wait, self._first_unread_change_at + self.wait_max - now)))
 
     def hurry(self) -> None:
         """Begin the run that `begins_by` announces now, or right after the one under way."""
@@ -142,7 +138,7 @@ class Runs:
         latest = now + WAIT_MAX if self.is_running else now
         if self.begins_by > latest:
             # As if `wait_max` ended then, so that further changes do not postpone the run again.
-            self._changed_since = latest - self.wait_max
+            self._first_unread_change_at = latest - self.wait_max
             self._schedule(0)
 
     def repeat(self) -> None:
@@ -151,21 +147,21 @@ class Runs:
 
     def hold_off(self, seconds: float) -> None:
         """Begin no run for so many seconds, even if the members change."""
-        self._not_before = self._agent.reactor.seconds() + seconds
+        self._held_off_until = self._agent.reactor.seconds() + seconds
 
     def suspend(self) -> None:
         """Cancel the run that is under way, and begin none until the next `start`."""
         if self._running is not None:
             self._running.cancel()
-        self._used = None
-        self._not_before = -inf
-        self._changed_since = None
+        self._inputs_of_latest_run = None
+        self._held_off_until = -inf
+        self._first_unread_change_at = None
         self._timer.cancel()
         self.progress.changes.wake()
 
     def close(self) -> None:
         """Begin no further run, and let drains no longer wait."""
-        self._used = None
+        self._inputs_of_latest_run = None
         self.progress.close()
         self._end_report()
         self._timer.cancel()
@@ -190,7 +186,7 @@ class Runs:
         It does not wait for planned repetitions, because those may never end.
         """
         is_planned = self._timer.is_set and not self._is_repeating
-        is_soon = self._changed_since is None or self.wait <= AWAITED
+        is_soon = self._first_unread_change_at is None or self.wait <= AWAITED
         return self.subject if self.is_running or (is_planned and is_soon) else ""
 
     def _schedule(self, delay: float, *, is_repetition: bool = False) -> None:
@@ -199,12 +195,12 @@ class Runs:
 
     def _start_work(self) -> None:
         match self._work:
-            case _Work.NONE if self._agent.reactor.seconds() < self._not_before:
+            case _Work.NONE if self._agent.reactor.seconds() < self._held_off_until:
                 # Put off until the end of `hold_off`. That is a retry, which `_unfinished` ignores.
                 self._is_repeating = True
-                self._timer.set_at(self._not_before)
+                self._timer.set_at(self._held_off_until)
             case _Work.NONE:
-                self._changed_since = None
+                self._first_unread_change_at = None
                 self._work = _Work.RUNNING
                 # Not in the hook: a run may take longer than a hook may.
                 self._running = work = Deferred.fromCoroutine(self._run())
@@ -245,8 +241,8 @@ def watch_served(
 
     With several services, a member is selected if it has a healthy instance of any of them.
     """
-    # A *last resort* is a critical instance that is still served because its service has no healthy
-    # one (`serve_when_all_fail`). `as_served` shows its member as only having a warning.
+    # With `serve_when_all_fail`, a critical instance is still served if its service has no healthy
+    # one. Its member then counts as only having a warning.
     names = service_names(service)
 
     def is_served(member: Member) -> bool:

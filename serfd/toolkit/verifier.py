@@ -1,11 +1,8 @@
 """`Verifier`: asks a running program which version of a generated file it uses.
 
 A reload command that succeeds proves little. HAProxy ignores a signal that comes while it reloads,
-and no signal tells that the new configuration has failed to start.
-
-So each version of the file contains a *digest*, and the setting `verify` is a URL or a command by
-which the program shows the one that it has loaded. A *drain* takes instances of a service out of
-use, and must wait while the program still runs an older file.
+and no signal tells that the new configuration has failed to start. So drains wait until the program
+shows the digest of the current file.
 """
 
 import re
@@ -92,14 +89,12 @@ class Verifier:
         self._question: VersionQuestion | None = None
         self._asking: Deferred[None] | None = None
         self._tls: SSLContext | None = None
-        self._repeats = 0
-        """How often the reload of the current version has been repeated."""
+        self._repeated_reloads = 0
         self._behind_since = inf
         """Since when all answers have shown another version than the file's."""
-        self._silence = Timer.in_plugin(agent, self._give_up)
+        self._silence_timer = Timer.in_plugin(agent, self._give_up)
         """Is set while the program is asked in vain. It stands still during a reload."""
-        self._silence_left = inf
-        """The seconds that were left on that timer when a reload stopped it."""
+        self._silence_left_at_reload = inf
         self._is_silent = False
         """Whether that timer has run out, so that drains no longer wait for an answer."""
         self._why_silent = ""
@@ -117,7 +112,7 @@ class Verifier:
         if question != self._question:
             self.pause()
             self._question = question
-            self._repeats = 0
+            self._repeated_reloads = 0
             # Drains wait for the new version, unless the program has stopped answering anyway.
             if not self._is_silent:
                 self._hold(f"{question.target} is not yet in use")
@@ -127,9 +122,9 @@ class Verifier:
 
     def pause(self) -> None:
         """Ask nothing until the next `expect`, because the program is being reloaded."""
-        if self._silence.is_set:
-            self._silence_left = self._silence.due - self._agent.reactor.seconds()
-            self._silence.cancel()
+        if self._silence_timer.is_set:
+            self._silence_left_at_reload = self._silence_timer.due - self._agent.reactor.seconds()
+            self._silence_timer.cancel()
         asking, self._asking = self._asking, None
         if asking is not None:
             asking.cancel()
@@ -147,9 +142,9 @@ class Verifier:
         misses = 0
         reload_at = inf
         while True:
-            shown = await self._shown(question)
+            shown = await self._shown_digests(question)
             if question.digest in shown:
-                self._in_use(question)
+                self._note_in_use(question)
                 misses = 0
                 reload_at = inf
                 await self._agent.sleep(ASK_INTERVAL)
@@ -159,21 +154,21 @@ class Verifier:
             # Only another digest proves that the reload had no effect; silence repeats none. The
             # first such answer sets `reload_at`, and `min` keeps later ones from postponing it.
             if shown:
-                self._behind(question)
+                self._note_other_version(question)
                 if now() >= reload_at:
-                    self._repeats += 1
+                    self._repeated_reloads += 1
                     reload_at = inf
                     self._reload()
-                reload_at = min(reload_at, now() + RELOAD_AGAIN.pause(self._repeats + 1))
+                reload_at = min(reload_at, now() + RELOAD_AGAIN.pause(self._repeated_reloads + 1))
                 pause = min(pause, max(0.0, reload_at - now()))
             await self._agent.sleep(pause)
 
-    async def _shown(self, question: VersionQuestion) -> list[str]:
+    async def _shown_digests(self, question: VersionQuestion) -> list[str]:
         """Return the digests that the program shows; none if it does not answer."""
         # The time limit spans all questions without an answer. After a reload it goes on with what
         # was left, so that repeated reloads cannot keep drains waiting for ever.
         if not self._is_silent:
-            self._silence.set_within(min(self._silence_left, question.timeout))
+            self._silence_timer.set_within(min(self._silence_left_at_reload, question.timeout))
         try:
             shown = await self._ask(question)
         except _NoAnswerError as error:
@@ -189,20 +184,20 @@ class Verifier:
         return shown
 
     def _end_silence(self) -> None:
-        self._silence.cancel()
-        self._silence_left = inf
+        self._silence_timer.cancel()
+        self._silence_left_at_reload = inf
         self._is_silent = False
         self._why_silent = ""
 
     # What follows from an answer.
 
-    def _in_use(self, question: VersionQuestion) -> None:
-        if self._repeats or self._problem.current is not None:
+    def _note_in_use(self, question: VersionQuestion) -> None:
+        if self._repeated_reloads or self._problem.current is not None:
             self._agent.logger.info("%s: the program uses it now", question.target)
-        self._repeats = 0
+        self._repeated_reloads = 0
         self._settle(None)
 
-    def _behind(self, question: VersionQuestion) -> None:
+    def _note_other_version(self, question: VersionQuestion) -> None:
         """Hold back drains, as the program uses another version; list a problem if that lasts."""
         now = self._agent.reactor.seconds()
         self._behind_since = min(self._behind_since, now)
