@@ -5,6 +5,16 @@
 
 follows Docker or Podman: a running container with the label `serfd.service=web` is an instance of
 `web` at its published port. One that crashes stays as a critical instance.
+
+Words:
+
+    engine       Docker or Podman
+    the list     the engine's list of running containers; each has *details*, which are read singly
+    comparison   reads the list, and the details of the containers that have changed
+    look         reads one container's details
+    poll         reads Podman's list to notice a stop
+    survey       lists the containers that do not run
+    offer        an instance that a container declares
 """
 
 from collections.abc import Mapping, Sequence
@@ -73,21 +83,18 @@ class Plugin:
     def __init__(self, agent: Agent, settings: Settings) -> None:
         self._agent = agent
         self._settings = settings
-        # The follower tracks the engine's containers, and calls `_publish` when they change.
         self._follower = Follower(agent, self._publish)
         # `_crashes` and `_file` are empty stand-ins until `_load_records` replaces them.
         self._crashes = Crashes(None, "", agent.wall_clock())
         self._stored: Stored | None = None
         """The records of crashed containers that `crashes.json` holds, or is about to hold."""
         self._file = StateFile(None, lambda: self._stored, agent.in_thread, agent.reactor)
-        # This fires when the verdict on an ended container changes by time alone.
-        self._review = Timer.in_plugin(agent, self._publish)
+        self._verdict_timer = Timer.in_plugin(agent, self._publish)
+        """The verdict on an ended container can change by time alone."""
         self._problems = ProblemSet(agent.report_problem)
-        self._faults: Mapping[str, str] = {}
-        """What is wrong with each container, by its name, as last logged."""
+        self._logged_faults: Mapping[str, str] = {}
         self._outage = ""
-        self._refused: Mapping[str, str] = {}
-        """The registry's reasons for leaving instances out, by their ids."""
+        self._refusals_by_instance: Mapping[str, str] = {}
         self._address = ""
         """The node's IP address, to which checks connect. It may change."""
         self._was_shutting_down = False
@@ -106,7 +113,9 @@ class Plugin:
         """Begin to follow the engine's containers, without waiting for the engine to answer."""
         name = self._agent.name
         self._address = self._agent.me.ip
-        self._agent.watch(lambda member: member.name == name, self._own_change, trusted=False)
+        self._agent.watch(
+            lambda member: member.name == name, self._own_member_changed, trusted=False
+        )
         self._load_records()
         self.reload(self._settings)
 
@@ -124,7 +133,7 @@ class Plugin:
         The containers' instances stay registered, so a quick restart of serfd withdraws nothing.
         """
         self._follower.stop()
-        self._review.cancel()
+        self._verdict_timer.cancel()
         self._agent.hand_over(msgspec.to_builtins(self._crashes.stored()))
         await self._file.stop()
 
@@ -161,7 +170,7 @@ class Plugin:
             self._stored = stored
             self._file.save_soon()
 
-    def _own_change(self, _: object) -> None:
+    def _own_member_changed(self, _: object) -> None:
         """Publish again if this node's address has changed, or its shutdown has begun or ended."""
         own = self._agent.me.ip, self._is_shutting_down()
         if own != (self._address, self._was_shutting_down):
@@ -170,8 +179,6 @@ class Plugin:
 
     def _is_shutting_down(self) -> bool:
         """Whether this node is shutting down, and has put itself into maintenance for that."""
-        # A withdrawal with neither instance nor service is the whole node's. One that `is_ending`
-        # is left from the last shutdown, and only waits for the checks to pass.
         return any(
             withdrawal.author == "shutdown"
             and not (withdrawal.is_ending or withdrawal.instance or withdrawal.service)
@@ -193,9 +200,9 @@ class Plugin:
             # While the engine does not answer, only a check of its port shows that an instance has
             # ended.
             self._provide(offers, check_ports=bool(follower.outage))
-            for instance, why in self._refused.items():
+            for instance, why in self._refusals_by_instance.items():
                 faults[offers[instance].container.name] = f"{instance!r} is left out: {why}"
-            self._agent.metrics.gauge("instances", len(offers) - len(self._refused))
+            self._agent.metrics.gauge("instances", len(offers) - len(self._refusals_by_instance))
         self._report(faults | follower.unreadable(), follower.outage)
 
     def _offers(self, running: Mapping[str, Container]) -> tuple[dict[str, Offer], dict[str, str]]:
@@ -218,7 +225,7 @@ class Plugin:
             now=now,
         )
         self._store_records()
-        self._review.set_at(self._agent.reactor.seconds() + (self._crashes.review_at - now))
+        self._verdict_timer.set_at(self._agent.reactor.seconds() + (self._crashes.review_at - now))
         offers, faults = offers_of(
             {**ended.containers, **running},
             self._address,
@@ -246,23 +253,23 @@ class Plugin:
         """Give the registry these instances; `check_ports` adds a TCP check to those without."""
         instances = {key: offer.provided(check_port=check_ports) for key, offer in offers.items()}
         refused = self._agent.registry.provide(self._agent.plugin, instances)
-        if check_ports and refused.keys() - self._refused.keys():
+        if check_ports and refused.keys() - self._refusals_by_instance.keys():
             self._provide(offers, check_ports=False)  # the node has no room for those checks
         else:
-            self._refused = refused
+            self._refusals_by_instance = refused
 
     def _report(self, faults: Mapping[str, str], outage: str) -> None:
         """Log the faults that are new, and list the faults and an engine's outage as problems."""
         logger = self._agent.logger
         socket = self._settings.socket
         for name in sorted(faults):
-            if faults[name] != self._faults.get(name):
+            if faults[name] != self._logged_faults.get(name):
                 logger.warning("container %r: %s", name, faults[name])
         if outage and not self._outage:
             logger.warning("the engine at %s does not answer: %s", socket, outage)
         elif self._outage and not outage:
             logger.info("the engine at %s answers again", socket)
-        self._faults = faults
+        self._logged_faults = faults
         self._outage = outage
         self._problems.replace(_problems(faults, outage, socket))
 

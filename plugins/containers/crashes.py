@@ -123,7 +123,7 @@ class Crashes:
                 continue
             before = self._records.get(identity)
             record: CrashRecord | None
-            # `is_docker_lost`: Docker has broken off the connection, so `running` is outdated.
+            # Without its connection to Docker, the plugin's `running` is outdated.
             if identity in running and signs.is_docker_lost:
                 record = _without_docker(container, before, is_stopping=identity in stopping)
             elif identity in stopping:
@@ -143,9 +143,8 @@ class Crashes:
                 # The other members must remember the instance if the host does not return.
                 found[identity] = Crash("the container was stopped for the host's shutdown")
                 continue
-            # `unconfirmed`: no comparison with Docker's list has followed the stop signal. The stop
-            # may be part of Docker's own shutdown, so it is not recorded yet.
-            if record.verdict == "over" and identity in signs.unconfirmed:
+            # The stop may be part of Docker's own shutdown, so it is not recorded yet.
+            if record.verdict == "over" and identity in signs.unconfirmed_stops:
                 continue
             if record != before:
                 self._records.renew(identity, record)
@@ -162,7 +161,7 @@ class Crashes:
         if before is not None and run.restarts > 1:
             if before.began_at == run.began_at:
                 is_in_loop = before.verdict == "looping"
-            else:  # `ended_at` is still the end of the run before
+            else:  # the end that the engine shows is still that of the run before
                 is_in_loop = run.ended_at - before.began_at < STEADY
             if is_in_loop and self._is_before(run.began_at + STEADY, now):
                 return CrashRecord(run.began_at, "looping", before.cause)
@@ -226,9 +225,9 @@ class Crashes:
         """Whether to wait for more evidence before a new verdict on an end is recorded."""
         if record in (None, before) or signs.was_stopped(container, 0.0):
             return False
-        # The details of the container may lag behind the list, and still say that it runs. While
-        # `is_recalling`, the engine has yet to return its past events, which may show a stop.
-        if container.is_running or signs.is_recalling:
+        # The details of the container may lag behind the list, and still say that it runs. And the
+        # engine's past events may yet show a stop.
+        if container.is_running or signs.awaits_past_events:
             return True
         return signs.is_podman and self._is_before(container.run.ended_at + PODMAN_DELAY, now)
 

@@ -1,7 +1,6 @@
 """`Ended`: the details of the labelled containers that exist but do not run.
 
-The plugin needs them to tell crashes from stops. The *follower* keeps up with the container engine.
-*The list* is the engine's list of running containers, and a *comparison* is one reading of it.
+The plugin needs them to tell crashes from stops.
 """
 
 from collections.abc import Collection
@@ -24,25 +23,23 @@ class Ended:
     def __init__(self) -> None:
         self.containers: BoundedMap[str, Container] = BoundedMap(ENDED_MAX)
         """By id."""
-        self.urgent: set[str] = set()
-        """The ids whose details the next comparison must read, unless the engine lists them."""
-        self.backlog: set[str] = set()
-        """The ids whose details are read when there is nothing else to do."""
+        self.to_read_next: set[str] = set()
+        """The next comparison reads their details, unless the engine lists them again."""
+        self.to_read_when_idle: set[str] = set()
         self.removed: list[str] = []
         """The ids that the engine no longer has. Whoever acts on them empties the list."""
-        self._surveyed: Collection[str] = ()
-        """The ids that `surveyed` was last given."""
+        self._last_survey: Collection[str] = ()
 
     def left_the_list(self, container: Container) -> None:
         """Note that the engine no longer lists a container, which ran with these details."""
         if container.has_labels:
             self.containers[container.id] = container
-            self.urgent.add(container.id)
+            self.to_read_next.add(container.id)
 
     def described(self, identity: str, details: Container | None) -> None:
         """Take the engine's answer about a container; None means that it has been removed."""
-        self.urgent.discard(identity)
-        self.backlog.discard(identity)
+        self.to_read_next.discard(identity)
+        self.to_read_when_idle.discard(identity)
         if details is None:
             self.containers.pop(identity, None)
             self.removed.append(identity)
@@ -53,8 +50,8 @@ class Ended:
 
     def not_described(self, identity: str) -> None:
         """Note that the engine has failed to describe a container that it does not list."""
-        self.urgent.discard(identity)
-        self.backlog.discard(identity)
+        self.to_read_next.discard(identity)
+        self.to_read_when_idle.discard(identity)
         known = self.containers.get(identity)
         # It has left the list, so its old status `running` is wrong, but the true one is unknown.
         if known and known.is_running:
@@ -62,9 +59,9 @@ class Ended:
 
     def surveyed(self, identities: Collection[str]) -> None:
         """Take the engine's periodic list of ended containers, which makes up for lost events."""
-        # Read those that are new since the last survey, and again all whose details are kept.
-        self.backlog |= {*identities}.difference(self._surveyed) | self.containers.keys()
-        self._surveyed = frozenset(identities)
+        new = {*identities}.difference(self._last_survey)
+        self.to_read_when_idle |= new | self.containers.keys()
+        self._last_survey = frozenset(identities)
 
     def keep_only_ended(self, running: Collection[str]) -> None:
         """Forget the containers that run again."""

@@ -74,7 +74,7 @@ class Binding(NamedTuple):
     ip: str
     """The host's IP address at which the port is published; empty for all of its addresses."""
     port: int
-    gateway_of: str = ""
+    bridge_subnet: str = ""
     """If `ip` is the gateway of one of the engine's bridge networks, that network's subnet, such as
     172.17.0.0/16 for 172.17.0.1. Otherwise empty."""
 
@@ -242,7 +242,7 @@ class Engine:
         published = {}
         for port, bindings in found.published.items():
             published[port] = [
-                binding._replace(gateway_of=await self._gateway_of(binding.ip))
+                binding._replace(bridge_subnet=await self._subnet_with_gateway(binding.ip))
                 for binding in bindings
             ]
         return found._replace(published=published)
@@ -324,7 +324,7 @@ class Engine:
             return "name=rootless" in (info.security_options or ())
         return True
 
-    async def _gateway_of(self, ip: str) -> str:
+    async def _subnet_with_gateway(self, ip: str) -> str:
         """Return the subnet of the bridge network whose gateway is `ip`; empty if none is."""
         if ip not in EVERYWHERE and ip not in self._gateways:
             networks = await self._optional("/networks", list[responses.NetworkDetails]) or ()

@@ -5,9 +5,7 @@ read again. So it does not matter in which order events come, what they claim, o
 while a connection was down. The exceptions are the events of a stop, which the engines show nowhere
 else. Each new connection therefore asks for the past ones.
 
-Besides such *comparisons*, a *look* reads one container's details, a *poll* reads Podman's list to
-notice a stop, and a *survey* lists the containers that do not run. Times are on the reactor's clock
-unless stated otherwise.
+Times are on the reactor's clock unless stated otherwise.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -63,41 +61,32 @@ class Follower:
         self.containers: Mapping[str, Container] | None = None
         """The latest details of the running containers, by id; None until the engine first
         answers."""
-        # `ended` keeps the details of containers that have exited. Its set `urgent` has the ids
-        # that the next comparison must read, and `backlog` those that are read when idle.
         self.ended = Ended()
         self.signs = StopSigns()
-        """The engine's events that tell a deliberate stop from a crash."""
-        self._recall_since = inf
+        self._past_events_since = inf
         """From when on to ask Podman for past events, in seconds since 1970."""
         self._survey_at = inf
-        """When to ask for the list of the containers that do not run."""
         self.outage = ""
         """Why the engine does not answer; empty while it does."""
-        self._attended: Mapping[str, int] = {}
-        """The process id of each container that offers a service instance, by container id."""
+        self._watched_pids: Mapping[str, int] = {}
+        """Only of the containers that offer an instance, by container id."""
         self._exits = Exits(agent.reactor, self._exited)
         self._listed: Mapping[str, Listed] = {}
         """The engine's latest list of running containers, by id; `containers` has their details."""
-        self._stale: set[str] = set()
-        """The ids of listed containers whose details must be read again."""
-        self._awaited: dict[str, int] = {}
-        """The containers that have started according to an event, by id. Each value counts the
-        engine's lists that have lacked the container since."""
-        # `_signals` has the signals sent to each container; `_polls` paces the polls of Podman.
+        self._stale_ids: set[str] = set()
+        self._started_but_unlisted: dict[str, int] = {}
+        """By id, how many of the engine's lists have lacked the container since its start event."""
         self._signals = Signals()
         self._polls = Polls()
-        self._looks: dict[str, list[float]] = {}
+        self._look_times: dict[str, list[float]] = {}
         """By id, the times at which to look whether the details of a container have changed."""
         self._unreadable: dict[str, str] = {}
         """By id, why the engine does not describe a container that it lists."""
-        self._retry_at = inf
-        """When to ask again for the details of the containers in `_unreadable`."""
+        self._retry_unreadable_at = inf
         self._compare_at = inf
         self._comparisons = Bucket(COMPARISONS_MAX, _BURST)
-        # `_task` runs `_stay_connected`. When idle, it waits for `_pause`, which `_wake` fires.
-        self._task: Deferred[None] = succeed(None)
-        self._pause: Deferred[bool] = succeed(result=False)
+        self._connection_task: Deferred[None] = succeed(None)
+        self._idle_wait: Deferred[bool] = succeed(result=False)
 
     def resume(self, containers: Iterable[str], since: float) -> None:
         """Plan to find out what has happened to these containers while the plugin was not running.
@@ -105,24 +94,24 @@ class Follower:
         `containers` are ids, and `since` is the time of the last news of them, in seconds since
         1970.
         """
-        self.ended.urgent.update(containers)
-        self._recall_since = since
+        self.ended.to_read_next.update(containers)
+        self._past_events_since = since
 
     def follow(self, engine: Engine, interval: float) -> None:
         """Follow this engine's events, and read its container list at least every `interval` s."""
-        self._task.cancel()
-        self._task = Deferred.fromCoroutine(self._stay_connected(engine, interval))
-        _ = self._task.addErrback(lambda failure: failure.trap(CancelledError))
+        self._connection_task.cancel()
+        self._connection_task = Deferred.fromCoroutine(self._stay_connected(engine, interval))
+        _ = self._connection_task.addErrback(lambda failure: failure.trap(CancelledError))
 
     def stop(self) -> None:
         """Close the connections to the engine, and stop watching the containers' processes."""
-        self._task.cancel()
+        self._connection_task.cancel()
         self._exits.watch({})
 
     def attend_to(self, containers: Iterable[Container]) -> None:
         """Watch only these containers for health checks and for the exit of their process."""
-        self._attended = {container.id: container.pid for container in containers}
-        self._exits.watch(self._attended)
+        self._watched_pids = {container.id: container.pid for container in containers}
+        self._exits.watch(self._watched_pids)
 
     def stopping(self) -> Mapping[str, float]:
         """Return the ids of the running containers that have been sent their stop signal.
@@ -194,34 +183,34 @@ class Follower:
             recall = Deferred.fromCoroutine(self._recall_stops(engine))
             _ = recall.addErrback(lambda failure: failure.trap(CancelledError))
             # Events may have been missed, so all details are read again.
-            self.ended.urgent.update(self.ended.containers)
-            self._stale = {*self._listed}
-            self._looks.clear()
+            self.ended.to_read_next.update(self.ended.containers)
+            self._stale_ids = {*self._listed}
+            self._look_times.clear()
             self._compare_at = self._survey_at = self._now
             pause_after_comparison = LAG
             # Each pass does the most urgent thing that is due: a comparison, a look, a poll, a
-            # survey, one ended container of the backlog, or else a wait.
+            # survey, one ended container, or else a wait.
             while not ended:
                 if self._compare_at <= self._now and self._comparisons.take(self._now):
                     self._compare_at = self._now + pause_after_comparison
                     pause_after_comparison = interval
-                    awaited, self._awaited = self._awaited, {}
+                    awaited, self._started_but_unlisted = self._started_but_unlisted, {}
                     # These containers have got a stop signal, which may be part of Docker's own
                     # shutdown. If the engine still answers this comparison, it was not.
-                    signalled = {*self.signs.unconfirmed}
+                    signalled = {*self.signs.unconfirmed_stops}
                     await self._compare(engine)
                     # Compare again when a container no longer counts as stopping.
                     self._compare_at = min(
-                        self._compare_at, self._retry_at, *self.stopping().values()
+                        self._compare_at, self._retry_unreadable_at, *self.stopping().values()
                     )
                     if not ended:
                         self.outage = ""
                         self.signs.is_docker_lost = False
-                        self.signs.unconfirmed -= signalled
+                        self.signs.unconfirmed_stops -= signalled
                     self._changed()
                     await self._await_list(engine, awaited)
                 elif due := [
-                    identity for identity, at in self._looks.items() if at[0] <= self._now
+                    identity for identity, at in self._look_times.items() if at[0] <= self._now
                 ]:
                     await self._look_at(engine, due[0])
                 elif self._poll_at(engine) <= self._now:
@@ -230,8 +219,8 @@ class Follower:
                 elif self.containers is not None and self._survey_at <= self._now:
                     self._survey_at = self._now + interval
                     await self._survey(engine)
-                elif self.ended.backlog:
-                    await self._read_ended(engine, min(self.ended.backlog))
+                elif self.ended.to_read_when_idle:
+                    await self._read_ended(engine, min(self.ended.to_read_when_idle))
                     self._changed()
                 elif await self._stays_quiet(self._poll_at(engine)):
                     await engine.ping()
@@ -239,7 +228,7 @@ class Follower:
             if failure is not None:
                 failure.raiseException()
         finally:
-            self._pause = succeed(result=False)  # the end of the stream must wake nobody now
+            self._idle_wait = succeed(result=False)  # the end of the stream must wake nobody now
             events.cancel()
             networks.cancel()
             recall.cancel()
@@ -249,11 +238,11 @@ class Follower:
         now = self._now
         wall_time = self._agent.wall_clock()
         events: list[EngineEvent] = []
-        self.signs.is_recalling = True
+        self.signs.awaits_past_events = True
         with suppress(EngineError):
-            events = await engine.past_events(min(self._recall_since, wall_time), wall_time)
-            self._recall_since = wall_time
-        self.signs.is_recalling = False
+            events = await engine.past_events(min(self._past_events_since, wall_time), wall_time)
+            self._past_events_since = wall_time
+        self.signs.awaits_past_events = False
         for event in events:
             self.signs.note(event)
             action, container, signal, time = event
@@ -276,33 +265,33 @@ class Follower:
         if action == "kill" and signal:
             self._signals.sent(container, (self.containers or {}).get(container), signal, self._now)
             if container in self.stopping():
-                self.signs.unconfirmed.add(container)
+                self.signs.unconfirmed_stops.add(container)
                 self._changed()
         elif action == "start":
             self._signals.started(container, self._now)
         if action in ("start", "unpause"):
-            self._awaited[container] = 0
+            self._started_but_unlisted[container] = 0
         if action == "health_status":
             # Podman: after every run of a check. Docker adds the status, and reports only changes.
-            if container in self._attended:
-                self._looks.setdefault(container, [self._now + LAG])
+            if container in self._watched_pids:
+                self._look_times.setdefault(container, [self._now + LAG])
                 self._wake()
         elif not action.startswith(_WITHOUT_EFFECT):
             self._compare_again(container)
             self._wake()
 
     def _exited(self, container: str) -> None:
-        self._looks[container] = [self._now + delay for delay in AFTER_EXIT]
+        self._look_times[container] = [self._now + delay for delay in AFTER_EXIT]
         self._wake()
 
     def _compare_again(self, container: str) -> None:
         if container in self._listed:
-            self._stale.add(container)
-        self.ended.urgent.add(container)
+            self._stale_ids.add(container)
+        self.ended.to_read_next.add(container)
         self._compare_at = self._now
 
     def _poll_at(self, engine: Engine) -> float:
-        return self._polls.due_at if engine.is_podman and self._attended else inf
+        return self._polls.due_at if engine.is_podman and self._watched_pids else inf
 
     async def _stays_quiet(self, poll_at: float) -> bool:
         """Wait for the next event or planned request; return True if the engine is due for a ping.
@@ -312,23 +301,23 @@ class Follower:
         compare_at = self._compare_at
         if compare_at <= self._now:
             compare_at = self._now + 1 / COMPARISONS_MAX
-        wait = min([compare_at, poll_at, *(at[0] for at in self._looks.values())]) - self._now
-        self._pause = Deferred()
-        timer = Timer(self._agent.reactor, partial(self._pause.callback, wait >= PING_INTERVAL))
+        wait = min([compare_at, poll_at, *(at[0] for at in self._look_times.values())]) - self._now
+        self._idle_wait = Deferred()
+        timer = Timer(self._agent.reactor, partial(self._idle_wait.callback, wait >= PING_INTERVAL))
         timer.set(min(wait, PING_INTERVAL))
         try:
-            return await self._pause
+            return await self._idle_wait
         finally:
             timer.cancel()
 
     def _wake(self) -> None:
-        if not self._pause.called:
-            self._pause.callback(result=False)
+        if not self._idle_wait.called:
+            self._idle_wait.callback(result=False)
 
     async def _look_at(self, engine: Engine, container: str) -> None:
         """Read one container's details, and plan a comparison if they have changed."""
-        if later := self._looks.pop(container)[1:]:
-            self._looks[container] = later
+        if later := self._look_times.pop(container)[1:]:
+            self._look_times[container] = later
         known = self.containers or {}
         if container not in known:
             return
@@ -347,7 +336,7 @@ class Follower:
     async def _inspect(self, engine: Engine, container: str) -> Container | None:
         """Return a container's details, or None if it does not run.
 
-        Either way `self.ended`, which follows the containers that have exited, gets the details.
+        Either way `self.ended` gets the details.
         """
         details = await engine.inspect(container)
         is_running = details is not None and details.is_running
@@ -386,7 +375,7 @@ class Follower:
         for container in sorted(awaited.keys() - (self.containers or {}).keys()):
             with suppress(EngineError):
                 if container not in self._unreadable and await self._inspect(engine, container):
-                    lists = self._awaited.setdefault(container, awaited[container] + 1)
+                    lists = self._started_but_unlisted.setdefault(container, awaited[container] + 1)
                     self._compare_at = min(self._compare_at, self._now + RETRY.pause(lists))
 
     async def _compare(self, engine: Engine) -> None:
@@ -413,33 +402,33 @@ class Follower:
         }
         # Read the details of the containers that are changed or new, and, when their pause is over,
         # of the unreadable ones.
-        self._stale |= changed | (listed.keys() - found.keys() - self._unreadable.keys())
-        if self._retry_at <= self._now:
-            self._stale.update(self._unreadable)
-        self._stale.intersection_update(listed)
-        for container in sorted(self._stale):
-            self._stale.discard(container)
+        self._stale_ids |= changed | (listed.keys() - found.keys() - self._unreadable.keys())
+        if self._retry_unreadable_at <= self._now:
+            self._stale_ids.update(self._unreadable)
+        self._stale_ids.intersection_update(listed)
+        for container in sorted(self._stale_ids):
+            self._stale_ids.discard(container)
             try:
                 details = await self._inspect(engine, container)
                 self._unreadable.pop(container, None)
             except EngineError as error:
                 await engine.ping()  # raises if the whole engine is at fault
                 self._unreadable[container] = str(error)
-                self._retry_at = self._now + UNREADABLE_PAUSE
+                self._retry_unreadable_at = self._now + UNREADABLE_PAUSE
                 details = None if container in changed else found.get(container)
             if details is None:
                 found.pop(container, None)
             else:
                 found[container] = details
-        self.ended.urgent.difference_update(listed)
+        self.ended.to_read_next.difference_update(listed)
         self.ended.keep_only_ended(found)
         # Publish the running containers before the ended ones are read, which may take long.
-        if self.containers is not None and self.ended.urgent:
+        if self.containers is not None and self.ended.to_read_next:
             self.containers = found
             self._changed()
-        for container in sorted(self.ended.urgent):
+        for container in sorted(self.ended.to_read_next):
             await self._read_ended(engine, container)
         self.containers = found
-        engine.keep_networks(found.values())  # drops what it has cached of other networks
+        engine.keep_networks(found.values())
         if not self._unreadable:
-            self._retry_at = inf
+            self._retry_unreadable_at = inf

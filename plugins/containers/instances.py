@@ -31,10 +31,9 @@ class Offer(NamedTuple):
         while the engine does not answer, because its containers may have ended with it.
         """
         table = self.table
-        # The result of the engine's own health check; empty if the container has none.
         health = self.container.health
         # The instance keeps its maintenance while its container restarts, and is announced again
-        # right after a restart of serfd. `identity` tells it from a later container's instance.
+        # right after a restart of serfd.
         lasting = partial(
             ProvidedInstance,
             keeps_maintenance=True,
@@ -63,7 +62,7 @@ class Offer(NamedTuple):
 
 def offers_of(
     containers: Mapping[str, Container],
-    node: str,
+    node_ip: str,
     *,
     serving: Collection[str],
     crashes: Mapping[str, Crash],
@@ -71,9 +70,9 @@ def offers_of(
 ) -> tuple[dict[str, Offer], dict[str, str]]:
     """Return the containers' service instances by id, and their faults by container name.
 
-    `node` is this node's IP address. Only the containers with an id in `serving` or `crashes` have
-    instances or faults. Of two containers that declare the same id, the one that comes first in
-    `containers` keeps it. A crashed container gives it up silently, because it has been replaced.
+    Only the containers with an id in `serving` or `crashes` have instances or faults. Of two
+    containers that declare the same id, the one that comes first in `containers` keeps it. A
+    crashed container gives it up silently, because it has been replaced.
     """
     offers: dict[str, Offer] = {}
     faults = {}
@@ -84,7 +83,7 @@ def offers_of(
             continue
         try:
             own: dict[str, Offer] = {}
-            ports = Ports(container, containers, node)
+            ports = Ports(container, containers, node_ip)
             for declared in _declared(container, ports, registrator=registrator):
                 if crash is not None and declared.id in offers:
                     continue
@@ -92,13 +91,13 @@ def offers_of(
                 if other is not None:
                     raise LabelError(f"the id {declared.id!r} is taken by {other.container.name!r}")
                 own[declared.id] = Offer(
-                    container, declared.endpoint, _completed(declared, node), crash
+                    container, declared.endpoint, _completed(declared, node_ip), crash
                 )
             offers |= own
         except LabelError as error:
             if crash is None:
                 faults[container.name] = str(error)
-            elif crash.is_certain:  # false while the end may yet turn out to be a stop
+            elif crash.is_certain:
                 faults[container.name] = f"{error}; {crash.reason}"
     return offers, faults
 
@@ -124,8 +123,8 @@ def _declared(container: Container, ports: Ports, *, registrator: bool) -> list[
     return declared
 
 
-def _completed(declared: Declared, node: str) -> Mapping[str, Any]:
+def _completed(declared: Declared, node_ip: str) -> Mapping[str, Any]:
     """Return an instance's settings, with its endpoint's port and address as defaults."""
     ip = declared.endpoint.ip
     port = declared.endpoint.announced_port
-    return {"port": port, "address": "" if ip == node else ip, **declared.table}
+    return {"port": port, "address": "" if ip == node_ip else ip, **declared.table}

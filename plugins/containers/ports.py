@@ -32,9 +32,11 @@ class Endpoint(NamedTuple):
 class Ports:
     """The ports of one container, each named like `80/tcp`."""
 
-    def __init__(self, container: Container, running: Mapping[str, Container], node: str) -> None:
-        """`node` is this node's IP address; `running` finds a container that shares its network."""
-        self._node = node
+    def __init__(
+        self, container: Container, running: Mapping[str, Container], node_ip: str
+    ) -> None:
+        """`running` finds a container that shares its network."""
+        self._node_ip = node_ip
         # With the network mode `container:ID`, the addresses and published ports are those of that
         # other container, the `owner`.
         kind, _, other = container.network.partition(":")
@@ -65,7 +67,7 @@ class Ports:
 
     def nowhere(self) -> Endpoint:
         """Return the endpoint of an instance without a port, which has this node's address."""
-        return Endpoint(self._node, 0, "", 0)
+        return Endpoint(self._node_ip, 0, "", 0)
 
     def inner(self, port: str) -> str:
         """Return the port that is published as `port`, unless the container has `port` itself."""
@@ -81,21 +83,22 @@ class Ports:
         return port
 
     def endpoint(self, label: str, port: str, *, address: str = "") -> Endpoint:
-        """Return where a port is reached; with an `address`, it need not be published."""
-        # `port` is the container's own port, and `label` names its source in errors. `address` is
-        # the one at which the instance is announced; empty means this node's. Raises LabelError.
+        """Return where a port of the container is reached. Raises LabelError, which names `label`.
+
+        If the instance is announced at an `address` of its own, the port need not be published.
+        """
         number, protocol = _parsed(label, port)
         for transport in [protocol] if protocol else ["tcp", "udp", "sctp"]:
             if bindings := self._published.get(f"{number}/{transport}"):
                 best = min(bindings, key=self._preference)
-                why = "" if address else self._obstacle(best)
+                why = "" if address else self._why_unreachable(best)
                 if why:
                     raise LabelError(f"port {number} is published only {why}")
-                ip = self._node if best.ip in EVERYWHERE else best.ip
+                ip = self._node_ip if best.ip in EVERYWHERE else best.ip
                 is_direct = address in self._own_addresses
                 return Endpoint(ip, best.port, transport, number if is_direct else best.port)
         if self._is_on_host or address:
-            ip = self._node if self._is_on_host else address
+            ip = self._node_ip if self._is_on_host else address
             return Endpoint(ip, number, protocol or "tcp", number)
         why = f"{label} is {port!r}, but the container does not publish that port"
         inner = self.inner(port)
@@ -110,28 +113,28 @@ class Ports:
             return " (in a swarm, only ports with mode=host count)"
         return " (a macvlan or internal network publishes none)"
 
-    def _obstacle(self, binding: Binding) -> str:
+    def _why_unreachable(self, binding: Binding) -> str:
         """Return why other members cannot connect there; empty if they can."""
         ip = binding.ip
         if ip in EVERYWHERE:
             if self._is_other_family(binding):
-                return f"at {ip}, but this node's address is {self._node}"
+                return f"at {ip}, but this node's address is {self._node_ip}"
             return ""
-        # `gateway_of` is the subnet of the engine's bridge whose gateway is `ip`, if any. Only this
-        # host reaches such an address, unless the node's own is in that subnet: then it is the LAN.
+        # Only this host reaches the gateway of an engine's bridge, unless the node's own address is
+        # in that subnet: then it is the LAN.
         is_private = _is_loopback(ip) or (
-            bool(binding.gateway_of) and not _is_within(self._node, binding.gateway_of)
+            bool(binding.bridge_subnet) and not _is_within(self._node_ip, binding.bridge_subnet)
         )
-        return f"at {ip}, for this host" if is_private and not _is_loopback(self._node) else ""
+        return f"at {ip}, for this host" if is_private and not _is_loopback(self._node_ip) else ""
 
     def _is_other_family(self, binding: Binding) -> bool:
-        return bool(binding.ip) and (":" in binding.ip) != (":" in self._node)
+        return bool(binding.ip) and (":" in binding.ip) != (":" in self._node_ip)
 
     def _preference(self, binding: Binding) -> tuple[bool, ...]:
         """Rank a binding, the best lowest. Docker may bind another port for IPv6 than for IPv4."""
-        is_elsewhere = binding.ip != self._node and binding.ip not in EVERYWHERE
+        is_elsewhere = binding.ip != self._node_ip and binding.ip not in EVERYWHERE
         return (
-            bool(self._obstacle(binding)),
+            bool(self._why_unreachable(binding)),
             _is_loopback(binding.ip),
             self._is_other_family(binding),
             is_elsewhere,

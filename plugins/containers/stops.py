@@ -92,11 +92,10 @@ class StopSigns:
     def __init__(self) -> None:
         # Other modules of the plugin update these four fields, and read them to judge crashes.
         self.is_podman = False
-        self.is_recalling = False
-        """Whether the engine has yet to return the events from before the plugin connected."""
+        self.awaits_past_events = False
         self.is_docker_lost = False
         """Whether Docker has broken off the connection, and has not listed its containers since."""
-        self.unconfirmed: set[str] = set()
+        self.unconfirmed_stops: set[str] = set()
         """The ids of the containers that got a stop signal after the last request for the list.
         Until the engine answers another, their stop may be part of Docker's own shutdown."""
         self._times: BoundedMap[str, dict[tuple[str, int], list[float]]] = BoundedMap(SIGNALLED_MAX)
@@ -113,7 +112,7 @@ class StopSigns:
     def note_lost_connection(self) -> None:
         """Forget Docker's events. It will tell them again, unless it has been shutting down."""
         if not self.is_podman:
-            self.is_docker_lost = self.is_recalling = True
+            self.is_docker_lost = self.awaits_past_events = True
             self._times.clear()
 
     def has_docker_seen_end(self, container: Container) -> bool:
