@@ -6,6 +6,13 @@
 answers `dig -p 7353 @127.0.0.1 web1.node.serf.internal`, and `web.service.serf.internal` with the
 members that have the tag role=web, over UDP and TCP. `zone.py` lists all names. With `recursors`,
 `recursion.py` gets the answers for other names.
+
+Words:
+
+    recursor     an upstream DNS server, which is asked for names outside serfd's domains
+    host         a member, or an instance of a service
+    group        the hosts behind a name
+    aliases      a chain of CNAME records. The setting of that name lists further domains instead.
 """
 
 import re
@@ -159,7 +166,6 @@ class Plugin:
             for name, table in settings.services.items()
         ]
         agent.service_rules = (usual, *tables)
-        # A drain, which takes an instance or a member out of use, calls `_apply` and waits for it.
         agent.add_reader(self._apply)
 
     async def _apply(self, change: MaintenanceChange) -> None:

@@ -1,7 +1,7 @@
 """`Responder`: answers DNS queries about the members of the cluster.
 
 `Server` passes each query in. `Zone` finds the members behind a name, `Records` encodes them, and
-this module caches the result. *Recursors* are other DNS servers, which are asked for outside names.
+this module caches the result.
 """
 
 from collections.abc import Sequence
@@ -14,7 +14,7 @@ from serfd.hooks import Agent, Selection, Status
 
 from .messages import IN, MESSAGE_SIZE_MAX, Answer, Code, Kind, Name, Refusal, Request, read, refuse
 from .records import ADDRESSES, REFUSED, SERVFAIL, Found, Options, Records
-from .zone import Host, Rules, Zone
+from .zone import ALL_MEMBERS, Host, Rules, Zone
 
 if TYPE_CHECKING:  # imported only with `recursors`
     from .recursion import Recursion
@@ -78,7 +78,7 @@ class Responder:
         self._rng = rng
         self._renewed_at = self._expires_at = 0.0
         alive = agent.watch(Selection(statuses=[Status.ALIVE]), self._changed, trusted=False)
-        agent.on_trust_change(lambda _: self._forget())
+        agent.on_trust_change(lambda _: self._clear_cache())
         self._zone = Zone(agent, alive, rules)
         self._records = Records(
             self._zone, options, serial=lambda: alive.version, order=self._order
@@ -112,10 +112,8 @@ class Responder:
         if now >= self._expires_at:
             self._renewed_at = now
             self._expires_at = now + ORDER_TIME_MAX
-            # The zone counts the hosts that it looks at, by which `_changed` estimates what filling
-            # the cache again would cost.
-            self._zone.examined = 0
-            self._forget()
+            self._zone.hosts_examined = 0
+            self._clear_cache()
         id_ = query[:2]
         key = (query[2:], limits.most, may_recurse)
         answer = self._answers.get(key)
@@ -195,26 +193,25 @@ class Responder:
         """Count `size` bytes that will be cached. Empty the cache if it would be too large."""
         size += KEPT_OVERHEAD
         if self.kept_size + size > KEPT_SIZE_MAX:
-            self._forget()
-            # `used` has the nodes and services on which the cache depends. `_forget` has just
-            # dropped those of the answer that is cached next, so None makes it depend on all.
-            self._zone.used.add(None)
+            self._clear_cache()
+            # That has also dropped the dependencies of the answer that is cached next.
+            self._zone.dependencies.add(ALL_MEMBERS)
         self.kept_size += size
 
-    def _forget(self) -> None:
+    def _clear_cache(self) -> None:
         self._answers.clear()
         self._found.clear()
-        self._zone.used.clear()
+        self._zone.dependencies.clear()
         self.kept_size = 0
 
     # The members.
 
     def _changed(self, _: object = None) -> None:
         """Let the cache expire soon if a member or service that it depends on has changed."""
-        # `has_changed` reports each change only once. The cache lasts for a `pause` after its last
-        # renewal, so that constant changes do not keep the node encoding records.
+        # The cache lasts for a pause after its last renewal, so that constant changes do not keep
+        # the node encoding records.
         if self._zone.has_changed():
-            pause = RENEWAL_PAUSE * min(self._zone.examined, 5 * HOSTS_MAX)
+            pause = RENEWAL_PAUSE * min(self._zone.hosts_examined, 5 * HOSTS_MAX)
             self._expires_at = min(self._expires_at, self._renewed_at + pause)
 
     def _order(self, hosts: Sequence[Host]) -> Sequence[Host]:

@@ -1,4 +1,4 @@
-"""`Exchange`: one question to one recursor (an upstream DNS server), over UDP or else TCP."""
+"""`Exchange`: one question to one recursor, over UDP or else TCP."""
 
 import secrets
 from collections.abc import Callable

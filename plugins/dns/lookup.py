@@ -1,4 +1,4 @@
-"""`Lookup`: asks the recursors (upstream DNS servers) one question, until one of them answers."""
+"""`Lookup`: asks the recursors one question, until one of them answers."""
 
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -1,4 +1,4 @@
-"""`LoopTest`: finds out whether a recursor (an upstream DNS server) passes queries back to serfd.
+"""`LoopTest`: finds out whether a recursor passes queries back to serfd.
 
 dnsmasq asks serfd for the reverse names of 10.0.0.0/8, and is itself named in `recursors`. Then
 each waits for the other, and to serfd the recursor only seems silent. So serfd asks it for a random

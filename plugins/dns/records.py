@@ -1,7 +1,6 @@
 """`Records`: the records of every name in the served domains.
 
-`Zone` finds the *group* behind a name: its *hosts*, each a member or an instance of a service. This
-module encodes their records for `Responder`. A *recursor* is an upstream DNS server.
+`Zone` finds the group behind a name. This module encodes its records for `Responder`.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -25,7 +24,7 @@ from .messages import (
     srv,
     txt,
 )
-from .zone import Host, Zone, reverse_address
+from .zone import ALL_MEMBERS, Host, Zone, reverse_address
 
 ADDRESSES = (Kind.A, Kind.AAAA)
 SAME = reference(0)
@@ -117,9 +116,8 @@ class Records:
         end = reference(len(encode_labels(labels)))
         authority = record(end, Kind.SOA, self._options.ttl, self._soa(end))
         if not labels and kind in (Kind.SOA, Kind.ANY):
-            # `used` has the names on which cached answers depend, and None stands for all members.
-            # So any change of a member drops this answer, with its serial.
-            self._zone.used.add(None)
+            # Any change of a member changes the serial.
+            self._zone.dependencies.add(ALL_MEMBERS)
             return Found(Code.NOERROR, Section.of([authority]))
         if not labels and kind == Kind.NS:
             return self._name_server()
@@ -155,12 +153,11 @@ class Records:
 
         A CNAME must stand alone, so a host name counts only if no host has an IP address.
         """
-        # `host.kind` is the type of record for the host's address: A or AAAA for an IP address.
-        direct = [host for host in group if host.kind in ADDRESSES]
+        direct = [host for host in group if host.record_type in ADDRESSES]
         if group and not direct:
             target = self._target(self._order(group)[0], self._domain_of(aliases.target))
             return self.follow(aliases.to(target, self._options.ttl), kind)
-        hosts = self._order([host for host in direct if kind in (host.kind, Kind.ANY)])
+        hosts = self._order([host for host in direct if kind in (host.record_type, Kind.ANY)])
         # Several members may share an address.
         answers = dict.fromkeys(self._address(aliases.owner, host) for host in hosts)
         return Found(Code.NOERROR, Section.of(answers), aliases=aliases.records)
@@ -199,30 +196,30 @@ class Records:
                 content = srv(weight=weight, port=host.service.port, target=target)
                 # Twisted's DNS client reads at most 1,000 compression pointers, so the address
                 # record spells out the target's name.
-                behind = self._behind(host)
-                address = b"" if behind is None else self._address(target, behind)
+                with_ip = self._host_with_ip(host)
+                address = b"" if with_ip is None else self._address(target, with_ip)
                 pairs[record(SAME, Kind.SRV, ttl, content)] = address
             return pairs, filter(None, pairs.values())
         return (), ()
 
-    def _behind(self, host: Host) -> Host | None:
+    def _host_with_ip(self, host: Host) -> Host | None:
         """Return the host itself if it has an IP address, or else the member that it names."""
-        if host.kind in ADDRESSES:
+        if host.record_type in ADDRESSES:
             return host
         name = decode_name(host.address)
         domain = self._domain_of(name)
         # Only a member's name is looked up, since that of a service could take as long as this
-        # whole answer. `node` is among the last three labels, because `DATACENTER.dc` may follow.
+        # whole answer. Three labels are searched, because `DATACENTER.dc` may follow `node`.
         if not domain or b"node" not in name[-len(domain) - 3 : -len(domain)]:
             return None
         group = self._group(name[: -len(domain)])
-        if isinstance(group, Code) or len(group) != 1 or group[0].kind not in ADDRESSES:
+        if isinstance(group, Code) or len(group) != 1 or group[0].record_type not in ADDRESSES:
             return None
         return group[0]
 
     def _address(self, owner: bytes, host: Host) -> bytes:
-        assert host.kind is not None
-        return record(owner, host.kind, self._options.ttl, host.address)
+        assert host.record_type is not None
+        return record(owner, host.record_type, self._options.ttl, host.address)
 
     def _reverse_name(self, host: Host, domain: bytes) -> bytes:
         if host.service:

@@ -1,8 +1,4 @@
-"""`Recursion`: which queries need a recursor, and what becomes of its reply.
-
-A *recursor* is an upstream DNS server. *Aliases* are a chain of CNAME records. `Found` holds the
-records that serfd itself has for a query.
-"""
+"""`Recursion`: which queries need a recursor, and what becomes of its reply."""
 
 from twisted.internet.defer import Deferred
 
@@ -25,8 +21,8 @@ class Recursion:
     def is_needed(self, request: Request, found: Found) -> bool:
         """Whether to ask a recursor, although serfd itself has `found` something."""
         is_desired = bool(request.flags & Flag.RECURSION_DESIRED)
-        # serfd refuses a name that it does not serve. For one that it serves, `unfinished` is its
-        # chain of aliases if that ends at an outside name, and otherwise None.
+        # serfd refuses a name that it does not serve. One that it serves needs a recursor only if
+        # its aliases end at an outside name.
         if found.code != Code.REFUSED:
             return is_desired and found.unfinished is not None
         if request.class_ != IN or request.kind in _NOT_FORWARDED:
@@ -47,7 +43,6 @@ class Recursion:
 
     def _forwarded(self, reply: Reply | None, request: Request) -> Found | Reply:
         """Return the reply as it is, unless its aliases lead to a name that serfd must resolve."""
-        # `reply` is None if no recursor has given a usable answer.
         if reply is None:
             return SERVFAIL
         if request.kind in ADDRESSES:
@@ -65,7 +60,6 @@ class Recursion:
         if aliases.is_too_long or self._records.is_own(aliases.target):
             return self._records.follow(aliases, kind)
         addresses = reply.addresses(aliases.target, kind).items()
-        # `owner` is the encoded name at which the chain ends.
         answers = [record(aliases.owner, kind, ttl, address) for address, ttl in addresses]
         return Found(Code(reply.code), Section.of(answers), aliases=aliases.records)
 

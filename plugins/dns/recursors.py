@@ -37,11 +37,11 @@ class Recursors:
         self._addresses = addresses
         self._loop_tests = {address: LoopTest(agent, reactor, address) for address in addresses}
         self._lookups: dict[Question, tuple[Lookup, list[Deferred[Reply | None]]]] = {}
-        self._waiting = 0
+        self._waiting_queries = 0
         self._failed_until: OrderedDict[Question, float] = OrderedDict()
         """The questions whose time was up lately, the oldest first."""
         self._demoted_until: dict[Address, float] = {}
-        self._failures = 0
+        self._failures_in_a_row = 0
         self._problem = ProblemSlot(agent.report_problem)
 
     def ask(self, question: Question) -> "Deferred[Reply | None]":
@@ -57,7 +57,7 @@ class Recursors:
         if has_come_back or question in self._failed_until:
             return succeed(None)
         is_new = question not in self._lookups
-        if self._waiting >= WAITING_MAX or (is_new and len(self._lookups) >= LOOKUPS_MAX):
+        if self._waiting_queries >= WAITING_MAX or (is_new and len(self._lookups) >= LOOKUPS_MAX):
             self._agent.metrics.count("recursors_busy")
             return succeed(None)
         if is_new:
@@ -66,7 +66,7 @@ class Recursors:
         lookup, waiting = self._lookups[question]
         answered: Deferred[Reply | None] = Deferred()
         waiting.append(answered)
-        self._waiting += 1
+        self._waiting_queries += 1
         if is_new:
             self._agent.metrics.count("lookups")
             lookup.start()
@@ -86,8 +86,6 @@ class Recursors:
 
     def _ended(self, lookup: Lookup) -> None:
         now = self._reactor.seconds()
-        # `lookup.failures` has the reason for each recursor that was asked in vain, and
-        # `lookup.reply` is None if all were.
         silent = [recursor for recursor, why in lookup.failures.items() if why == SILENT]
         if silent and lookup.reply is None:
             self._failed_until[lookup.question] = now + LOOKUP_TIME_MAX
@@ -99,14 +97,14 @@ class Recursors:
 
     def _note_outcome(self, lookup: Lookup) -> None:
         if lookup.reply is not None:
-            self._failures = 0
+            self._failures_in_a_row = 0
             self._problem.set(None)
             return
         self._agent.metrics.count("failed_lookups")
         if Code.SERVFAIL.name in lookup.failures.values():
             return  # that recursor works; the fault is in the domain that was asked for
-        self._failures += 1
-        if self._failures == FAILURES_MAX:
+        self._failures_in_a_row += 1
+        if self._failures_in_a_row == FAILURES_MAX:
             whys = ", ".join(f"{recursor}: {why}" for recursor, why in lookup.failures.items())
             self._agent.logger.warning("no recursor answers (%s)", whys)
             cause = f"{self._agent.plugin}: no recursor answers ({whys})"
@@ -115,6 +113,6 @@ class Recursors:
 
     def _answer(self, lookup: Lookup) -> None:
         _, waiting = self._lookups.pop(lookup.question)
-        self._waiting -= len(waiting)
+        self._waiting_queries -= len(waiting)
         for answered in waiting:
             answered.callback(lookup.reply)

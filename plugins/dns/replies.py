@@ -1,4 +1,4 @@
-"""Encodes queries to recursors (upstream DNS servers), and checks, searches or relays replies."""
+"""Encodes queries to recursors, and checks, searches or relays replies."""
 
 import struct
 from collections.abc import Iterator

@@ -44,8 +44,8 @@ class Server(Factory):
     ) -> None:
         """Clients on this machine may ask anything, and those in `allowed` for serfd's names.
 
-        Queries for other names go to upstream servers, the *recursors*, but only for clients on
-        this machine, and for allowed clients that are also in `recursive`.
+        Queries for other names go to the recursors, but only for clients on this machine, and for
+        allowed clients that are also in `recursive`.
         """
         self._agent = agent
         self._allowed = allowed
@@ -136,8 +136,7 @@ class Connection(Protocol):
         self._unanswered = 0
         """Queries that wait for recursors. Later ones may overtake them."""
         self._unread = b""
-        self._is_full = False
-        """Whether answers wait because the client does not read them."""
+        self._is_client_stalled = False
         self._next_turn = Timer.in_plugin(agent, self._answer)
         """Set while further queries wait to be answered."""
 
@@ -167,12 +166,12 @@ class Connection(Protocol):
 
     def pauseProducing(self) -> None:
         """Stop answering: the client does not read."""
-        self._is_full = True
+        self._is_client_stalled = True
         self.transport.pauseProducing()
 
     def resumeProducing(self) -> None:
         """Continue: the client has read its answers."""
-        self._is_full = False
+        self._is_client_stalled = False
         if not self._next_turn.is_set:
             self._answer()
 
@@ -182,7 +181,7 @@ class Connection(Protocol):
     def _answer(self) -> None:
         """Answer some queries now, and the others after the daemon's other work."""
         for _ in range(QUERIES_PER_TURN):
-            if self._is_full:
+            if self._is_client_stalled:
                 return
             if self._unanswered >= UNANSWERED_MAX:
                 self.transport.pauseProducing()

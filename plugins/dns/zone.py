@@ -23,6 +23,8 @@ from .messages import NAME_SIZE_MAX, Kind, Name, encode_labels
 
 TAGS_MAX = 8
 """Tags in one name."""
+ALL_MEMBERS = None
+"""Among `Zone.dependencies`: an answer that any member's change outdates."""
 
 _MAPPED = bytes(10) + b"\xff\xff"
 """The start of an IPv4 address in IPv6 form."""
@@ -35,17 +37,17 @@ _PROTOCOLS = ("_tcp", "_udp")
 class Host:
     """A member, or an instance of a service on it, as DNS needs it."""
 
-    __slots__ = ("address", "kind", "member", "service")
+    __slots__ = ("address", "member", "record_type", "service")
 
     def __init__(self, member: Member, service: Service | None = None) -> None:
         self.member = member
         self.service = service
         if service is not None and service.address:
-            self.kind, self.address = _parse(service.address)
+            self.record_type, self.address = _parse(service.address)
         else:
             self.address = member.addr.removeprefix(_MAPPED)
-            self.kind = _KINDS.get(len(self.address))
-            """The type of the record for `address`; None if the member announced nonsense."""
+            self.record_type = _KINDS.get(len(self.address))
+            """None if the member announced nonsense."""
 
     @property
     def is_elsewhere(self) -> bool:
@@ -73,20 +75,16 @@ class Zone:
 
     def __init__(self, agent: Agent, alive: Watch, rules: Rules) -> None:
         self._agent = agent
-        # `alive.grouped(f)` maps each key that `f` yields for a living member to those members, by
-        # name. The watch keeps that index up to date for later calls with the same `f`.
         self._alive = alive
         self._rules = rules
         self._has_logged_name = False
-        self.examined = 0
-        """How many hosts were looked at; a measure of the work done."""
-        self.used: set[str | None] = set()
-        """The nodes and services that were looked up, on which the cached answers depend. None
-        stands for all members. The owner of that cache clears the set along with it."""
+        self.hosts_examined = 0
+        self.dependencies: set[str | None] = set()
+        """The nodes and services on which cached answers depend. The cache's owner clears it."""
         self._catalog = agent.catalog
 
     def has_changed(self) -> bool:
-        """Whether anything in `used` has changed since the last call."""
+        """Whether anything in `dependencies` has changed since the last call."""
         before, self._catalog = self._catalog, self._agent.catalog
         # Build the two usual indexes now, so that they grow with the cluster, not within a lookup.
         for keys_of in (_other_names, self._catalog.names_of):
@@ -94,20 +92,21 @@ class Zone:
         # Each change is a member before and after, with None where it was not among the living.
         changed = [member for both in self._alive.changes().values() for member in both if member]
         return before is not self._catalog or any(
-            self.used & {None, member.name, *_other_names(member), *before.names_of(member)}
-            for member in (changed if self.used else ())
+            self.dependencies
+            & {ALL_MEMBERS, member.name, *_other_names(member), *before.names_of(member)}
+            for member in (changed if self.dependencies else ())
         )
 
     def find(self, labels: Name) -> Group:
         """Return the hosts behind a name."""
         found = self._find([label.decode("utf-8", "surrogateescape").lower() for label in labels])
-        self.examined += len(found or ())
+        self.hosts_examined += len(found or ())
         # None and an empty group stay as they are. Hosts without a valid address are dropped.
-        return found and ([host for host in found if host.kind] or None)
+        return found and ([host for host in found if host.record_type] or None)
 
     def at(self, address: str) -> Group:
         """Return the members at an address in hexadecimal digits, or else the instances."""
-        self.used.add(None)
+        self.dependencies.add(ALL_MEMBERS)
         members = self._alive.grouped(_addresses).get(address, {}).values()
         found = [
             host for member in members for host in _hosts(member) if host.address.hex() == address
@@ -116,7 +115,7 @@ class Zone:
 
     def name_of(self, host: Host, domain: bytes) -> bytes:
         """Return an encoded name with the host's address: `web1.node…`, `0a000007.addr…`."""
-        if host.kind is Kind.CNAME:
+        if host.record_type is Kind.CNAME:
             return host.address
         if not host.is_elsewhere:
             name = host.member.name.lower()
@@ -153,7 +152,7 @@ class Zone:
             case [address, "addr"]:
                 return self.at(address)
             case ["_serf", "_tcp"]:
-                self.used.add(None)
+                self.dependencies.add(ALL_MEMBERS)
                 members = self._alive.by_name.values()
                 return [
                     Host(member, Service(id="", name="", port=member.port)) for member in members
@@ -179,7 +178,7 @@ class Zone:
 
     def _member(self, name: str) -> Member | None:
         """Return the member with this lower-case name; of several, prefer the exact match."""
-        self.used.add(name)
+        self.dependencies.add(name)
         members = self._alive.by_name
         others = () if name in members else self._alive.grouped(_other_names).get(name, ())
         return members.get(min((other for other in others if other.lower() == name), default=name))
@@ -187,7 +186,7 @@ class Zone:
     def _service(self, name: str, tag: str = "") -> Group:
         """Return the healthy instances of a service; with `tag`, only those that have it."""
         catalog = self._agent.catalog
-        self.used.add(name)
+        self.dependencies.add(name)
         # `as_served` shows a critical member with a mere warning if it is the service's last
         # resort.
         members = self._alive.grouped(catalog.names_of).get(name, {}).values()
@@ -213,18 +212,19 @@ class Zone:
     def _is_above_service(self, name: str) -> bool:
         """Whether the name of some service ends in `.NAME`, so that this name must exist."""
         catalog = self._agent.catalog
-        self.used.add(None)
+        self.dependencies.add(ALL_MEMBERS)
         names = (*catalog.named, *self._alive.grouped(catalog.names_of))
         return any(service.endswith(f".{name}") for service in names)
 
     def _tagged(self, labels: Sequence[str]) -> Group:
         """Return the members with these tags: role=web for `web.role`, and none for `role`."""
-        self.used.add(None)
-        index = self._alive.grouped(self._tags_of)
-        # `index` has the members by (TAG,) and by (TAG, VALUE). An odd number of labels begins with
-        # a TAG alone, and such a name has only names below it.
+        self.dependencies.add(ALL_MEMBERS)
+        members_by_tag = self._alive.grouped(self._tags_of)
+        # An odd number of labels begins with a TAG alone, and such a name has only names below it.
         backwards = labels[::-1]
-        found = [index.get(tuple(backwards[at : at + 2]), {}) for at in range(0, len(labels), 2)]
+        found = [
+            members_by_tag.get(tuple(backwards[at : at + 2]), {}) for at in range(0, len(labels), 2)
+        ]
         if len(found) > TAGS_MAX or not all(found):
             return None
         if len(labels) % 2:
@@ -258,7 +258,7 @@ def _hosts(member: Member) -> list[Host]:
 
 
 def _addresses(member: Member) -> list[str]:
-    return [host.address.hex() for host in _hosts(member) if host.kind in _KINDS.values()]
+    return [host.address.hex() for host in _hosts(member) if host.record_type in _KINDS.values()]
 
 
 def _parse(address: str) -> tuple[Kind | None, bytes]:
