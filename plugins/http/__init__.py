@@ -5,6 +5,16 @@
 
 Programs on this machine may read; everything else needs a token. `/openapi.json` describes all
 paths.
+
+Words:
+
+    listing      a cached answer with one encoded *part* for each member
+    index        a listing's version, which a client sends back to wait for a change
+    topic        what a change is about, such as a service or one of Consul's tables
+    remembered   a member that failed before serfd's last restart, so that gossip no longer lists it
+    drain        begins maintenance, and waits until the *readers*, which route traffic by the
+                 catalog of services, have applied that. An *undrain*, or return, ends it.
+    resource     something that one member at a time, its holder, runs, such as a floating IP
 """
 
 import grp

@@ -1,7 +1,6 @@
 """A list of which a client reads only the parts that have changed since its last request.
 
-A `Listing` is a cached answer with one encoded *part* for each member. This subclass serves
-`/v1/services?since=VERSION`.
+It serves `/v1/services?since=VERSION`.
 """
 
 import os
@@ -22,8 +21,7 @@ class ChangeListing(Listing):
     def __init__(self, encode: Callable[[Member], bytes], *, service: str = "") -> None:
         super().__init__(encode, self._note_changes, service=service)
         self._epoch = os.urandom(4).hex()
-        self._noted: dict[str, bytes] = {}
-        """The parts as they were in the latest version."""
+        self._latest_parts: dict[str, bytes] = {}
         self._changed_in: dict[str, int] = {}
         """By member, the number of the version in which it last changed; the lowest first."""
         self._oldest = self._latest = 0
@@ -47,10 +45,10 @@ class ChangeListing(Listing):
     def _note_changes(self, _: Sequence[bytes]) -> bytes:
         """Begin a new version with the parts that differ now; return that version as the body."""
         self._latest += 1
-        for name in {name for name, _ in self.parts.items() ^ self._noted.items()}:
+        for name in {name for name, _ in self.parts.items() ^ self._latest_parts.items()}:
             self._changed_in.pop(name, None)
             self._changed_in[name] = self._latest
-        self._noted = self.parts.copy()
+        self._latest_parts = self.parts.copy()
         excess = max(0, len(self._changed_in) - REMEMBERED_MAX)
         for name in list(islice(self._changed_in, excess)):
             self._oldest = self._changed_in.pop(name)

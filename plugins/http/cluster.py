@@ -1,8 +1,4 @@
-"""`/v1/cluster`: what `serfctl status -all` shows, and what `serfctl maint -node` does.
-
-To *drain* a member or an instance is to put it into maintenance, and to wait until everything that
-routes traffic has taken it out. An *undrain*, or *return*, ends the maintenance.
-"""
+"""`/v1/cluster`: what `serfctl status -all` shows, and what `serfctl maint -node` does."""
 
 from collections.abc import Callable
 from functools import partial

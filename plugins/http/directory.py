@@ -1,8 +1,4 @@
-"""`/v1/members`: which members a client selects, and the answer with its paging and sorting.
-
-A `Listing` is a cached answer with one encoded part for each member. `Listings` keeps these up to
-date, and holds the requests that wait for a change.
-"""
+"""`/v1/members`: which members a client selects, and the answer with its paging and sorting."""
 
 import math
 from bisect import bisect_right
@@ -78,16 +74,13 @@ class Directory:
             tag = {"ETag": f'"{version}"'} if page.is_steady else {}
             return not_modified_or(call.request, HttpAnswer(200, JSON, body, {**CURRENT, **tag}))
 
-        # The arguments of `answer` are the key of the cached listing, a function that builds it,
-        # one that responds with it, one that says whether the client already has this page, and the
-        # seconds to wait while it has.
         index = call.option("index")
         return self.listings.answer(
             (wanted, fields),
             lambda: _listing(wanted, fields),
             respond,
-            lambda listing: self._cut(listing, page)[0] == index,
-            seconds_of(call.option("wait", "0s"), WAIT_TIME_MAX) if index else 0,
+            is_known=lambda listing: self._cut(listing, page)[0] == index,
+            seconds=seconds_of(call.option("wait", "0s"), WAIT_TIME_MAX) if index else 0,
         )
 
     def snapshot(self, respond: Callable[[bytes], HttpAnswer]) -> Response:
@@ -193,9 +186,7 @@ def _listing(wanted: Selection = _ALL, fields: tuple[str, ...] = ()) -> Listing:
     def encode(member: Member) -> bytes:
         return json_of(_only(fields, member_json(member))) if wanted(member) else b""
 
-    # `encode` returns no bytes for a member that is not selected. With `needs_trust`, the request
-    # fails while this node distrusts its view, unless `when_isolated` allows an answer. The whole
-    # list is always served, because operators need it most when the node is cut off.
+    # The whole list is always served, because operators need it most when the node is cut off.
     return Listing(encode, needs_trust=wanted != _ALL)
 
 

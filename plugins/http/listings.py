@@ -3,15 +3,8 @@
 A change of a member outdates only its own part. Parts are encoded when they are needed, in slices,
 so that no list holds up the daemon.
 
-A `Listing` is one answer. `ListingCache` keeps the listings within the limits of memory, and
-`LongPolls` has the requests that wait. `Listings` connects both to the changes of the members.
-
-A *question* is the key under which a listing is cached, made from the request. A listing's *index*
-is its version, which a client sends back to wait for a change. A *remembered* member has failed
-before serfd's last restart, so that gossip no longer lists it.
-
-A *topic* is what a change is about, such as a service or one of the tables of Consul's API. The
-*catalog* says which services each member has.
+`ListingCache` keeps the listings within the limits of memory, and `LongPolls` has the requests that
+wait. `Listings` connects both to the changes of the members.
 """
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
@@ -56,7 +49,7 @@ def json_list(parts: Sequence[bytes]) -> bytes:
 
 
 class Listing:
-    """The answer to one question."""
+    """The cached answer to one kind of request."""
 
     def __init__(
         self,
@@ -127,7 +120,7 @@ class Listing:
 
 
 class ListingCache:
-    """Keeps listings by their questions, and evicts those that were used least recently.
+    """Keeps listings by their keys, and evicts those that were used least recently.
 
     A listing for which a request waits is never evicted.
     """
@@ -146,26 +139,26 @@ class ListingCache:
         return self._listings.values()
 
     def items(self) -> list[tuple[Hashable, Listing]]:
-        """Return a copy of the questions and their listings, so that the caller may drop some."""
+        """Return a copy of the keys and their listings, so that the caller may drop some."""
         return list(self._listings.items())
 
-    def use(self, question: Hashable, make: Callable[[], Listing], now: float) -> Listing:
-        """Return the listing for a question, which `make` creates if none is kept."""
-        listing = self._listings.pop(question, None) or make()
-        self._listings[question] = listing
+    def use(self, cache_key: Hashable, make: Callable[[], Listing], now: float) -> Listing:
+        """Return the listing for a key, which `make` creates if none is kept."""
+        listing = self._listings.pop(cache_key, None) or make()
+        self._listings[cache_key] = listing
         listing.used_at = now
         return listing
 
-    def drop(self, question: Hashable) -> None:
-        """Forget the listing for a question."""
-        self.size -= self._listings.pop(question).size
+    def drop(self, cache_key: Hashable) -> None:
+        """Forget the listing for a key."""
+        self.size -= self._listings.pop(cache_key).size
 
     def drop_abandoned(self, now: float) -> None:
         """Drop the listings that no client follows and that describe nothing as it is now."""
-        for question, listing in self.items():
+        for cache_key, listing in self.items():
             is_followed = listing.used_at >= now - WAIT_TIME_MAX or listing.waits
             if not is_followed and (listing.outdated or not listing.parts):
-                self.drop(question)
+                self.drop(cache_key)
 
     def make_room(self, wanted: Listing) -> None:
         """Evict other listings until the limits are kept. Raises Refused if that is impossible."""
@@ -199,8 +192,7 @@ class LongPolls:
         self._reactor = reactor
         self._follow = follow
         self._advance = advance
-        self._waiting = 0
-        """The number of requests that wait."""
+        self._waiting_requests = 0
         self._due: dict[Listing, None] = {}
         """The listings that wait for a turn, in the order of their turns."""
         self._turns = Wakeup(reactor)
@@ -212,7 +204,7 @@ class LongPolls:
 
         Raises Refused if too many requests wait for a change.
         """
-        if is_known and self._waiting >= WAITS_MAX:
+        if is_known and self._waiting_requests >= WAITS_MAX:
             raise Refused(429, f"limit reached: {WAITS_MAX} requests are waiting for a change")
 
         def expire() -> None:
@@ -220,7 +212,7 @@ class LongPolls:
             self.schedule(listing)
 
         def forget(result: Any) -> Any:
-            self._waiting -= 1
+            self._waiting_requests -= 1
             del listing.waits[wait]
             listing.used_at = self._reactor.seconds()
             if timer.active():
@@ -229,7 +221,7 @@ class LongPolls:
 
         wait: Deferred[Listing] = Deferred()
         listing.waits[wait] = is_known
-        self._waiting += 1
+        self._waiting_requests += 1
         timer = self._reactor.callLater(max(seconds, 0), expire)
         self.schedule(listing)
         return wait.addBoth(forget)
@@ -273,26 +265,22 @@ class Listings:
 
     def __init__(self, agent: Agent, *, fails_if_isolated: bool) -> None:
         self._agent = agent
-        # From `when_isolated = "fail"`: while this node distrusts its list of members, a request
-        # for a listing with `needs_trust` gets a 503.
         self._fails_if_isolated = fails_if_isolated
         self.watch = agent.watch(Selection(), self._follow, trusted=False)
         self._remembered = Remembered(agent, self._follow)
-        self._followed: Mapping[str, Member] = {}
-        """The remembered members as of the last `_follow`."""
+        self._last_remembered: Mapping[str, Member] = {}
         self._kept = ListingCache()
         self._polls = LongPolls(agent.reactor, self._follow, self._advance)
         agent.on_trust_change(lambda _: list(map(self._polls.schedule, self._kept.values())))
         agent.add_reader(self._apply)
         self._catalog: Catalog | None = None
-        self._index = 0
-        """The highest index that any listing has had."""
+        self._highest_index = 0
         self.topics_of: TopicsOf = lambda *_: ()
         """To be replaced by whoever makes lists with `topics`."""
 
     def answer(
         self,
-        question: Hashable,
+        cache_key: Hashable,
         make: Callable[[], Listing],
         respond: Callable[[Listing], HttpAnswer],
         is_known: Callable[[Listing], bool] | None = None,
@@ -306,7 +294,7 @@ class Listings:
             return listing
 
         self._follow()
-        listing = self._kept.use(question, make_outdated, self._agent.reactor.seconds())
+        listing = self._kept.use(cache_key, make_outdated, self._agent.reactor.seconds())
         is_known = is_known if seconds > 0 else None
         if self._advance(listing) and not (is_known and is_known(listing)):
             return respond(listing)
@@ -327,15 +315,15 @@ class Listings:
     def _candidates(self, listing: Listing) -> Iterable[str]:
         """Return the names of the members that may have a part in a listing."""
         listed = self.members_with(listing.service) if listing.service else self.watch.by_name
-        names = chain(listed, self._followed) if listing.has_remembered else listed
+        names = chain(listed, self._last_remembered) if listing.has_remembered else listed
         return filter(listing.may_have, names) if listing.node else names
 
     def _changes(self) -> dict[str, tuple[Member | None, Member | None]]:
         """Return each member before and after its change, whether it is listed or remembered."""
         changes = self.watch.changes()
-        before = self._followed
+        before = self._last_remembered
         after = self._remembered.by_name
-        self._followed = after
+        self._last_remembered = after
         if before or after:
             for name, (old, new) in changes.items():
                 changes[name] = old or before.get(name), new or after.get(name)
@@ -353,9 +341,9 @@ class Listings:
         if catalog is not self._catalog:
             self._catalog = catalog
             self.watch.grouped(catalog.names_of)  # so that it grows with the cluster
-            for question, listing in self._kept.items():
+            for cache_key, listing in self._kept.items():
                 listing.is_touched = listing.topics is not None
-                self._outdate(question, listing, [*listing.parts, *self._candidates(listing)])
+                self._outdate(cache_key, listing, [*listing.parts, *self._candidates(listing)])
         if not (changes and self._kept):
             return
         self._kept.drop_abandoned(self._agent.reactor.seconds())
@@ -368,9 +356,9 @@ class Listings:
                 services.update(catalog.names_of(member) & listed)
             for service in services:
                 by_service.setdefault(service, []).append(name)
-        for question, listing in self._kept.items():
+        for cache_key, listing in self._kept.items():
             if names := list(filter(listing.may_have, by_service.get(listing.service, ()))):
-                self._outdate(question, listing, names)
+                self._outdate(cache_key, listing, names)
         self._touch(catalog, changes.values())
 
     def _touch(self, catalog: Catalog, changes: Iterable[Sequence[Member | None]]) -> None:
@@ -386,11 +374,11 @@ class Listings:
                 listing.is_touched = True
                 self._polls.schedule(listing)
 
-    def _outdate(self, question: Hashable, listing: Listing, names: Iterable[str]) -> None:
+    def _outdate(self, cache_key: Hashable, listing: Listing, names: Iterable[str]) -> None:
         listing.outdated.update(names)
         self._polls.schedule(listing)
         if len(listing.outdated) > OUTDATED_MAX and not listing.waits:
-            self._kept.drop(question)
+            self._kept.drop(cache_key)
 
     def _advance(self, listing: Listing) -> bool:
         """Encode one slice, and return whether the list is up to date. Raises Refused."""
@@ -403,7 +391,7 @@ class Listings:
         if listing.outdated:
             members = self.watch.by_name
             size_before = listing.size
-            remembered = self._followed if listing.has_remembered else {}
+            remembered = self._last_remembered if listing.has_remembered else {}
             try:
                 listing.encode_slice(lambda name: members.get(name) or remembered.get(name))
             finally:  # a listing's `encode` may refuse the request in the middle of a slice
@@ -415,8 +403,8 @@ class Listings:
             listing.is_assembled = True
             body = listing.assemble([listing.parts[name] for name in sorted(listing.parts)])
         if listing.is_touched or body != listing.body:
-            self._index = max(self._index + 1, int(self._agent.wall_clock() * 1000))
+            self._highest_index = max(self._highest_index + 1, int(self._agent.wall_clock() * 1000))
             listing.body = body
-            listing.index = self._index
+            listing.index = self._highest_index
             listing.is_touched = False
         return True

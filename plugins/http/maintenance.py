@@ -1,9 +1,4 @@
-"""The paths that begin and end maintenance, and wait until the readers have applied that.
-
-A *reader* is anything that routes traffic by the catalog of services, such as a generated proxy
-configuration or DNS. Maintenance *withdraws* instances from the readers; with the wait, it is a
-*drain*. A *resource* is something that one member at a time runs, such as a floating IP.
-"""
+"""The paths that begin and end maintenance, and wait until the readers have applied that."""
 
 from collections.abc import Mapping, Sequence
 from math import inf
@@ -72,7 +67,7 @@ class Maintenance:
         return routes
 
     async def _maintain(self, call: Call) -> HttpAnswer:
-        # The path without `{id}` has no `values`; an empty id stands for the whole node.
+        # An empty id stands for the whole node.
         instance = id_of(call) if call.values else ""
         enable = call.request.method == "PUT"
         reason = call.body(MaintenanceBody).reason

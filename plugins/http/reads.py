@@ -1,8 +1,4 @@
-"""The handlers of the requests that change nothing; `routes.py` has their paths.
-
-Long lists are `Listing`s: cached answers with one encoded part for each member. A client that sends
-the `index` of its last answer waits until the list has changed.
-"""
+"""The handlers of the requests that change nothing; `routes.py` has their paths."""
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -156,8 +152,7 @@ class Reads:
         wants_all = call.option("healthy", "0").lower() in ("0", "false")
 
         def encode(member: Member) -> bytes:
-            # `[1:-1]` strips the brackets, since the listing joins all members' parts into one
-            # list.
+            # Without its brackets, since the listing joins all members' parts into one list.
             found = self._agent.catalog.instances(filter(Catalog.LISTED, [member]), name)
             return json_of(
                 [instance_json(instance) for instance in found if wants_all or instance.is_healthy]
@@ -169,28 +164,23 @@ class Reads:
 
         listings = self._directory.listings
         wait = call.option("wait", "0s")
-        # `answer` takes the key of the cached listing, a function that makes it, one that turns it
-        # into the response, a test of whether the client has it already, and how long to wait while
-        # it does.
         if "since" not in call.options:
             return listings.answer(
                 (name, wants_all),
                 lambda: Listing(encode, service=name),
                 respond,
-                lambda listing: str(listing.index) == index,
-                seconds_of(wait, WAIT_TIME_MAX),
+                is_known=lambda listing: str(listing.index) == index,
+                seconds=seconds_of(wait, WAIT_TIME_MAX),
             )
         if index:
             raise Refused(400, "index and since exclude each other")
-        # With `since`, the client gets only the members that have changed after that version. The
-        # body of a `ChangeListing` is just its current version.
         since = call.option("since")
         return listings.answer(
             (name, wants_all, "since"),
             lambda: ChangeListing(encode, service=name),
             partial(_changed_instances, since),
-            lambda listing: listing.body.decode() == since,
-            seconds_of(wait, WAIT_TIME_MAX),
+            is_known=lambda listing: listing.body.decode() == since,
+            seconds=seconds_of(wait, WAIT_TIME_MAX),
         )
 
     def targets(self, call: Call) -> Response:
@@ -291,7 +281,7 @@ class Reads:
 def _changed_instances(since: str, listing: Listing) -> HttpAnswer:
     """Return the instances of the members that have changed, or else of all."""
     assert isinstance(listing, ChangeListing)
-    nodes = listing.changed_since(since)  # None if that version is unknown or too old
+    nodes = listing.changed_since(since)
     parts = listing.parts
     names = sorted(parts) if nodes is None else filter(parts.__contains__, nodes)
     body = b'{"index":"%s","nodes":%s,"instances":%s}\n' % (

@@ -1,8 +1,4 @@
-"""`/v1/resources`: what `serfctl owner` shows and does.
-
-A *resource* is something that one member at a time, its *holder*, runs, such as a floating IP. A
-*candidate* may become the holder if a *quorum* of the *voters* agrees. A *witness* only votes.
-"""
+"""`/v1/resources`: what `serfctl owner` shows and does."""
 
 import math
 from collections.abc import Sequence

@@ -28,14 +28,14 @@ class HttpService:
         access: Access,
         router: Router,
         files: Mapping[str, HttpAnswer],
-        of_consul: Container[str] = (),
+        consul_families: Container[str] = (),
     ) -> None:
         """`files` are those of the dashboard, by path.
 
-        `of_consul` are the names after `/v1/` that belong to Consul's API. A path there without a
-        route gets the status 501 instead of 404, unless a plugin has that name.
+        `consul_families` are the names after `/v1/` that belong to Consul's API. A path there
+        without a route gets the status 501 instead of 404, unless a plugin has that name.
         """
-        self._of_consul = of_consul
+        self._consul_families = consul_families
         self._agent = agent
         self._access = access
         self._router = router
@@ -79,7 +79,7 @@ class HttpService:
             if request.method == "OPTIONS":
                 return HttpAnswer(204, "", b"", allowed)
             return problem(405, f"only {allowed['Allow']} can be used here", headers=allowed)
-        caller = self._check(request, route.right)
+        caller = self._authorized_caller(request, route.right)
         asked = request._replace(user=caller.user)
         return route.answer(Call(asked, caller, found.values, options_of(request, route.options)))
 
@@ -94,7 +94,9 @@ class HttpService:
         name = plugin_name(request)
         if not name:
             return _NOTHING
-        if name in self._of_consul and all(plugin.name != name for plugin in self._agent.plugins()):
+        if name in self._consul_families and all(
+            plugin.name != name for plugin in self._agent.plugins()
+        ):
             raise Refused(
                 501, "serfd lacks this part of Consul", hint="/openapi.json lists all paths"
             )
@@ -106,11 +108,13 @@ class HttpService:
 
     def _ask_plugin(self, request: HttpRequest) -> "Deferred[HttpAnswer | None]":
         """Pass a request for `/v1/NAME/...` to the plugin of that name. Raises Refused."""
-        caller = self._check(request, Right.READ if request.method in READING else Right.WRITE)
+        caller = self._authorized_caller(
+            request, Right.READ if request.method in READING else Right.WRITE
+        )
         name = decoded(plugin_name(request))
         return self._agent.ask_plugin(name, request._replace(user=caller.user))
 
-    def _check(self, request: HttpRequest, needed: Right) -> Caller:
+    def _authorized_caller(self, request: HttpRequest, needed: Right) -> Caller:
         """Return the client. Raises Refused if it lacks the right, or the body has another type."""
         caller = self._access.caller(request, self._agent.reactor.seconds())
         if caller is None:

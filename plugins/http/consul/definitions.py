@@ -1,7 +1,6 @@
 """Translates Consul's JSON definitions of services and checks, with Consul's defaults.
 
-The result is a *table*: a dict with the keys of `[services.ID]` in serfd's configuration. `Refused`
-is the exception that becomes an HTTP error.
+The result is a table with the keys of `[services.ID]` in serfd's configuration.
 """
 
 import re
@@ -30,17 +29,17 @@ class Fields:
     """
 
     def __init__(self, given: Mapping[str, Any]) -> None:
-        self._left = {_plain(key): (key, value) for key, value in given.items() if value}
+        self._untaken = {_plain(key): (key, value) for key, value in given.items() if value}
 
     def __bool__(self) -> bool:
-        return bool(self._left)
+        return bool(self._untaken)
 
     def take(self, key: str, kind: Any = str, default: Any = "") -> Any:
         """Remove a field and return its value."""
-        if _plain(key) not in self._left:
+        if _plain(key) not in self._untaken:
             return default
         try:
-            return msgspec.convert(self._left.pop(_plain(key))[1], kind)
+            return msgspec.convert(self._untaken.pop(_plain(key))[1], kind)
         except msgspec.ValidationError as error:
             raise Refused(400, f"{key}: {error}") from None
 
@@ -56,7 +55,7 @@ class Fields:
     def refuse(self, keys: str, code: int, why: str) -> None:
         """Refuse the request if it has one of these fields."""
         for key in keys.split():
-            if _plain(key) in self._left:
+            if _plain(key) in self._untaken:
                 raise Refused(code, f"{key}: {why}")
 
     def finish(self, *, ignored: str = "") -> None:
@@ -64,8 +63,8 @@ class Fields:
         for key in ("Namespace", "Partition"):
             if self.take(key) not in ("", "default"):
                 raise Refused(501, f"{key}: serfd has only the default one")
-        if unknown := self._left.keys() - map(_plain, ignored.split()):
-            raise Refused(400, f"unknown field {self._left[min(unknown)][0][:80]!r}")
+        if unknown := self._untaken.keys() - map(_plain, ignored.split()):
+            raise Refused(400, f"unknown field {self._untaken[min(unknown)][0][:80]!r}")
 
 
 def service_table(fields: Fields) -> tuple[str, dict[str, Any]]:

@@ -85,7 +85,7 @@ class Filter:
 
         def holds(found: Any) -> bool:
             # The map lacks the key. As in Consul, `is empty` then holds, and so does every negated
-            # comparison but `is not empty`. `matches` holds whether negated or not.
+            # comparison but `is not empty`; a pattern matches whether negated or not.
             if found is None:
                 return operator == "matches" or (operator == "empty") != is_negated
             return test(found) != is_negated

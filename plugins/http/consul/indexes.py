@@ -1,9 +1,9 @@
 """Decides which changes of members advance the `X-Consul-Index` of which answers.
 
 A client's blocking query waits for that index to move. Consul has an index for each of its tables
-and for each service, here called *topics*, not for each answer. Programs rely on that: Spring Cloud
-waits at /v1/catalog/services, whose answer has only names and tags, and reads the instances again
-when that index moves. tests/golden/consul-indexes.json has what Consul does.
+and for each service (the topics), not for each answer. Programs rely on that: Spring Cloud waits at
+/v1/catalog/services, whose answer has only names and tags, and reads the instances again when that
+index moves. tests/golden/consul-indexes.json has what Consul does.
 """
 
 from collections.abc import Iterator, Mapping
@@ -27,7 +27,6 @@ class Table(Enum):
 
 def topics_of(catalog: Catalog, before: Member | None, after: Member | None) -> set[Table | str]:
     """Return the tables and services that the change of a member touches."""
-    # `LISTED` accepts alive and failed members. For Consul, any other member does not exist.
     old, new = (member if member and Catalog.LISTED(member) else None for member in (before, after))
     old_services, new_services = (_by_id(catalog, member) for member in (old, new))
     topics: set[Table | str] = set()

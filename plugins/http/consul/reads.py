@@ -1,17 +1,7 @@
 """Consul's paths for reading nodes and services.
 
-Most handlers return a `Listing`: a cached answer with one encoded part for each member, on which
-blocking queries wait. Its `topics` are the tables and services of Consul whose changes move its
-index. With `has_remembered`, it includes the members that failed before serfd's last restart.
-
 tests/golden/consul.json has the answers of a real Consul that these are compared with.
 """
-
-# `Listing(encode, assemble)` takes a function that encodes one member's part, and one that joins
-# the parts, by default to a JSON list. `node` and `service` limit the members that it looks at.
-# `listings.answer(key, make, respond, is_known, seconds)` takes the listing from the cache or makes
-# it, waits up to `seconds` while `is_known(listing)` holds, and then calls `respond(listing)`.
-# `filter_of(call, example)` compiles the option `filter`, for entries with the example's fields.
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
@@ -181,8 +171,8 @@ class Consul:
             call.request.path,
             partial(Listing, encode, b"".join, node=self._agent.name, needs_trust=False),
             lambda listing: respond(listing.body),
-            lambda listing: _hash(listing.body) == known,
-            _wait_time(call),
+            is_known=lambda listing: _hash(listing.body) == known,
+            seconds=_wait_time(call),
         )
 
     def _own_health(self, call: Call) -> HttpAnswer:
@@ -350,12 +340,12 @@ class Consul:
             return HttpAnswer(200, JSON, body, {**_HEADERS, "X-Consul-Index": str(listing.index)})
 
         return self._directory.listings.answer(
-            # The cache's key. `strip` gives the same key without options and with only `_COMMON`.
+            # A request without options gets the same key as one with only `_COMMON`.
             (call.request.path, options.strip("[]")),
             partial(make, call),
             respond,
-            lambda listing: str(listing.index) == index,
-            seconds,
+            is_known=lambda listing: str(listing.index) == index,
+            seconds=seconds,
         )
 
     def _near(self, call: Call) -> str:
@@ -373,8 +363,8 @@ def _encoder(call: Call, entries: Callable[[Member], Iterable[Any]]) -> Callable
     meta = dict(pair.partition(":")[::2] for pair in call.options.get("node-meta", ())).items()
 
     def encode(member: Member) -> bytes:
-        # `LISTED` selects the alive and failed members. A part is a JSON list without its brackets,
-        # so that the parts of all members can be joined to one list.
+        # A part is a JSON list without its brackets, so that the parts of all members can be joined
+        # to one list.
         is_wanted = Catalog.LISTED(member) and meta <= member.tags.items()
         return json_of(list(entries(member)))[1:-1] if is_wanted else b""
 
@@ -409,7 +399,7 @@ def _ip(member: Member) -> list[str]:
 def _as_shown(instance: Instance) -> Instance:
     """Return an instance as passing if it is served only because all of its service fail.
 
-    Many of Consul's clients judge the checks themselves, and would drop such a *last resort*.
+    Many of Consul's clients judge the checks themselves, and would drop such a last resort.
     """
     member = instance.member
     service = instance.service

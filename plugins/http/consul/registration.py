@@ -1,7 +1,7 @@
 """The paths of Consul's agent by which programs register services and checks.
 
-They also report a check's status, switch maintenance on and off, and list this node's checks. An
-*instance* is the id of one service on this node; the empty id stands for the node itself.
+They also report a check's status, switch maintenance on and off, and list this node's checks. The
+empty id of an instance stands for the node itself.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -69,10 +69,10 @@ class ConsulRegistration:
 
     def _register(self, call: Call) -> Awaitable[None]:
         instance, table = service_table(_fields(call))
-        # `?replace-existing-checks` without a value means true. With `take_ids`, a check replaces
-        # another instance's check that has the same id.
-        keep = call.option("replace-existing-checks", "false").lower() not in ("", "true")
-        return self._registry.register(instance, table, keep_checks=keep, take_ids=True)
+        # `?replace-existing-checks` without a value means true.
+        replace = call.option("replace-existing-checks", "false").lower()
+        keeps_old_checks = replace not in ("", "true")
+        return self._registry.register(instance, table, keep_checks=keeps_old_checks, take_ids=True)
 
     def _register_check(self, call: Call) -> Awaitable[None]:
         fields = _fields(call)
