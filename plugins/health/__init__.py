@@ -42,8 +42,6 @@ _NAME = re.compile("[A-Za-z0-9_.-]{1,64}")
 class Plugin:
     """Passes its checks to the registry, which runs them and announces the worst result."""
 
-    # The registry is the part of serfd that keeps this node's services and runs all checks.
-
     class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         """The table [plugins.health]."""
 
@@ -101,8 +99,7 @@ class Plugin:
         self._agent = agent
         self._settings = settings
         self._warnings = ProblemSet(agent.report_problem)
-        # Ends the periodic calls of `_report_warnings`, if there are any.
-        self._stop_reporting: Callable[[], None] = lambda: None
+        self._stop_reporting_warnings: Callable[[], None] = lambda: None
 
     @property
     def _checks(self) -> NodeChecks:
@@ -131,16 +128,18 @@ class Plugin:
         """Run the checks with the new settings; each keeps its status until its next result."""
         self._settings = settings
         self._checks.run(settings.plans(), hold=settings.hold, tag_each=settings.services)
-        self._stop_reporting()
+        self._stop_reporting_warnings()
         if settings.report_warnings:
-            self._stop_reporting = self._agent.every(_WARNINGS_INTERVAL, self._report_warnings)
+            self._stop_reporting_warnings = self._agent.every(
+                _WARNINGS_INTERVAL, self._report_warnings
+            )
         else:
             self._warnings.replace([])
 
     @hookimpl
     async def stop(self) -> None:
         """End the checks under way."""
-        self._stop_reporting()
+        self._stop_reporting_warnings()
         await self._checks.stop()
 
     @hookimpl
@@ -154,8 +153,6 @@ class Plugin:
         return answer_query(query, self._checks) if query.name == "_health" else None
 
     def _report_warnings(self) -> None:
-        # Keep one problem for each check that warns. A check's `status` changes only after enough
-        # results in a row, whereas `latest` and `note` are those of its very last result.
         results = self._checks.results()
         warned = {
             name: result for name, result in results.items() if result.status is Health.WARNING

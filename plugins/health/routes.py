@@ -41,7 +41,7 @@ def answer_request(request: HttpRequest, checks: NodeChecks) -> HttpAnswer | Non
     name = "/".join(names)
     result = checks.result(name)
     if result is None:
-        return None  # no check has this name
+        return None
     if request.method == "PUT":
         if not result.has_ttl:
             return problem(409, f"the check {name!r} has no ttl, so serfd runs it itself")
