@@ -10,8 +10,8 @@ from msgspec import inspect
 from serfd.errors import ConfigError
 from serfd.text import cut
 
-# A *step* is one key or index of a path such as `.services[...].tags[1]`.
-_STEP = re.compile(r"\[[^]]+\]|[^.[]+")
+_KEY_OR_INDEX = re.compile(r"\[[^]]+\]|[^.[]+")
+"""Matches one step of a path such as `.services[...].tags[1]`."""
 _EXPECTED = re.compile(r"Expected `([^`]*)`(.*?)(?:, got `?([^`]*)`?)?", re.DOTALL)
 """Matches the error for a wrong value; the groups are the types, a constraint and what came."""
 _TYPES = {
@@ -94,7 +94,7 @@ def parse(
         what, path = parts.groups()
     steps: list[Any] = []
     found: Any = table
-    for step in _STEP.findall(path):
+    for step in _KEY_OR_INDEX.findall(path):
         if step == "[...]":
             # msgspec writes `[...]` in place of a key that the user chose. It stops at the first
             # invalid entry, so bisection finds that key.

@@ -1,12 +1,8 @@
 """Keeps the values of [from_env] and [from_file] out of errors, and names their lines instead.
 
-These values *from outside* (each an `OutsideText`) come from variables and files, and may be
-secrets. The checks of serfd, of libraries and of plugins quote a value in many ways: whole,
-shortened, escaped, or one entry of it. So this module relies on no particular message. It takes an
-error apart at its quotes and ellipses, and hides each piece that occurs in a value.
-
-An `OutsideText` is a string with the `keys` that lead to its setting, such as `("plugins",
-"webhook", "url")`, and the `source` that names it, such as `serfd.toml [from_env]`.
+The checks of serfd, of libraries and of plugins quote a value in many ways: whole, shortened,
+escaped, or one entry of it. So this module relies on no particular message. It takes an error apart
+at its quotes and ellipses, and hides each piece that occurs in a value.
 """
 
 import re
@@ -136,9 +132,9 @@ def _is_within(text: OutsideText, error: ConfigError) -> bool:
     """Whether a text is in that part of a plugin's table which an error is about, if it has one."""
     if not (isinstance(error, InvalidTable) and error.key):
         return True
-    place = re.sub(r"\[\d+\]", "", error.key)
-    # `error.key` is relative to the plugin's table, so "plugins" and the plugin's name are skipped.
-    return f"{'.'.join(text.keys[2:])}.".startswith(f"{place}.")
+    place_in_plugin = re.sub(r"\[\d+\]", "", error.key)
+    # The first two keys are "plugins" and the plugin's name.
+    return f"{'.'.join(text.keys[2:])}.".startswith(f"{place_in_plugin}.")
 
 
 def _is_named(text: OutsideText, message: str) -> bool:

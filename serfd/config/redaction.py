@@ -4,9 +4,9 @@ Libraries quote URLs, headers and commands in their exceptions. So whoever turns
 plugin into text passes that text through `redacted`, before anything shortens it. Likewise,
 `public_command` returns what may be shown of a configured command line.
 
-The known secrets are global to the process, because the log has no reference to a daemon. An
-`OutsideText` is a value that came from a variable or a file, through [from_env] or [from_file].
-`outside_secrets` gets a copy of those values, and hides them in other texts than exceptions too.
+The known secrets are global to the process, because the log has no reference to a daemon.
+`outside_secrets` gets a copy of those from outside, and hides them in other texts than exceptions
+too.
 """
 
 import re
@@ -86,9 +86,8 @@ def public_command(command: str) -> str:
     # In `sh /opt/rotate-keys.sh`, no value follows the word that suggests a secret.
     without_last_path = re.sub(r"\s\.?/[\w./-]+$", "", command)
     has_login = _LOGIN_OPTION.search(_HARMLESS_OPTION.sub(" ", command))
-    # Whether the command contains a secret from [from_env] or [from_file].
-    is_outside = without_outside_secrets(command) != command
-    if "://" in command or SECRET_NAME.search(without_last_path) or has_login or is_outside:
+    has_outside_secret = without_outside_secrets(command) != command
+    if "://" in command or SECRET_NAME.search(without_last_path) or has_login or has_outside_secret:
         return URL.sub(_host_in_sentence, program_of(command))
     return command
 

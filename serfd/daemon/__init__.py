@@ -1,9 +1,9 @@
 """Assembles an agent with its plugins, and runs it as the program serfd.
 
 `Daemon` (`assembly.py`) assembles an agent with its plugins, and `service.py` adds sockets, RPC,
-signals and systemd. The testing kit and the *sweep*, a suite of simulated clusters in
-`tests/sweep/`, run the same assembly on a `VirtualMachine`. `main.py` chooses the exit status.
-`advice/` has the warnings about a configuration.
+signals and systemd. The testing kit and the simulated clusters of `tests/sweep/` run the same
+assembly on a `VirtualMachine`. `main.py` chooses the exit status. `advice/` has the warnings about
+a configuration.
 
 For a reload, systemd's unit runs `serfd --check`, and then sends SIGHUP. If the unit has
 credentials, `delegated_check.py` asks `check_server.py` to run the check as a child of the daemon,
@@ -12,4 +12,13 @@ changed, apart from what `serfd/host/interpreter/own_writes.py` has seen the plu
 `PluginHost` replaces the plugins, `Leftovers` reports the threads that
 `serfd/host/interpreter/origins.py` traces to the old ones, `LeftTimers` ends their timers that
 repeat, and `serfd/host/reload_report.py` describes the result.
+
+Words:
+
+    drop-in      a plugin file in `drop_in_dir`. One that cannot be loaded gets a `Refusal`, and the
+                 daemon runs without it.
+    resource     something that one member at a time runs, such as a floating IP. That member has a
+                 *lease* on it from the *voters*.
+
+`serfd.config` defines sources, and values from outside.
 """

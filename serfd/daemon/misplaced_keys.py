@@ -17,10 +17,7 @@ from serfd.problems import NodeProblem
 
 
 def refuse_unprotected_start(config: Config, refusals: Sequence[Refusal]) -> None:
-    """Raise ConfigError if the only key or RPC token is in the table of a refused drop-in.
-
-    `refusals` say which plugins of `drop_in_dir` were not loaded, and which keys they did not know.
-    """
+    """Raise ConfigError if the only key or RPC token is in the table of a refused drop-in."""
     is_encrypted = config.encrypt_key or config.keyring_file
     missing = [] if is_encrypted else ["encrypt_key", "keyring_file"]
     missing += [] if config.rpc_auth else ["rpc_auth"]

@@ -1,4 +1,4 @@
-"""`RefusedDropIns`: the problems of the plugin files in `drop_in_dir` (*drop-ins*) that are faulty.
+"""`RefusedDropIns`: the problems of the drop-ins that are faulty.
 
 A faulty drop-in does not stop the daemon. Either it could not be loaded, or its hook `first_tags`,
 which gives the node its initial tags, has failed.
@@ -24,31 +24,31 @@ class RefusedDropIns:
 
     def __init__(self, report: Report) -> None:
         self._problems = ProblemSet(report)
-        self._of_loading: Sequence[Refusal] = ()
-        self._of_tags: list[tuple[LoadedPlugin, Refusal]] = []
-        """The plugins whose `first_tags` has failed, each with its refusal."""
-        self._dropped: set[str] = set()
-        """The names of the drop-ins that are loaded."""
+        self._loading_refusals: Sequence[Refusal] = ()
+        self._first_tags_refusals: list[tuple[LoadedPlugin, Refusal]] = []
+        self._loaded_names: set[str] = set()
         self.unloaded: set[str] = set()
         """The names of the drop-ins that should run, but could not be loaded."""
 
     @property
     def current(self) -> list[Refusal]:
         """The refusals that are listed now."""
-        return [*self._of_loading, *(refusal for _, refusal in self._of_tags)]
+        return [*self._loading_refusals, *(refusal for _, refusal in self._first_tags_refusals)]
 
     def loaded(self, plugins: Sequence[LoadedPlugin], refusals: Sequence[Refusal]) -> None:
         """Take the outcome of the start or of a reload in place of the previous one."""
         # A failure of `first_tags` stays listed only if the reload has kept that plugin object.
         instances = {id(plugin.plugin) for plugin in plugins}
-        self._of_tags = [pair for pair in self._of_tags if id(pair[0].plugin) in instances]
-        self._of_loading = refusals
+        self._first_tags_refusals = [
+            pair for pair in self._first_tags_refusals if id(pair[0].plugin) in instances
+        ]
+        self._loading_refusals = refusals
         names = {refused.name for refused in refusals if PLUGIN_NAME.fullmatch(refused.name)}
-        # `FOLDER` is the name of a refusal of the whole directory. Its files are then unknown, so
-        # the drop-ins that were there before are presumed to be there still.
+        # If the whole directory is refused, its files are unknown, so the drop-ins that were there
+        # before are presumed to be there still.
         if FOLDER in names:
-            names |= self._dropped | self.unloaded
-        self._dropped = {plugin.name for plugin in plugins if plugin.found.is_drop_in}
+            names |= self._loaded_names | self.unloaded
+        self._loaded_names = {plugin.name for plugin in plugins if plugin.found.is_drop_in}
         self.unloaded = names - {plugin.name for plugin in plugins}
         for refusal in refusals:
             _log.error("%s", _cause(refusal))
@@ -56,10 +56,12 @@ class RefusedDropIns:
 
     def first_tags_answered(self, plugin: LoadedPlugin, why: str) -> None:
         """List a plugin whose hook `first_tags` has failed; an empty `why` ends that problem."""
-        self._of_tags = [pair for pair in self._of_tags if pair[0].name != plugin.name]
+        self._first_tags_refusals = [
+            pair for pair in self._first_tags_refusals if pair[0].name != plugin.name
+        ]
         if why:
             refusal = Refusal(plugin.name, f"{why}; it runs without these tags", is_running=True)
-            self._of_tags.append((plugin, refusal))
+            self._first_tags_refusals.append((plugin, refusal))
             _log.error("%s", _cause(refusal))
         self._problems.replace(map(_problem, self.current))
 

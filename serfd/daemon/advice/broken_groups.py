@@ -1,7 +1,7 @@
 """For `--check`: finds the resources whose `follows` cannot work, and which would never run.
 
-A *resource* is something that one member at a time runs, such as a floating IP. With the setting
-`follows`, it runs wherever another resource, its *leader*, runs. Both must be in the same process.
+With the setting `follows`, a resource runs wherever another one runs. Both must be in the same
+process.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

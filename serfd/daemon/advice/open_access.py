@@ -13,7 +13,6 @@ _EVERYBODY = "every user of this host can"
 
 def open_access(config: Config) -> Iterator[NodeProblem]:
     """Yield a warning for each way in which any local user can change the member."""
-    # `rpc_anonymous` is the right of this host's users over RPC; `rpc_users` may grant more.
     if _reaches_rpc(config):
         if config.rpc_anonymous != "admin":
             if config.rpc_anonymous in ("register", "write"):
