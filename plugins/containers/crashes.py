@@ -156,7 +156,6 @@ class Crashes:
     def _of_running(
         self, container: Container, before: CrashRecord | None, now: float
     ) -> CrashRecord:
-        """Return the verdict on a running container: `looping` or `running`."""
         run = container.run
         if before is not None and run.restarts > 1:
             if before.began_at == run.began_at:

@@ -308,13 +308,12 @@ class Engine:
             return True
         for name in settings.networks:
             if name not in self._forwarding:
-                self._forwarding[name] = await self._forwards(name)
+                self._forwarding[name] = await self._can_publish_from(name)
             if self._forwarding[name]:
                 return True
         return not settings.networks and bool(settings.ip)  # Podman 3 names no default network
 
-    async def _forwards(self, name: str) -> bool:
-        """Whether ports can be published from the Podman network with this name."""
+    async def _can_publish_from(self, name: str) -> bool:
         path = f"/networks/{quote(name, safe='')}"
         network = await self._optional(path, responses.NetworkDetails) or responses.NetworkDetails()
         if network.driver in ("macvlan", "ipvlan"):

@@ -81,7 +81,6 @@ class Follower:
         self._look_times: dict[str, list[float]] = {}
         """By id, the times at which to look whether the details of a container have changed."""
         self._unreadable: dict[str, str] = {}
-        """By id, why the engine does not describe a container that it lists."""
         self._retry_unreadable_at = inf
         self._compare_at = inf
         self._comparisons = Bucket(COMPARISONS_MAX, _BURST)
@@ -133,7 +132,6 @@ class Follower:
         return float(self._agent.reactor.seconds())
 
     async def _stay_connected(self, engine: Engine, interval: float) -> None:
-        """Follow the engine until cancelled, reconnecting with growing pauses."""
         failures = 0
         while True:
             began = self._now

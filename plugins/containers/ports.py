@@ -114,7 +114,6 @@ class Ports:
         return " (a macvlan or internal network publishes none)"
 
     def _why_unreachable(self, binding: Binding) -> str:
-        """Return why other members cannot connect there; empty if they can."""
         ip = binding.ip
         if ip in EVERYWHERE:
             if self._is_other_family(binding):

@@ -81,7 +81,7 @@ class Responder:
         agent.on_trust_change(lambda _: self._clear_cache())
         self._zone = Zone(agent, alive, rules)
         self._records = Records(
-            self._zone, options, serial=lambda: alive.version, order=self._order
+            self._zone, options, serial=lambda: alive.version, order=self._choose_and_order
         )
         self._addresses_max = options.addresses_max
         self._recursion: Recursion | None = None
@@ -125,7 +125,7 @@ class Responder:
                 self._agent.metrics.count(request.code.name.lower())
                 return refuse(query, *request)
             size = limits.of(request)
-            found = self._search(request)
+            found = self._find_locally(request)
             recursion = self._recursion if may_recurse else None
             if recursion is not None and recursion.is_needed(request, found):
                 resolved = recursion.resolve(request, found)
@@ -160,8 +160,7 @@ class Responder:
             may_recurse=may_recurse,
         )
 
-    def _search(self, request: Request) -> Found:
-        """Return what serfd itself has for a query."""
+    def _find_locally(self, request: Request) -> Found:
         if request.edns is not None and request.edns.version:
             return Found(Code.BADVERS)
         return self._find(request.name, request.kind) if request.class_ == IN else REFUSED
@@ -214,8 +213,7 @@ class Responder:
             pause = RENEWAL_PAUSE * min(self._zone.hosts_examined, 5 * HOSTS_MAX)
             self._expires_at = min(self._expires_at, self._renewed_at + pause)
 
-    def _order(self, hosts: Sequence[Host]) -> Sequence[Host]:
-        """Choose the members of an answer, and put them in order."""
+    def _choose_and_order(self, hosts: Sequence[Host]) -> Sequence[Host]:
         chosen = self._rng.sample(hosts, min(len(hosts), HOSTS_MAX))
         return sorted(chosen, key=self._round_trip) if self._is_sorted else chosen
 

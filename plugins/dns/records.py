@@ -31,8 +31,7 @@ SAME = reference(0)
 """A compression pointer to the question's name."""
 _NS = encode_labels([b"ns"])
 _HOSTMASTER = encode_labels([b"hostmaster"])
-# The labels that say what a name looks up, as in `web1.node.DOMAIN`.
-_TOPS = ((b"node",), (b"service",), (b"tag",))
+_LOOKUP_KINDS = ((b"node",), (b"service",), (b"tag",))
 
 
 class Options(NamedTuple):
@@ -144,7 +143,7 @@ class Records:
         if group is not None:
             return group
         # In a name such as `web.service.other`, the last label names another datacenter.
-        if datacenter and labels[-2:-1] in _TOPS and labels[-1:] not in _TOPS:
+        if datacenter and labels[-2:-1] in _LOOKUP_KINDS and labels[-1:] not in _LOOKUP_KINDS:
             return Code.SERVFAIL  # as in Consul: that datacenter is out of reach
         return Code.NXDOMAIN
 

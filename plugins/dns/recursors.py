@@ -49,8 +49,6 @@ class Recursors:
         now = self._reactor.seconds()
         while self._failed_until and next(iter(self._failed_until.values())) <= now:
             self._failed_until.popitem(last=False)
-        # A `LoopTest` asks a silent recursor for a random name. If that name arrives here, the
-        # recursor passes queries back to serfd; `recognizes` also records this finding.
         has_come_back = any(
             loop_test.recognizes(question.name) for loop_test in self._loop_tests.values()
         )

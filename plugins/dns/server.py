@@ -101,7 +101,6 @@ class Server(Factory):
             self.connections[connection] = self.connections.pop(connection)
 
     def _is_local(self, host: str) -> bool:
-        """Whether a client runs on this machine."""
         return host == self._host or self._machine.has(host)
 
     def _may_ask(self, host: str) -> bool:

@@ -187,8 +187,6 @@ class Zone:
         """Return the healthy instances of a service; with `tag`, only those that have it."""
         catalog = self._agent.catalog
         self.dependencies.add(name)
-        # `as_served` shows a critical member with a mere warning if it is the service's last
-        # resort.
         members = self._alive.grouped(catalog.names_of).get(name, {}).values()
         found = [
             Host(member, service)

@@ -147,7 +147,7 @@ class Access:
         headers = request.headers
         if "host" not in headers:
             return problem(400, "the header Host is missing")
-        host = _host(headers["host"])
+        host = _without_port(headers["host"])
         if not (host in self._hosts or _IP.fullmatch(host)):
             # A page may give its own name the address of this server (DNS rebinding).
             return problem(
@@ -175,7 +175,7 @@ class Access:
 
     def _is_own(self, origin: str, host: str) -> bool:
         place = origin.partition("://")[2]
-        return place.lower() == host.lower() or _host(place) in self._rules.hosts
+        return place.lower() == host.lower() or _without_port(place) in self._rules.hosts
 
     def cors(self, request: HttpRequest) -> Mapping[str, str]:
         """Return the headers that let a page of another origin read the answer, if it may."""
@@ -199,8 +199,7 @@ def is_local(peer: HttpPeer) -> bool:
     return not host or host == "::1" or host.startswith("127.")
 
 
-def _host(text: str) -> str:
-    """Return the name in a header `Host`, without port."""
+def _without_port(text: str) -> str:
     found = _HOST.match(text)
     assert found is not None
     return found[0].lower().removesuffix(".")

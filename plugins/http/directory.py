@@ -135,7 +135,6 @@ class Directory:
         )
 
     def _encode(self, listing: Listing, page: Page) -> tuple[str, bytes]:
-        """Return a page's version, and the whole JSON answer."""
         version, more, names, body = self._cut(listing, page)
         if not page.is_steady:
             near = page.near or ""

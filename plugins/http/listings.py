@@ -313,7 +313,6 @@ class Listings:
         await self._polls.until_answered(change.member)
 
     def _candidates(self, listing: Listing) -> Iterable[str]:
-        """Return the names of the members that may have a part in a listing."""
         listed = self.members_with(listing.service) if listing.service else self.watch.by_name
         names = chain(listed, self._last_remembered) if listing.has_remembered else listed
         return filter(listing.may_have, names) if listing.node else names
@@ -334,7 +333,6 @@ class Listings:
         return changes
 
     def _follow(self, _: object = None) -> None:
-        """Outdate the parts of the members that have changed."""
         changes = self._changes()
         catalog = self._agent.catalog
         # A new catalog, as after a reload, may give any member other services, so all is outdated.

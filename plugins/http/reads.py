@@ -279,7 +279,6 @@ class Reads:
 
 
 def _changed_instances(since: str, listing: Listing) -> HttpAnswer:
-    """Return the instances of the members that have changed, or else of all."""
     assert isinstance(listing, ChangeListing)
     nodes = listing.changed_since(since)
     parts = listing.parts

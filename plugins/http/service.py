@@ -67,7 +67,6 @@ class HttpService:
         route = _route(request, found)
         if route is not None and "token" in route.options and "token=" in request.query:
             request = _with_token(request)
-        # A user's plugin NAME may answer a path under `/v1/NAME` although serfd has a route for it.
         if plugin_comes_first(self._agent, request, found.path):
             return self._by_plugin_or_route(request, found)
         return self._by_route(request, found)

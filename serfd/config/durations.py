@@ -61,6 +61,5 @@ def parse_duration(text: str, *, signed: bool = False) -> Seconds:
 
 
 def _split_prefix(text: str, chars: str) -> tuple[str, str]:
-    """Split off the prefix of `text` that consists of `chars`."""
     rest = text.lstrip(chars)
     return text[: len(text) - len(rest)], rest

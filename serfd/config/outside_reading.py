@@ -127,7 +127,6 @@ class OutsideTable:
 
 
 def _takes_path(keys: tuple[str, ...]) -> bool:
-    """Whether the value of a setting is itself the path of a file."""
     is_in_tls_table = len(keys) > 1 and keys[-2] in _TLS_TABLES
     return keys[-1].endswith("_file") or (is_in_tls_table and keys[-1] in _TLS_FILES)
 
@@ -146,7 +145,6 @@ def read_value(path: str) -> str:
 
 
 def _why_unusable(origin: str, path: str, error: Exception) -> str:
-    """Return the error for a file, which the table names as `origin`."""
     why = user_files.why_unreadable(error)
     if os.path.lexists(path) or re.fullmatch(_USUAL_PATH, origin):
         return f"cannot use {path}: {why}"

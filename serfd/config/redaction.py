@@ -110,7 +110,6 @@ def remember_secrets(node: str, values: Iterable[str], *, is_reload: bool = Fals
 
 
 def _forms_of(value: str) -> list[str]:
-    """Return a value as it is, and as URLs and `repr` escape it."""
     # A command line, or a file of Serf's, may have bytes that are not UTF-8.
     try:
         raw = value.encode(errors="surrogateescape")

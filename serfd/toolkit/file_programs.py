@@ -163,7 +163,6 @@ class FilePrograms:
             )
 
     def _reload_again(self) -> None:
-        """Repeat the reload, which the verifier has found to have had no effect."""
         settings = self._settings()
         if settings.reload:
             self._agent.logger.warning(

@@ -181,14 +181,12 @@ class GeneratedFile:
         self.on_rendered: Callable[[], None] = lambda: None
         """Called on the loop after each successful rendering, which itself runs in a thread."""
         self._template: Callable[[], str] = lambda: ""
-        """Returns the path of the file's template, if it has one."""
         self._runs = Runs(agent, self._bring_up_to_date, self._inputs)
         self._progress = self._runs.progress
         self._is_rendering = False
         """Whether a thread is still rendering the file, even if that rendering has timed out."""
         self._digests = Digests()
         self._has_failed = False
-        """Whether writing or reloading has failed in the latest run."""
         self._problem = ProblemSlot(agent.report_problem)
         self._hanging = ProblemSlot(agent.report_problem)
         self._disk = FileOnDisk(agent, lambda: self._settings.target, self._report_hanging)

@@ -39,7 +39,6 @@ class HostNames:
         self._next_lookup_at: dict[str, float] = {}
         """A name is missing while its lookup is under way."""
         self._given_addresses: dict[str, str] = {}
-        """What the current or last rendering was told."""
         self._unanswered: set[str] = set()
         """The names in use for which no name server has given an address, or denied one."""
         self.lacks_answers = False

@@ -83,7 +83,6 @@ class KeptList:
         return any(service.health != "maint" for service in self._instances(member))
 
     def _instances(self, member: Member) -> list[Instance]:
-        """Return the member's instances of the file's services."""
         catalog = self._agent.catalog
         return [
             instance for name in self._services for instance in catalog.instances([member], name)

@@ -21,7 +21,6 @@ class Remembered:
         self._agent = agent
         self._changed = changed
         self._by_name: Mapping[str, Member] | None = None
-        # The subscription begins once the plugin runs, and ends at its stop or with `close`.
         self.close = agent._while_running(
             lambda: agent._agent.outages.follow_remembered(self._outdate)
         )

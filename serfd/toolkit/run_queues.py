@@ -118,7 +118,7 @@ class RunQueues(Generic[R]):
             return
         self._is_starting = True
         while len(self._running) < self.limits.running:
-            found = self._next()
+            found = self._oldest_ready()
             if found is None:
                 break
             self._start(*found)
@@ -127,8 +127,7 @@ class RunQueues(Generic[R]):
             done, self._all_started = self._all_started, None
             done.callback(None)
 
-    def _next(self) -> tuple[int, R] | None:
-        """Return the oldest run that may start now, with its arrival number."""
+    def _oldest_ready(self) -> tuple[int, R] | None:
         most = self.limits.running_per_queue
         with_room = (queue for queue in self._queues.values() if queue.running < most)
         ready = (queue.ready(in_order=most == 1) for queue in with_room)

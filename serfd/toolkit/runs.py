@@ -31,8 +31,6 @@ AWAITED = Seconds(30.0)
 
 
 class _Work(Enum):
-    """Whether a run is under way."""
-
     NONE = auto()
     RUNNING = auto()
     RUNNING_AND_DUE = auto()
@@ -128,7 +126,6 @@ class Runs:
         now = self._agent.reactor.seconds()
         if self._first_unread_change_at is None:
             self._first_unread_change_at = now
-        # Each change restarts the `wait`, but not beyond `wait_max` after the first one.
         self._schedule(max(0.0, min(self.wait, self._first_unread_change_at + self.wait_max - now)))
 
     def hurry(self) -> None:
@@ -241,8 +238,6 @@ def watch_served(
 
     With several services, a member is selected if it has a healthy instance of any of them.
     """
-    # With `serve_when_all_fail`, a critical instance is still served if its service has no healthy
-    # one. Its member then counts as only having a warning.
     names = service_names(service)
 
     def is_served(member: Member) -> bool:

@@ -92,7 +92,7 @@ class Verifier:
         self._repeated_reloads = 0
         self._behind_since = inf
         """Since when all answers have shown another version than the file's."""
-        self._silence_timer = Timer.in_plugin(agent, self._give_up)
+        self._silence_timer = Timer.in_plugin(agent, self._warn_of_silence)
         """Is set while the program is asked in vain. It stands still during a reload."""
         self._silence_left_at_reload = inf
         self._is_silent = False
@@ -164,7 +164,6 @@ class Verifier:
             await self._agent.sleep(pause)
 
     async def _shown_digests(self, question: VersionQuestion) -> list[str]:
-        """Return the digests that the program shows; none if it does not answer."""
         # The time limit spans all questions without an answer. After a reload it goes on with what
         # was left, so that repeated reloads cannot keep drains waiting for ever.
         if not self._is_silent:
@@ -178,7 +177,7 @@ class Verifier:
             if _gist(why) != _gist(self._why_silent):
                 self._why_silent = why
             if self._is_silent:
-                self._give_up()
+                self._warn_of_silence()
             return []
         self._end_silence()
         return shown
@@ -211,8 +210,7 @@ class Verifier:
         # A program needs a moment to load the file, so a short delay is no problem.
         self._list(problem if lasted >= min(question.timeout, OUTAGE_AFTER) else None)
 
-    def _give_up(self) -> None:
-        """Warn that the program has not answered for the timeout."""
+    def _warn_of_silence(self) -> None:
         assert self._question is not None
         target, _, timeout, _ = self._question
         why = self._why_silent or f"no answer within {timeout:g} s"

@@ -56,7 +56,6 @@ class Filter:
         return lambda entry: any(all(test(entry) for test in tests) for tests in choices)
 
     def _term(self) -> Test:
-        """Parse a comparison, a negation, or an expression in parentheses."""
         if self._take("not"):
             inner = self._term()
             return lambda entry: not inner(entry)

@@ -294,7 +294,6 @@ class Consul:
         return entries
 
     def _of_instances(self, call: Call, entries: Callable[[Member], Iterable[Json]]) -> Listing:
-        """Return the listing of the instances of the service that the path names."""
         name = call.values[0].lower()
 
         def topics() -> Collection[Table | str]:

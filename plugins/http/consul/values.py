@@ -76,7 +76,6 @@ def node_checks(member: Member) -> list[Json]:
     """Return whether gossip reaches a member, and the result of its own checks."""
     reached = "passing" if member.status is Status.ALIVE else "critical"
     found = [_check(member, "serfHealth", "Serf Health Status", reached)]
-    # The tag `health` has the result of the member's own checks, or `maint` during maintenance.
     health = member.tags.get("health")
     if health is not None:
         check = "_node_maintenance" if health == "maint" else "health"

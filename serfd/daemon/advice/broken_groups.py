@@ -53,7 +53,6 @@ def _followed_by(follower: _Resource, resources: list[_Resource]) -> _Resource:
 
 
 def _resources_of(plugin: LoadedPlugin, config: Config) -> Iterator[_Resource]:
-    """Yield the resources that a plugin's settings declare."""
     settings: Struct | None = plugin.settings
     if plugin.child is not None and plugin.is_bundled:
         # The typed settings are in the other process. A bundled plugin is safe to import here.

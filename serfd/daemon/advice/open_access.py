@@ -13,7 +13,7 @@ _EVERYBODY = "every user of this host can"
 
 def open_access(config: Config) -> Iterator[NodeProblem]:
     """Yield a warning for each way in which any local user can change the member."""
-    if _reaches_rpc(config):
+    if _all_users_reach_rpc(config):
         if config.rpc_anonymous != "admin":
             if config.rpc_anonymous in ("register", "write"):
                 yield _warning(
@@ -49,8 +49,7 @@ def unknown_rpc_users(config: Config) -> Iterator[NodeProblem]:
             )
 
 
-def _reaches_rpc(config: Config) -> bool:
-    """Whether every user of this host can connect to RPC."""
+def _all_users_reach_rpc(config: Config) -> bool:
     if config.rpc_socket is not None:
         return _admits_others(config.rpc_socket_mode)
     return not config.rpc_tls.client_authority

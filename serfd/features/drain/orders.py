@@ -42,8 +42,6 @@ _log = logging.getLogger("serfd.agent")
 
 
 class _Agent(Asker, Protocol):
-    """What is needed of the `FullAgent`."""
-
     registry: Registry
     allows_remote_maint: bool
 

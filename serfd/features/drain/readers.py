@@ -54,8 +54,6 @@ class _Job(Struct):
 
 
 class _Request(Struct, eq=False):
-    """A member's open request."""
-
     member: str
     apply: Apply
     tell: Callable[[Progress], None]

@@ -120,7 +120,6 @@ class ReaderRound:
         self.unconfirmed: dict[str, str] = {}
         """The possible readers that cannot confirm and are not awaited, each with the reason."""
         self._excused: dict[str, str] = {}
-        """These have said why they cannot confirm."""
         self._ever_awaited: set[str] = set()
         self._shared_work: dict[str, tuple[str, ...]] = {}
         """For each reader, the names of work that any one of several readers can do for all. It

@@ -28,8 +28,6 @@ alert."""
 
 
 class _Failure:
-    """The warning about one resource."""
-
     def __init__(
         self, agent: "Agent", report: Report, fault: NodeProblem, ask: Callable[[], object]
     ) -> None:

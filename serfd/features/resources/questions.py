@@ -23,7 +23,6 @@ class Ask(Struct, frozen=True, array_like=True):
     name: str = ""
     chosen_for: Annotated[float, Meta(ge=0, le=60)] = 0.0
     """For so many seconds, the member is to try and get the resource."""
-    # `LongTopic` fills in `serial` and `offset`, to fetch a long answer in parts.
     serial: int = 0
     """The same for all parts of one answer."""
     offset: Annotated[int, Meta(ge=0)] = 0

@@ -174,7 +174,6 @@ class Checks:
         """Take a program's report for a check with a `ttl`, as `Registry.report` describes."""
         if status not in _STATUSES:
             raise ValueError(f"status is {status[:40]!r}, expected {', '.join(_STATUSES)}")
-        # An instance's id stands for the check `service:ID`, or else for its only check.
         of_instance = () if check == NODE else self._instances.checks.get(check, ())
         names = [check, f"service:{check}", *(of_instance if len(of_instance) == 1 else ())]
         name = next((name for name in names if name in self._defined), check)
@@ -396,7 +395,6 @@ class Checks:
             return health
         settings = self._defined[check].settings
         before_restart = self._before_result[check].before_restart
-        # A `status` that the check sets explicitly wins over the one from before the restart.
         if settings.sets_status or before_restart is None:
             return _STATUSES[settings.status]
         return before_restart

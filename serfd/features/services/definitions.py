@@ -180,7 +180,6 @@ class Definitions(NamedTuple):
             checks[check] = DefinedCheck(instance, settings, plan)
 
     def _plan(self, instance: str, check: ServiceCheck, *, needs_extras: bool) -> "CheckPlan":
-        """Validate a check of `instance`, and return its plan. Raises ValueError."""
         # The import is late because checks, with their HTTP client, take 0.15 MiB and make serfd's
         # start a tenth slower.
         from serfd.features.checks.plan import CheckPlan

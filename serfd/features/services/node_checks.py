@@ -213,7 +213,6 @@ class NodeChecks:
 
     def _announce(self) -> None:
         verdicts = self._running.verdicts
-        # A greater `Health` is worse.
         known = {
             name: verdict.health for name, verdict in verdicts.items() if verdict.health is not None
         }

@@ -170,7 +170,9 @@ class NodeHealth:
         A status that has become critical is announced at once.
         """
         self._hold_timer.cancel()
-        before = {tag: value for tag, value in self._node.tags.items() if self._is_own(tag, value)}
+        before = {
+            tag: value for tag, value in self._node.tags.items() if self._manages_tag(tag, value)
+        }
         self._lacks_room = False
         tags = self._wanted_tags(before)
         if tags == before:
@@ -195,8 +197,7 @@ class NodeHealth:
             results.owner.count("announced")
         self._write(tags, before)
 
-    def _is_own(self, tag: str, value: str) -> bool:
-        """Whether this class manages a tag, and so may replace or delete it."""
+    def _manages_tag(self, tag: str, value: str) -> bool:
         # Without a plugin's checks, or with another value, such a tag is the user's own.
         is_of_a_check = tag.startswith(_CHECK_PREFIX) and value in _UNWELL
         return tag == HEALTH_TAG or (is_of_a_check and bool(self._plugins))

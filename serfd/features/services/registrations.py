@@ -174,7 +174,6 @@ class Registrations:
         return self._ip if member is None else member.ip
 
     def _check_room(self, wanted: Definitions) -> None:
-        """Raise CommandError if the node could not announce these instances."""
         self._node.check_services([*self._instances_of(wanted).as_if_passing.values()])
 
     def _instances_of(self, wanted: Definitions) -> OwnInstances:

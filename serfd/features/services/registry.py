@@ -162,7 +162,7 @@ class Registry:
         """Return the reason for each instance in maintenance; the node's id is empty."""
         known = {
             NODE,
-            *self._defined.instances,
+            *self._all.instances,
             *self._registrations.provisions.awaited_since_start,
         }
         return {k: reason for k, reason in self._maintenance.current().items() if k in known}
@@ -225,7 +225,7 @@ class Registry:
         if instance == NODE:
             # The longer `critical` may have to replace `maint` when maintenance ends.
             self._node.check_tags({HEALTH_TAG: Health.CRITICAL.text})
-        elif instance not in self._defined.instances:
+        elif instance not in self._all.instances:
             raise LookupError(f"this node has no instance {one_line(instance)!r}")
 
     def check_withdrawal(self, withdrawal: Withdrawal) -> None:
@@ -439,7 +439,7 @@ class Registry:
     # Steps.
 
     @property
-    def _defined(self) -> Definitions:
+    def _all(self) -> Definitions:
         return self._registrations.defined
 
     def _stored(self) -> Any:
@@ -459,7 +459,7 @@ class Registry:
 
     def _follow_definitions(self) -> None:
         before = self._maintenance.stored()
-        self._maintenance.follow_instances(self._defined, self._registrations.provisions)
+        self._maintenance.follow_instances(self._all, self._registrations.provisions)
         self._checks.follow_definitions()
         self._publish()
         if before != self._maintenance.stored():
@@ -472,7 +472,6 @@ class Registry:
     def _tell_of_checks(self) -> None:
         self._check_listeners.call()
 
-    # A withdrawal that only waits for checks may be able to end now; `_publish` decides that.
     def _review_ending(self) -> None:
         if self._maintenance.ending():
             self._announcement.request()

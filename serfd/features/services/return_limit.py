@@ -20,9 +20,7 @@ from serfd.problem_ids import problem_id
 from serfd.problems import NodeProblem, ProblemSet
 
 
-class _Beginning(NamedTuple):
-    """When a withdrawal became unattended."""
-
+class _UnattendedSince(NamedTuple):
     date: float
     """Seconds since 1970, which are stored because they outlast a reboot."""
     at: float
@@ -45,7 +43,7 @@ class ReturnLimit:
         self._returns = returns
         self.timeout = inf
         """The setting `return_timeout` in seconds; infinite until the daemon has set it."""
-        self._beginnings: dict[str, _Beginning] = {}
+        self._beginnings: dict[str, _UnattendedSince] = {}
         """The beginning of each unattended withdrawal, under the key that `_key` returns."""
         self._overdue: set[str] = set()
         self._timer = Timer(node.reactor, expired)
@@ -56,7 +54,7 @@ class ReturnLimit:
         date = self._node.wall_clock()
         now = self._node.reactor.seconds()
         self._beginnings = {
-            k: _Beginning(began, now - max(0, date - began)) for k, began in dates.items()
+            k: _UnattendedSince(began, now - max(0, date - began)) for k, began in dates.items()
         }
 
     def dates(self) -> dict[str, float]:
@@ -111,7 +109,7 @@ class ReturnLimit:
         when the node's withdrawal for a reboot is handed down to an instance.
         """
         before = self._beginnings
-        now = _Beginning(self._node.wall_clock(), self._node.reactor.seconds())
+        now = _UnattendedSince(self._node.wall_clock(), self._node.reactor.seconds())
         of_reboot = before.get(_key(Withdrawal(author="shutdown")), now)
         self._beginnings = {
             _key(withdrawal): before.get(

@@ -17,9 +17,7 @@ PROVIDERS_WAIT = 120.0
 After that, a container engine that is broken no longer keeps the node's other services away."""
 
 
-class _Deploy(NamedTuple):
-    """The latest deploy of a scope."""
-
+class _LatestDeploy(NamedTuple):
     run: str
     exited_before: set[str]
     """The instances that had exited before the deploy began, and have not been started since."""
@@ -46,7 +44,7 @@ class Returns:
         """Whether a plugin has had a resource, such as a unit or an address, since the start."""
         self.expected_providers: set[str] = set()
         """The plugins whose first instances the node's return waits for."""
-        self._deploys: dict[Scope, _Deploy] = {}
+        self._deploys: dict[Scope, _LatestDeploy] = {}
 
     def note_withdrawal(self, withdrawal: Withdrawal) -> None:
         """Remember which instances have exited already, if this withdrawal begins a deploy."""
@@ -54,7 +52,7 @@ class Returns:
         # A deploy renews its withdrawal at each step. Only the first shows the state before it.
         is_new_run = latest is None or latest.run != withdrawal.run
         if withdrawal.author == "deploy" and withdrawal.service and is_new_run:
-            self._deploys[withdrawal.scope] = _Deploy(withdrawal.run, self._exited())
+            self._deploys[withdrawal.scope] = _LatestDeploy(withdrawal.run, self._exited())
 
     def awaited_in(self, scope: Scope, *, is_deploy: bool) -> list[str]:
         """Return the instances in a scope that must pass for it to come back, or `NODE`.
@@ -117,7 +115,6 @@ class Returns:
         return steps == {VERSION_UNKNOWN}
 
     def _instances_in_service(self) -> list[str]:
-        """Return the ids of all instances but those that stay in maintenance."""
         authors = self._maintenance.authors
         return [
             instance for instance in self._registrations.defined.instances if not authors(instance)

@@ -322,7 +322,6 @@ def _temporary(reason: str) -> Withdrawal:
 
 def _stored_instance(settings: ServiceSettings) -> ServiceSettings:
     """Return an instance in the form that 0.3.0 reads; `_instance_of` converts it back."""
-    # Later fields are reset here, and stored in `fields`.
     meta = pack_warning_weight(settings.meta, settings.warning_weight)
     name, tags, meta = escaped((settings.name, settings.tags, meta))
     later = later_defaults(ServiceSettings)

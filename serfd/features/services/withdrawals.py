@@ -128,12 +128,10 @@ class WithdrawalSet:
     ) -> None:
         """`services` maps instance ids to service names, as `services_of_covered` last returned."""
         self._all = {_key(withdrawal): withdrawal for withdrawal in withdrawals}
-        """Every withdrawal, by its scope and author."""
         self._services = dict(services)
         """The service of each instance that exists, is awaited, or is outlasted by a withdrawal."""
         self._existing_ids: Collection[str] = ()
         self._keeping_maintenance: Collection[str] = ()
-        """The ids of the instances that may go and come back."""
         self._identities: Mapping[str, str] = {}
 
     def __iter__(self) -> Iterator[Withdrawal]:
