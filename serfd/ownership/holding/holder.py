@@ -3,9 +3,6 @@
 `Owners` decides which member owns a resource. A `Holder` carries that out on this node in steps:
 each step takes or releases the resource, and is repeated until it succeeds. `HolderState` decides
 which step is next.
-
-The *lease* is this node's right to run the resource, and the next owner waits until it is given
-back or expires. `gained` and `lost` are the operator's programs that start and stop the resource.
 """
 
 import math
@@ -79,17 +76,15 @@ class Holder:
         self._timeout = timeout
         self._pid_file = _pid_file(agent, name)
         self._has_begun = False
-        self._steps = {True: take, False: release}
+        self._step_for_goal = {True: take, False: release}
         self._changed = changed
         self._stepped = stepped
-        self._repeated: Callable[[], Awaitable[object]] | None = None
-        """A function passed to `repeat`, such as `gained`, that is due while the resource is
-        held."""
+        self._due_repetition: Callable[[], Awaitable[object]] | None = None
+        """Passed to `repeat`, and due while the resource is held."""
         self._problem = ProblemSlot(agent.report_problem)
         self._waiting: list[Deferred[None]] = []
         self._retry_max = retry_max
-        self._logged_at = -math.inf
-        """When a failure to take or release the resource was last logged."""
+        self._failure_logged_at = -math.inf
         self._retry_timer = Timer.in_plugin(agent, self._retry)
         self._failing_since = math.inf
         """When the first failed attempt to take the resource began, since it was last taken;
@@ -97,8 +92,7 @@ class Holder:
         self._outage_timer = Timer.in_plugin(agent, self._report_outage)
         if lease is not None:
             # Until a step has succeeded, the resource may still run from before a restart, so the
-            # lease must keep what an earlier run of the plugin has requested. It calls `_abandon`
-            # if the plugin gives up waiting for the resource to stop.
+            # lease must keep what an earlier run of the plugin has requested.
             lease.set_acted(self, has_acted=False)
             lease.when_abandoned(self._abandon)
 
@@ -146,7 +140,7 @@ class Holder:
 
     def want(self, *, is_wanted: bool) -> None:
         """Take the resource if `is_wanted`, else release it, once any running call has ended."""
-        # False if the goal is the same and its step has failed: that retry keeps its pause.
+        # If the goal is the same and its step has failed, the retry keeps its pause.
         if self._state.want(is_wanted=is_wanted):
             # The step under way goes on, but the lease must know now whether a start will follow.
             if self._state.is_busy:
@@ -162,7 +156,7 @@ class Holder:
 
     def repeat(self, step: Callable[[], Awaitable[object]]) -> None:
         """While the resource is held, call `step` once more, and retry until it succeeds."""
-        self._repeated = step
+        self._due_repetition = step
         self._start()
 
     async def run(self, command: Command) -> None:
@@ -196,7 +190,7 @@ class Holder:
             self._use_lease()
 
     def _has_work(self) -> bool:
-        return self._state.needs_step or (self._state.is_wanted and bool(self._repeated))
+        return self._state.needs_step or (self._state.is_wanted and bool(self._due_repetition))
 
     def _start(self) -> None:
         self._retry_timer.cancel()
@@ -224,20 +218,20 @@ class Holder:
             was_held = state.is_held
             # A repetition runs only if the resource is held and stays so. Otherwise it is dropped:
             # a full `take` makes up for it, and a `release` makes it pointless.
-            repeated = self._repeated if goal and was_held else None
-            self._repeated = None
+            repeated = self._due_repetition if goal and was_held else None
+            self._due_repetition = None
             began = self._agent.reactor.seconds()
             state.begin_step(began, is_repetition=repeated is not None)
             if state.is_held is not was_held:
                 self._changed()
             self._use_lease()
             try:
-                await (repeated or self._steps[goal])()
+                await (repeated or self._step_for_goal[goal])()
             except Exception as error:  # noqa: BLE001 - logged; the step is repeated
                 # A failed repetition is retried. The resource counts as held meanwhile, so only a
                 # failed `take` starts the clock for an outage.
                 if repeated is not None:
-                    self._repeated = repeated
+                    self._due_repetition = repeated
                 elif goal:
                     self._failing_since = min(self._failing_since, began)
                 pause = self._failed(error)
@@ -300,8 +294,12 @@ class Holder:
         # Log a new error, and each attempt while the pauses still grow. After that, log the same
         # error about once a minute, even if `retry_max` makes the attempts more frequent.
         now = self._agent.reactor.seconds()
-        if self.error != before or pause < self._retry_max or now > self._logged_at + RETRY_MAX - 1:
-            self._logged_at = now
+        if (
+            self.error != before
+            or pause < self._retry_max
+            or now > self._failure_logged_at + RETRY_MAX - 1
+        ):
+            self._failure_logged_at = now
             self._agent.logger.error("%s%s", what, next_one, extra=details)
         return pause
 
@@ -314,10 +312,8 @@ class Holder:
         lease = self._lease
         outage_at = math.inf
         if what and self._state.has_failed_start and not self.is_held:
-            # `memory` is about the lease's duration plus the time for a stop: how long a successor
-            # waits for a holder that has crashed.
-            memory = TERM + ALLOWANCE if lease is None else lease.terms.memory
-            outage_at = self._failing_since + memory + GRACE
+            failover_time = TERM + ALLOWANCE if lease is None else lease.terms.memory
+            outage_at = self._failing_since + failover_time + GRACE
         is_outage = agent.reactor.seconds() >= outage_at
         self._outage_timer.set_at(math.inf if is_outage else outage_at)
         problem = NodeProblem(

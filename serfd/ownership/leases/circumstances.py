@@ -1,8 +1,4 @@
-"""`Circumstances`: what the reports about a lease need to know beyond the protocol's state.
-
-A *lease* is a member's right to run a resource. The member asks for it by sending *ballots* to the
-resource's *voters*.
-"""
+"""`Circumstances`: what the reports about a lease need to know beyond the protocol's state."""
 
 import math
 

@@ -1,8 +1,5 @@
 """`Departures`: since when the voters of a lease that have left the cluster have been gone.
 
-A member needs the votes of a quorum of *voters* to hold a resource. Each voter remembers the
-members' *requests* for the lease until they expire, but forgets them if it crashes.
-
 Say the quorum is 2 of 3. n2 restarts after a crash, and then n1 leaves. n2 may have forgotten a
 request, so a new holder would normally need the votes of all three. But n1 stopped the resource
 before it left, and n2 and n3 remember all that has happened since, so their votes suffice.
@@ -18,23 +15,21 @@ from serfd.events import Member, Status
 class Departures:
     """Remembers the latest former voters of one lease."""
 
-    def __init__(self, member: Callable[[str], Member | None]) -> None:
-        """`member` finds a member by its name."""
-        self._member = member
-        self._former: dict[str, float] = {}
-        """For each former voter, the time until which it was a voter."""
+    def __init__(self, find_member: Callable[[str], Member | None]) -> None:
+        self._find_member = find_member
+        self._voted_until: dict[str, float] = {}
 
     def note_voters(
         self, now: float, before: Collection[str], after: Collection[str], *, most: int
     ) -> None:
         """Record a change of the voters, and keep the `most` latest former ones."""
-        last = self._former | dict.fromkeys(before, now)
+        last = self._voted_until | dict.fromkeys(before, now)
         former = sorted(last.keys() - after, key=lambda name: (last[name], name))
-        self._former = {name: last[name] for name in former[-most:]}
+        self._voted_until = {name: last[name] for name in former[-most:]}
 
     def times(self) -> tuple[float, ...]:
         """Return when each former voter that has left was last a voter."""
-        members = filter(None, map(self._member, self._former))
+        members = filter(None, map(self._find_member, self._voted_until))
         return tuple(
-            self._former[member.name] for member in members if member.status is Status.LEFT
+            self._voted_until[member.name] for member in members if member.status is Status.LEFT
         )

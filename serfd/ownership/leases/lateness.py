@@ -1,8 +1,5 @@
 """`Lateness` and `Workload`: how long a lease should wait before it repeats its ballot.
 
-A lease asks its voters with a *ballot*, and repeats that at short intervals until their *votes*
-arrive. A *step* is one turn of a lease's work, and a *term* is how long a grant of the lease lasts.
-
 Votes are late when a daemon lacks CPU. If a hundred leases then repeat their ballots at each step,
 they take the rest of it, and no vote arrives in time to count. `Lateness` notices that a voter is
 short of CPU, and `Workload` that this process is, even before any other voter has answered.
@@ -25,35 +22,33 @@ class Lateness:
 
     def __init__(self, state: LeaseState) -> None:
         self._state = state
-        self._number = 0
-        """The last ballot that another voter has answered."""
+        self._last_answered_number = 0
         self._round_trip = 0.0
-        self._until = -math.inf
-        """Until when `_round_trip`, the seconds that the last vote took, slows the ballots down."""
+        self._slowed_until = -math.inf
 
     def note_vote(self, now: float, vote: Vote) -> None:
         """Take in a vote that has arrived."""
         known = self._state.known
         # Only the first vote on each ballot is measured, which is that of the quickest voter.
-        if vote.ballot.number > self._number and vote.voter != known.name:
-            self._number = vote.ballot.number
+        if vote.ballot.number > self._last_answered_number and vote.voter != known.name:
+            self._last_answered_number = vote.ballot.number
             term = known.terms.term
-            sent = self._state.grants.sent.get(self._number)
+            sent = self._state.grants.sent.get(self._last_answered_number)
             # `sent` forgets a ballot after a term, so this vote has taken at least that long.
             self._round_trip = term if sent is None else now - sent.at
-            self._until = now + term if self._round_trip > known.terms.step else -math.inf
+            self._slowed_until = now + term if self._round_trip > known.terms.step else -math.inf
 
     def patience(self, now: float) -> float:
         """Return the seconds between two ballots at least; 0 unless a recent vote was late."""
-        return PATIENCE * self._round_trip if now < self._until else 0.0
+        return PATIENCE * self._round_trip if now < self._slowed_until else 0.0
 
 
 class Workload:
     """Measures the time that the steps of all leases in this process take.
 
-    Each step *books*, or sets aside, `BOOKING` times its duration after the earlier bookings. While
-    the bookings reach into the future, the leases pause for that long, so their repeated ballots
-    leave time for reading the votes.
+    Each step books `BOOKING` times its duration, after the earlier bookings. While the bookings
+    reach into the future, the leases pause for that long, so their repeated ballots leave time for
+    reading the votes.
     """
 
     def __init__(self) -> None:

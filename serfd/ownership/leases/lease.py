@@ -1,16 +1,7 @@
 """`Lease`: what plugins and the rest of this package use of one lease.
 
-A lease lets one member at a time, the *holder*, run a resource. The member sends *ballots* to the
-resource's *voters*, one of which is on its own node, and holds while a quorum of them grants its
-*request*. A *candidate* is a member that may hold. A *user* is an object on this node that starts
-and stops the resource, such as a `Holder`.
-
 The methods of `Lease` pass an input to the `Session`, which decides, and then let the `LeaseDriver`
 take a step. In each step the driver calls back, and the lease tells its users what has changed.
-
-A candidate is *unfit* while it cannot serve the resource, and has *given up* if its starts kept
-failing. A *witness* votes but never holds. A *follower* is a resource that runs wherever another,
-its *leader*, does. The *allowance* is the time that a holder has for stopping after its lease ends.
 """
 
 import math
@@ -79,7 +70,7 @@ class Lease:
         self._departures = Departures(agent.member)
         self._when_abandoned: list[Callable[[], None]] = []
         self._recovery_listeners: list[Callable[[], None]] = []
-        self._reported_holder: tuple[str, str, bool, bool, list[str]] = ("", "", False, False, [])
+        self._last_reported: tuple[str, str, bool, bool, list[str]] = ("", "", False, False, [])
         self.mark_heard: Callable[[], object] = lambda: None
         """Is called when a vote has raised `mark`, the holders' progress. A plugin may set it."""
         # For `runner`: since when this node has been a voter in a cluster.
@@ -109,7 +100,6 @@ class Lease:
 
         It is empty if there is no holder, or if this node is no voter.
         """
-        # `unleased_holder` is a member with serfd 0.2.0, which runs the resource without a lease.
         return self._state.holder or self._state.unleased_holder
 
     @property
@@ -162,7 +152,7 @@ class Lease:
         If they have not, they are asked now, and `changed` is called when they have.
         """
         session = self._session
-        if not session.is_confirmed(self._now(), since) and session.doubt(since):
+        if not session.is_confirmed(self._now(), since) and session.await_confirmation(since):
             self._driver.step()  # if this node is the only voter, that confirms the lease at once
         return session.is_confirmed(self._now(), since)
 
@@ -180,7 +170,7 @@ class Lease:
     @property
     def is_chosen(self) -> bool:
         """Whether this node asks for the resource, or holds it, because of `choose`."""
-        return self._session.overrides.is_chosen(self._now())
+        return self._session.overrides.is_this_node_chosen(self._now())
 
     # The watermark.
 
@@ -322,7 +312,7 @@ class Lease:
 
         `is_chosen` says whether an operator's move had brought the resource here.
         """
-        # `terms.memory`, about `lease` plus `allowance`, is how long the new lease has to win.
+        # The new lease has about a term plus the allowance to win.
         self._session.overrides.inherit(self._now() + self.terms.memory)
         if is_chosen:
             self.choose(self.terms.memory)
@@ -349,17 +339,17 @@ class Lease:
     @property
     def chosen(self) -> str:
         """The member to which an operator is moving, or has moved, the resource; else empty."""
-        return self._session.overrides.chosen(self._now())
+        return self._session.overrides.chosen_member(self._now())
 
     @property
     def needs_unfit_tag(self) -> bool:
         """Whether this node is drained and needs the tag `unfit-KEY`, or 0.3.0 might elect it."""
-        return self._session.overrides.needs_unfit_tag(self._session.members)
+        return self._session.overrides.needs_unfit_tag(self._session.membership_view)
 
     @property
     def wants_unfit_tag(self) -> bool:
         """Whether this node is drained and should set `unfit-KEY` for unreachable candidates."""
-        return self._session.overrides.wants_unfit_tag(self._session.members)
+        return self._session.overrides.wants_unfit_tag(self._session.membership_view)
 
     def update_members(self, view: View, *, excluded: str = "") -> None:
         """Set the lease's voters and candidates; `excluded` says why this node is no candidate."""
@@ -373,9 +363,7 @@ class Lease:
         is_reserved = self.end_reservation is not None
         view = view._replace(departures=self._departures.times(), is_reserved=is_reserved)
         self._session.set_members(now, view)
-        # The first call subscribes `_ordered` to the daemon's orders; later ones do nothing.
-        self._status.listing.open(self._driver.number, self._ordered)
-        # `is_involved`: this node is a voter, and the lease is not closed.
+        self._status.listing.open(self._driver.number, self._apply_order)
         is_voting = self._state.is_involved() and view.has_joined
         self.voting_since = min(self.voting_since, now) if is_voting else math.inf
         self._driver.enable()
@@ -388,11 +376,11 @@ class Lease:
 
     def close(self) -> None:
         """Give the lease back once the resource has stopped, and never request it again."""
-        self.update_members(self._session.members._replace(is_closed=True))
+        self.update_members(self._session.membership_view._replace(is_closed=True))
 
     # Calls from the daemon and the driver.
 
-    def _ordered(self, order: Order) -> None:
+    def _apply_order(self, order: Order) -> None:
         """Apply an order of the daemon: a drain, a move to this node, or the end of a failure."""
         if self._session.set_drained(self._now(), is_drained=order.is_drained):
             self._driver.step()
@@ -422,8 +410,8 @@ class Lease:
         if holder not in ("", self._known.name):
             self.last_holder = holder
         reported = (holder, self.chosen, self.needs_unfit_tag, self.wants_unfit_tag, self.strangers)
-        if reported != self._reported_holder:
-            self._reported_holder = reported
+        if reported != self._last_reported:
+            self._last_reported = reported
             self._moved()
 
     def _tell_users(self, change: Change) -> None:

@@ -1,13 +1,8 @@
 """`LeaseDriver`: runs a `Session` on a plugin's clock, and carries its ballots and votes.
 
-A `Session` makes the decisions of one lease, the right to run a resource. It asks the lease's
-voters with *ballots*, which they answer with *votes*. The holder must *renew* the lease within each
-*term*. A *standby*, which waits while another member holds, asks all voters now and then, in a
-*survey*.
-
-An input from `Lease`, a vote or the timer causes a *step*. A full step makes the transitions that
-are due, tells the lease's users, and sends ballots. While the holder only renews its lease,
-`Routine` replaces most full steps by cheaper ones (leases.md §2, "The short path").
+An input from `Lease`, a vote or the timer causes a step. A full step makes the transitions that are
+due, tells the lease's users, and sends ballots. While the holder only renews its lease, `Routine`
+replaces most full steps by cheaper ones (leases.md §2, "The short path").
 
 The timer is the reactor's, because a plugin's timers end before its hook `stop`. If n1 ceased to
 renew while that hook stops the resource, its request would expire, and n2 would start a second
@@ -29,7 +24,7 @@ from serfd.ownership.protocol.values import RENEWALS, Phase
 from serfd.wire.ballots import Ballot, Release, Vote
 
 
-class _AtRest(dict["LeaseDriver", None]):
+class _LeasesAtRest(dict["LeaseDriver", None]):
     """This process's leases that are held or on standby. They renew together, to share packets."""
 
 
@@ -56,8 +51,7 @@ class LeaseDriver:
             status: is updated after each run of full steps.
             advanced: is called in each full step, after the transitions and before the ballots.
             renewed: is called when a vote may have prolonged the lease without a full step.
-            mark_raised: is called when a vote has raised the *watermark*, the number up to which
-                the holders of a scheduled job have done its work.
+            mark_raised: is called when a vote has raised the watermark.
         """
         self._agent = agent
         self._now: Callable[[], float] = agent.reactor.seconds
@@ -69,11 +63,9 @@ class LeaseDriver:
         self._renewed = renewed
         self._mark_raised = mark_raised
         self._routine = Routine(session)
-        # `Lateness` notices when a voter is short of CPU, and `Workload` when this process is. All
-        # leases in the process share one `Workload` and one `_AtRest`.
         self._lateness = Lateness(self._state)
         self._workload = agent.shared(Workload)
-        self._at_rest = agent.shared(_AtRest)
+        self._at_rest = agent.shared(_LeasesAtRest)
         self._fail_after = math.inf
         """This node's `fail_after` at the last full step, in seconds; infinite if it is off."""
         self._is_enabled = self._is_stepping = self._must_step = False
@@ -105,7 +97,6 @@ class LeaseDriver:
                 self._step_once()
         finally:
             self._is_stepping = False
-            # Book the time that the steps took, which delays repeated ballots for at most a term.
             self._workload.note_steps(began, self._now(), most=self._state.known.terms.term)
 
     def _voted(self, vote: Vote) -> None:
@@ -113,21 +104,17 @@ class LeaseDriver:
         now = self._now()
         due = self._state.due
         self._lateness.note_vote(now, vote)
-        # `absorbs` records the vote if it changes nothing but times. It may move `due`, the time of
-        # the session's next step.
-        if self._routine.absorbs(now, vote):
+        if self._routine.absorb_if_unchanged(now, vote):
             if self._state.due != due:
                 self._renewed()
                 self._set_timer()
             return
-        # A *witness* is a member that votes but never holds. One with serfd 0.2.0 knows no leases
-        # and sends a plain ack, which `Session.voted` ignores.
+        # A witness with serfd 0.2.0 knows no leases, and sends a plain ack, which is ignored.
         if vote.voter in self._session.witnesses:
             self._status.problems.note_witness(
                 vote.voter, can_vote=vote.release is not Release.V0_2
             )
         mark = self._state.watermark.mark
-        # The result is false only for such an ignored ack.
         if self._session.voted(self._now(), vote):
             if self._state.watermark.mark > mark:
                 self._mark_raised()
@@ -135,7 +122,6 @@ class LeaseDriver:
 
     def _step_once(self) -> None:
         session = self._session
-        # Leave the short path; `_after_steps` returns to it if the lease is at rest.
         self._routine.end()
         self._set_patience(self._now())
         self._fail_after = self._agent.fail_after or math.inf
@@ -162,13 +148,12 @@ class LeaseDriver:
             self._at_rest.pop(self, None)
         # The update of the status may itself have caused an input, which needs a full step.
         if not self._must_step:
-            # `status.due` is when the status needs an update, and so a full step, at the latest.
             self._routine.begin(self._status.due)
         self._set_timer()
         # A closed lease goes on until nothing is due: it must still end its request with the
         # voters.
         if self._state.known.view.is_closed and min(self._state.due, self._status.due) == math.inf:
-            self._status.listing.close()  # its entry in `serfctl owner`
+            self._status.listing.close()
             if self._unsubscribe is not None:
                 self._unsubscribe()
             self._unsubscribe = None
@@ -212,16 +197,13 @@ class LeaseDriver:
         if len(ballots) > 1:
             self._status.note_asked(now)
             (own, ballot), (others, sent) = ballots
-            # `local_role` is only for this node's own voter, and is never sent. If the two ballots
-            # differ in nothing else, one command for all voters is cheaper than two.
+            # If the ballots differ in nothing that is sent, one command is cheaper than two.
             if replace(ballot, local_role=None) == sent:
                 ballots = [(own + others, ballot)]
         self._set_timer()
         self._send(ballots)
 
     def _set_patience(self, now: float) -> None:
-        # *Patience* is how long to wait for votes before a ballot is repeated; 0 unless CPU is
-        # short.
         self._state.set_patience(max(self._lateness.patience(now), self._workload.patience(now)))
 
     def _send(self, ballots: list[tuple[list[str], Ballot]]) -> None:

@@ -1,11 +1,6 @@
 """`LeaseReport`: keeps the daemon informed about one lease, for `serfctl owner` and for a drain.
 
-The lease's *holder* runs the resource. The members that may hold are its *candidates*, and they ask
-its *voters* with *ballots*. An operator can *move* the resource to a chosen member, or *drain* a
-member, which then hands over what it holds. Both reach the lease as an `Order`.
-
-A candidate is *unfit* if it should hold only when nobody else can. A *term* is the time for which a
-lease lasts without a renewal. `LeaseStatus` calls `update`; `Report` describes each field.
+An operator's moves and drains reach the lease through it, as an `Order`.
 """
 
 import math
@@ -33,16 +28,14 @@ class LeaseReport:
         self._session = session
         self._state = session.state
         self._overrides = session.overrides
-        # `known` has this node's `name`, the lease's settings (`terms`), its voters and candidates
-        # (`view`), and the votes that have arrived, by voter (`heard`).
         self._known = session.state.known
         self._facts = facts
-        self._number = 0
+        self._session_number = 0
         self._unsubscribe: Callable[[], None] | None = None
-        self._last: Report | None = None
+        self._last_report: Report | None = None
         self._holder = ""
-        self._since: float | None = None
-        """When `_holder` began to hold; None if this node did not see that."""
+        self._held_since: float | None = None
+        """None if this node did not see the holder begin."""
         self._has_known_holder = False
 
     def open(self, number: int, ordered: Callable[[Order], None]) -> None:
@@ -52,7 +45,7 @@ class LeaseReport:
         """
         if self._unsubscribe is None:
             self._unsubscribe = self._resources.follow(number, ordered)
-            self._number = number
+            self._session_number = number
             ordered(Order(self._resources.is_drained))
 
     def close(self) -> None:
@@ -60,7 +53,7 @@ class LeaseReport:
         if self._unsubscribe is not None:
             self._unsubscribe()
         self._unsubscribe = None
-        self._last = None
+        self._last_report = None
 
     def update(self, now: float, *, error: str, outage: str, outage_at: float) -> float:
         """Look at the state; return when to do so again even if nothing happens.
@@ -73,31 +66,28 @@ class LeaseReport:
         """
         state = self._state
         known = self._known
-        # `members.order` lists the candidates, best first, as membership alone ranks them.
-        # `known.view.order` is that list after a move and a drain have been applied.
-        members = self._session.members
+        members = self._session.membership_view
         is_holding = state.phase is Phase.HOLDING
-        # `unleased_holder` is a member of 0.2.0, which runs the resource without a lease.
         self._note_holder(now, state.holder or state.unleased_holder)
-        is_moved = is_holding and self._overrides.is_chosen(now)
+        is_moved = is_holding and self._overrides.is_this_node_chosen(now)
         first = members.order[0] if members.order else known.name
         # When the move's effect ends, the best candidate takes the resource back, unless the lease
         # is sticky, so that a holder keeps it.
         returns = is_moved and first != known.name and not known.terms.is_sticky
-        kept_at = self._kept_at() if is_holding else math.inf
+        kept_at = self._explains_keeping_at() if is_holding else math.inf
         report = Report(
             self._plugin,
             self._name,
             self._key,
             state=self._own_state(error),
             holder=self._holder,
-            since=self._since,
+            since=self._held_since,
             problem=printable(error or outage),
             quorum=known.terms.quorum,
             voters=known.view.voters,
             answering=self._answering(),
             witnesses=tuple(sorted(self._session.witnesses)),
-            hindrance=self._hindrance(members),
+            hindrance=self._why_unmovable_here(members),
             is_moved=is_moved,
             returns_to=first if returns else "",
             kept_because=self._why_kept() if now >= kept_at else "",
@@ -109,9 +99,9 @@ class LeaseReport:
             condition=self._facts.condition,
             fault=self._facts.fault,
         )
-        if report != self._last and self._unsubscribe is not None:
-            self._last = report
-            self._resources.report(self._number, report)
+        if report != self._last_report and self._unsubscribe is not None:
+            self._last_report = report
+            self._resources.report(self._session_number, report)
         return kept_at if now < kept_at else math.inf
 
     def _note_holder(self, now: float, holder: str) -> None:
@@ -119,7 +109,7 @@ class LeaseReport:
             # The first holder that this member hears of may have held for long.
             is_seen = self._has_known_holder or holder == self._known.name
             self._holder = holder
-            self._since = now if is_seen else None
+            self._held_since = now if is_seen else None
             self._has_known_holder = True
 
     def _own_state(self, error: str) -> str:
@@ -134,16 +124,13 @@ class LeaseReport:
         """Return the voters that have answered the last ballots, however rare those are."""
         heard = self._known.heard
         voters = self._known.view.voters
-        # `_facts.asked_at` is when the last ballot was sent, and a vote's `asked_at` is when the
-        # ballot that it answers was sent. So this does not depend on the current time.
         recent = self._facts.asked_at - self._known.terms.term / 2
         return tuple(name for name in voters if name in heard and heard[name].asked_at >= recent)
 
-    def _hindrance(self, members: View) -> str:
+    def _why_unmovable_here(self, members: View) -> str:
         """Return why the resource cannot be moved to this node; empty if it can."""
         older = self._state.older
         me = self._known.name
-        # `leader` is another resource, which this one follows to the same member.
         if self._facts.leader:
             return f"it is in the group of {self._facts.leader}: move that"
         if self._overrides.is_drained:
@@ -160,8 +147,6 @@ class LeaseReport:
             return f"{me} cannot serve it now, for example because {why}"
         if not members.may_begin:
             return f"{me} does not trust its list of members: see serfctl status there"
-        # Either names a member of an older release: one that is about to take the resource, or the
-        # one that membership elects.
         if name := older.left_to or older.elected:
             return f"{name} runs a release before 0.4.0, which would take it back: upgrade it"
         return ""
@@ -172,7 +157,7 @@ class LeaseReport:
         is_candidate = me in self._known.view.order and members.may_begin and not members.is_closed
         return is_candidate and me in members.unfit
 
-    def _kept_at(self) -> float:
+    def _explains_keeping_at(self) -> float:
         """Return from when the report says why this drained node still holds; else infinity.
 
         That is at once if all candidates have answered since the drain began, and otherwise half a

@@ -1,8 +1,4 @@
-"""`LeaseStatus`: what `serfctl status` and `serfctl owner` show about one lease.
-
-A lease is a member's right to run a resource. Its *users* are the objects that start and stop the
-resource on this node. `Lease` and `LeaseDriver` record facts here, and the driver calls `update`.
-"""
+"""`LeaseStatus`: what `serfctl status` and `serfctl owner` show about one lease."""
 
 import math
 

@@ -4,9 +4,9 @@ Say n1 is still running `gained` when it must let go. It finishes that step, run
 then gives the lease back. If it gave the lease back first, n2 could start while `gained` is still
 bringing the resource up on n1.
 
-The *goal* is to have the resource or to be rid of it. A *step* is one attempt to reach the goal: it
-takes the resource, as by running `gained`, or releases it. A new goal never interrupts a step.
-After `want` has set the goal, the holder calls:
+The goal is to have the resource or to be rid of it. A step of a `Holder` is one attempt to reach
+it, by taking or releasing the resource. A new goal never interrupts a step. After `want` has set
+the goal, the holder calls:
 
     begin_work                           if `needs_step`, unless it `is_busy` already
         begin_step                       again and again while `needs_step`
@@ -28,8 +28,7 @@ class HolderState:
     """The goal and the progress of one `Holder`. Only its own methods change its attributes."""
 
     def __init__(self, *, timeout: float, retry_max: float) -> None:
-        """`timeout`: the seconds for which a resource counts as running while its release fails."""
-        self._timeout = timeout
+        self._failed_release_timeout = timeout
         self._backoff = Backoff(first=RETRY_MIN, longest=retry_max)
 
         # What is wanted?
@@ -134,8 +133,8 @@ class HolderState:
     def begin_step(self, now: float, *, is_repetition: bool = False) -> None:
         """Begin a step towards the goal.
 
-        A *repetition* starts a resource again that is held already, and that counts as held
-        meanwhile; for example, because its `check` keeps failing.
+        A repetition starts a held resource again, as when its `check` keeps failing. The resource
+        counts as held meanwhile.
         """
         self.is_taking = self.is_wanted
         if self.is_taking:
@@ -144,7 +143,7 @@ class HolderState:
         # Only the first attempt to release sets the deadline. A release of what was never taken, as
         # at the daemon's start, sets none: if it fails, `stuck_for` stays 0.
         elif self.was_taken and self._stop_by is None:
-            self._stop_by = now + self._timeout
+            self._stop_by = now + self._failed_release_timeout
         if not is_repetition:
             self.is_held = None
 
