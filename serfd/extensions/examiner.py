@@ -1,9 +1,9 @@
 """The pings of `serfctl doctor`, on both ends. `serfd.features.doctor` draws the conclusions.
 
 They use the extra field `Exam`, which other agents skip before they send an ordinary ack. The field
-has either padding, which serfd returns, or on a stream a question for `Facts` and for a *call
-back*. To call back, a node sends acks over UDP and a ping over TCP, all with the question's number,
-to the address at which it lists the asker. That tests the opposite direction.
+has either padding, which serfd returns, or on a stream a question for `Facts` and for a call back.
+To call back, a node sends acks over UDP and a ping over TCP, all with the question's number, to the
+address at which it lists the asker. That tests the opposite direction.
 """
 
 from collections.abc import Callable
@@ -41,7 +41,7 @@ _QUESTION = b"\x01"
 """The version of the question and of `Facts`."""
 _PADDING_MIN = 32
 """From this length on, the header of a byte string has a fixed size."""
-_ACK_SHORTER = len(encode(Ping(0, "", exam=b"x"))) - len(encode(Ack(0, b"x")))
+_ACK_SHORTER_BY = len(encode(Ping(0, "", exam=b"x"))) - len(encode(Ack(0, b"x")))
 """Bytes by which an ack is shorter than a ping with the same padding."""
 
 
@@ -109,18 +109,17 @@ class Examiner:
         exchanges: Exchanges,
         sender: Sender,
         overhead: int,
-        listed: Callable[[str], Peer | None],
+        find_member: Callable[[str], Peer | None],
     ) -> None:
-        """`listed` finds a member, also a failed one: those need a call back most."""
+        """Failed members need a call back most, so `find_member` must find those too."""
         self._context = context
         self._config = config
         self._prober = prober
         self._exchanges = exchanges
         self._sender = sender
-        # The bytes that the label and encryption add to each packet.
-        self._overhead = overhead
-        self._listed = listed
-        self._calls = Bucket(CALLS_RATE, CALLS_BURST)
+        self._packet_overhead = overhead
+        self._find_member = find_member
+        self._call_back_budget = Bucket(CALLS_RATE, CALLS_BURST)
         self._awaited = acks.open_pings("test pings", AWAITED_MAX, self._acked)
 
     def send(self, test_ping: TestPing, listener: Listener) -> None:
@@ -152,7 +151,7 @@ class Examiner:
         # Padding that is longer than its packet was compressed. Returning it would let a small
         # packet cause a large answer.
         if len(ping.exam) < packet_size and self._prober.may_answer(source):
-            ack = Ack(ping.seq, bytes(len(ping.exam) + _ACK_SHORTER))
+            ack = Ack(ping.seq, bytes(len(ping.exam) + _ACK_SHORTER_BY))
             self._sender.send((encode(ack),), source)
 
     def stream_pinged(self, ping: Ping, source: Address) -> bytes:
@@ -173,10 +172,10 @@ class Examiner:
 
     def _call_back(self, ping: Ping) -> bool:
         """Call the asker back if it is a member and the rate allows it; return whether it did."""
-        peer = self._listed(ping.source_node)
+        peer = self._find_member(ping.source_node)
         if peer is None or not lives_at(peer, ping.source_addr, ping.source_port):
             return False
-        if not self._calls.take(self._context.time.now):
+        if not self._call_back_budget.take(self._context.time.now):
             return False
         for _ in range(CALL_PACKETS):
             self._sender.send((encode(Ack(ping.seq)),), peer.address)
@@ -186,7 +185,7 @@ class Examiner:
 
     def _padded(self, seq: int, size: int) -> Ping:
         """Return a ping that makes a datagram of `size` bytes, or the smallest padded one."""
-        least = len(encode(Ping(seq, "", exam=bytes(_PADDING_MIN)))) + self._overhead
+        least = len(encode(Ping(seq, "", exam=bytes(_PADDING_MIN)))) + self._packet_overhead
         return Ping(seq, "", exam=bytes(_PADDING_MIN + max(0, size - least)))
 
     def _stream_over(self, seq: int, outcome: Ack | str) -> None:

@@ -30,7 +30,7 @@ _VERSION = b"\xc1\x01"
 ordinary ack, which begins with 1; the second is the version."""
 
 
-class _Open(NamedTuple):
+class _OpenQuestion(NamedTuple):
     """A question whose answer is awaited."""
 
     topic: bytes
@@ -58,8 +58,7 @@ class Questions:
         self._prober = prober
         self._sender = sender
         self._questioners: dict[bytes, Questioner] = {}
-        self._starting: set[bytes] = set()
-        """The names of the plugins that have yet to start."""
+        self._starting_plugins: set[bytes] = set()
         self._open = acks.open_pings("questions", QUESTIONS_MAX, self._acked)
 
     def follow(self, plugin: str, questioner: Questioner | None) -> None:
@@ -75,7 +74,9 @@ class Questions:
         Meanwhile a question that nothing follows gets no answer, so that its sender repeats it: the
         empty answer would say that this member lacks the plugin.
         """
-        (self._starting.add if is_starting else self._starting.discard)(as_bytes(plugin))
+        (self._starting_plugins.add if is_starting else self._starting_plugins.discard)(
+            as_bytes(plugin)
+        )
 
     def ask(
         self,
@@ -97,7 +98,7 @@ class Questions:
         me = self._table.local
         if is_paced and timeout is not None:
             timeout += self._pacing.allowance_max
-        seq = self._open.open(_Open(topic, question, answered), timeout)
+        seq = self._open.open(_OpenQuestion(topic, question, answered), timeout)
         if peer.name == me.name:
             self._deliver(topic, Question(me.name, question.payload, seq))
             return
@@ -105,7 +106,7 @@ class Questions:
             self._pacing.sent(seq, peer)
         field = _VERSION + msgpack.encode((topic, question.payload))
         parts = [encode(self._prober.ping_message(seq, peer.name)._replace(question=field))]
-        # `with_alive` puts this node's `Alive` first, so that the member has its latest tags.
+        # The `Alive` goes first, so that the member has this node's latest tags.
         if question.with_alive and not self._table.leaving:
             alive = Alive(me.incarnation, me.name, me.addr, me.port, me.meta, me.versions)
             parts.insert(0, encode(alive))
@@ -135,10 +136,10 @@ class Questions:
         if (questioner := self._questioners.get(topic)) is not None:
             self._context.effects.append(Notify(partial(questioner.asked, question)))
         # A plugin's topic is its name, alone or followed by a space and more.
-        elif not any((topic + b" ").startswith(name + b" ") for name in self._starting):
+        elif not any((topic + b" ").startswith(name + b" ") for name in self._starting_plugins):
             self.answer(question, b"")
 
-    def _acked(self, subject: _Open, ack: Ack) -> None:
+    def _acked(self, subject: _OpenQuestion, ack: Ack) -> None:
         """Pass on the answer in an ack. Raises WireError."""
         self._open.close(ack.seq)
         topic, question, answered = subject

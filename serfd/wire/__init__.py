@@ -1,1 +1,16 @@
-"""Converts between messages and the bytes that members exchange."""
+"""Converts between messages and the bytes that members exchange.
+
+Words:
+
+    real agent   HashiCorp's Serf
+    instance     a node's offer of a service
+    definitions  all instances of a node without their health, as a MessagePack array. They are too
+                 long for gossip, so members fetch them by their *digest*, a hash.
+    row          one item of such an array. That of an instance is an array of *columns*.
+    later field  a field of an instance that is newer than 0.5.0
+    excerpt      the first rows of long definitions, which is all that releases before 0.5.0 get
+    trailer      the bytes after the tags in a member's metadata
+
+The messages of leases and of `fail_after` use the words of `serfd.extensions.leases` and
+`serfd.extensions.heartbeats`.
+"""

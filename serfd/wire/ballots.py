@@ -1,16 +1,8 @@
 """Ballots and votes, the two messages about leases (docs/spec/leases.md).
 
-A *lease* is the right to run a resource. A member requests it with a *ballot*, and each *voter*
-answers with a *vote*. That names the *rivals*, the members whose requests have come first. The
-member that a quorum grants is the *holder*. A *candidate* is a voter that may hold.
-
 A ballot travels in an extra field of a ping, and the vote in its ack. Both are arrays, and a reader
 ignores elements beyond those that it knows, so a later release may only append optional fields.
-A *bundle* is a ballot that carries further ones, and is answered by a list of votes.
-
-A voter keeps a request until it expires or a later ballot ends it. For a scheduled job, the voters
-also keep a *watermark* (`mark`): the time up to which all its occurrences are dealt with. The next
-holder reads it, so that it runs none of them again.
+A bundle is a ballot that carries further ones, and is answered by a list of votes.
 """
 
 import math
@@ -34,7 +26,7 @@ ANY_MARK: Final = 2**53
 
 _VERSION = b"\xc1\x01"
 """Begins ballots and votes. The coordinate in an ordinary ack begins with 1."""
-_VOTES = b"\xc1\x02"
+_VOTE_LIST_PREFIX = b"\xc1\x02"
 """Begins the answer to a bundle."""
 _Number = Annotated[int, Meta(ge=0, le=ANY_MARK)]
 T = TypeVar("T")
@@ -96,7 +88,7 @@ class Ballot(Struct, frozen=True):
     duration: float
     """Seconds from now for which the request stands; 0: the member only asks who has one."""
     mark: int = 0
-    """The watermark: how far the holders have got with their work. A voter keeps the highest."""
+    """A voter keeps the highest."""
     mark_max: int = 0
     """A higher watermark is wrong, and is discarded."""
     is_holding: bool = False
@@ -250,14 +242,14 @@ def decode_bundle(content: bytes) -> tuple[list[Ballot], bool]:
 
 def encode_votes(votes: Sequence[bytes]) -> bytes:
     """Return the answer to a bundle: encoded votes in its order, empty for an ignored ballot."""
-    return _VOTES + msgpack.encode(votes)
+    return _VOTE_LIST_PREFIX + msgpack.encode(votes)
 
 
 def decode_votes(payload: bytes) -> tuple[bytes, ...] | None:
     """Return what `encode_votes` was given; None if the ack is another one. Raises WireError."""
-    if not payload.startswith(_VOTES):
+    if not payload.startswith(_VOTE_LIST_PREFIX):
         return None
-    votes = _decode(payload, _LIST, _VOTES)
+    votes = _decode(payload, _LIST, _VOTE_LIST_PREFIX)
     if not votes:
         raise WireError("an empty list of votes")
     return votes
@@ -328,15 +320,17 @@ def decode_vote(voter: str, ballot: Ballot, payload: bytes) -> Vote:
 
 def is_later_ballot(content: bytes) -> bool:
     """Whether a ballot that was decoded has further elements, which a later release has added."""
-    return _length(content) > len(_WireBallot.__struct_fields__)
+    return _element_count(content) > len(_WireBallot.__struct_fields__)
 
 
 def is_later_vote(payload: bytes) -> bool:
     """Whether a vote that was decoded has further elements, which a later release has added."""
-    return payload.startswith(_VERSION) and _length(payload) > len(_WireVote.__struct_fields__)
+    return payload.startswith(_VERSION) and _element_count(payload) > len(
+        _WireVote.__struct_fields__
+    )
 
 
-def _length(content: bytes) -> int:
+def _element_count(content: bytes) -> int:
     """Return the number of elements in a ballot or vote, from the header of its msgpack array."""
     head = content[len(_VERSION)]
     if head < 0xA0:  # up to 15 elements

@@ -1,9 +1,9 @@
 """What members exchange for a drain; docs/spec/draining.md describes the formats.
 
-A *drain* takes a member or its instances out of service, and *waits* until every *reader* has
-applied that. A reader is a member that routes by the catalog of services, for example through a
-generated file. Each member says which services it reads in a *trailer* after its tags: the bytes
-`READS_NOTHING`, and then a short hash of each name.
+A drain takes a member or its instances out of service, and waits until every *reader* has applied
+that. A reader is a member that routes by the catalog of services, for example through a generated
+file. Each member says in its trailer which services it reads: the bytes `READS_NOTHING`, and then a
+short hash of each name.
 """
 
 from collections.abc import Collection

@@ -1,7 +1,7 @@
 """How a message is written: a type byte, and a msgpack map whose fields a table lists.
 
-A *real agent*, HashiCorp's Serf, sorts the fields by name, and leaves out some empty ones or writes
-nil for them. A `Form` does the same, so that every message has exactly the bytes of a real agent.
+A real agent sorts the fields by name, and leaves out some empty ones or writes nil for them. A
+`Form` does the same, so that every message has exactly the bytes of a real agent.
 """
 
 from collections.abc import Callable
@@ -49,23 +49,22 @@ class Form(Generic[MessageT]):
 
     def __init__(
         self,
-        number: int | None,
-        what: str,
+        type_byte: int | None,
+        message_name: str,
         kind: type[MessageT],
         *fields: Field,
         repeats: bool = False,
     ) -> None:
-        """`number`: the type byte, if there is one; `what`: the message's name in errors.
+        """Give the `fields` in the order of the named tuple.
 
-        `fields`: in the order of the named tuple. `repeats`: the same message arrives many times,
-        so the latest ones are decoded only once.
+        If the same message arrives many times (`repeats`), the latest ones are decoded only once.
         """
-        self.number = number
+        self.number = type_byte
         self.kind = kind
         self.keys = frozenset(field.key.encode() for field in fields)
-        self.encode: Callable[[MessageT], bytes] = _encoder(number, fields)
+        self.encode: Callable[[MessageT], bytes] = _encoder(type_byte, fields)
         """Returns the bytes of a message, type byte included."""
-        self.decode: Callable[[bytes], MessageT] = _decoder(what, kind, fields)
+        self.decode: Callable[[bytes], MessageT] = _decoder(message_name, kind, fields)
         """Reads a message without its type byte; ignores bytes after it. Raises WireError."""
         if repeats:
             self.decode = cached(self.decode)
@@ -74,8 +73,8 @@ class Form(Generic[MessageT]):
 # A busy node encodes and decodes thousands of messages a second. Closures are faster than methods.
 
 
-def _encoder(number: int | None, fields: tuple[Field, ...]) -> Callable[[MessageT], bytes]:
-    head = b"" if number is None else bytes((number,))
+def _encoder(type_byte: int | None, fields: tuple[Field, ...]) -> Callable[[MessageT], bytes]:
+    head = b"" if type_byte is None else bytes((type_byte,))
     by_key = sorted(range(len(fields)), key=lambda at: fields[at].key)
     keys = tuple(fields[at].key.encode() for at in by_key)
     in_order: Callable[[MessageT], tuple[object, ...]]
@@ -106,7 +105,7 @@ def cached(decode: Callable[[bytes], MessageT]) -> Callable[[bytes], MessageT]:
 
 
 def _decoder(
-    what: str, kind: type[MessageT], fields: tuple[Field, ...]
+    message_name: str, kind: type[MessageT], fields: tuple[Field, ...]
 ) -> Callable[[bytes], MessageT]:
     readers = [(at, field.read, field.key.encode()) for at, field in enumerate(fields)]
     # A ping has ten fields, of which half are usually left out.
@@ -114,18 +113,18 @@ def _decoder(
     optional = [reader for reader in readers if reader not in usual]
     empty: list[object] = [None] * len(fields)
     for at, read, key in optional:
-        empty[at] = read({}, what, key)
+        empty[at] = read({}, message_name, key)
     hash(tuple(empty))  # All messages share these values, so they must be immutable.
     new = tuple.__new__
 
     def decode(body: bytes) -> MessageT:
-        found, _ = unpack_head(body, what)
+        found, _ = unpack_head(body, message_name)
         values = empty.copy()
         for at, read, key in usual:
-            values[at] = read(found, what, key)
+            values[at] = read(found, message_name, key)
         for at, read, key in optional:
             if key in found:
-                values[at] = read(found, what, key)
+                values[at] = read(found, message_name, key)
         return new(kind, values)  # faster than the constructor of `kind`
 
     return decode

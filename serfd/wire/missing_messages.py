@@ -1,8 +1,8 @@
 """The missing members, as a state exchange carries them (docs/spec/membership.md).
 
-A member is *missing* if it has failed, or has gone for a reboot. Members pass these rows on, so
-that the knowledge outlasts their own restarts. The file members.json stores the same values. A
-reader ignores the fields that it does not know.
+These members have failed, or have gone for a reboot. Members pass the rows on, so that the
+knowledge outlasts their own restarts. The file members.json stores the same values. A reader
+ignores the fields that it does not know.
 """
 
 from collections.abc import Iterable

@@ -1,9 +1,4 @@
-"""Puts service definitions into the forms that members of older releases can read.
-
-A node's *definitions* are a MessagePack array with one *row* for each of its service instances. A
-row is an array too, whose items are its *columns*: id, name, port, address, tags, meta, weight and
-checks. An optional ninth column is a map of the fields that are newer than 0.5.0.
-"""
+"""Puts service definitions into the forms that members of older releases can read."""
 
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping
@@ -23,11 +18,9 @@ from serfd.wire.service_rows import (
 )
 
 DEFINITIONS_MAX = 64 * 1024
-"""The most bytes of a node's service definitions that releases before 0.5.0 can read. If the
-definitions are longer, those releases get an excerpt with only the first instances."""
+"""The most bytes of a node's definitions that releases before 0.5.0 can read."""
 EXCERPT_ROWS_MAX = DEFINITIONS_MAX - 64
-"""The most bytes of instances in an excerpt, the shortened service definitions for releases before
-0.5.0. The rest of `DEFINITIONS_MAX` is left for a header and the entry `WHOLE_KEY`."""
+"""The most bytes of rows in an excerpt. The rest is left for a header and the entry `WHOLE_KEY`."""
 WARNING_WEIGHT_KEY = "serfd~warning_weight"
 WHOLE_KEY = "serfd~whole"
 """The key in `meta` of an excerpt's last instance that has the hash of the whole definitions."""

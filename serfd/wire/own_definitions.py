@@ -1,9 +1,4 @@
-"""`OwnDefinitions`: this node's instances, encoded. A change encodes only those that differ.
-
-An *instance* is this node's offer of a service. The *definitions* are all of them without their
-health, one *row* each. Gossip carries only their *digest*, a hash by which other members fetch
-them.
-"""
+"""`OwnDefinitions`: this node's instances, encoded. A change encodes only those that differ."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -84,9 +79,7 @@ class OwnDefinitions:
             [(twice, _)] = Counter(service.id for service in self.services).most_common(1)
             raise CommandError(f"two instances have the same id, {twice[:40]!r}")
         size = len(self.encoded)
-        # Every release reads up to `DEFINITIONS_MAX` bytes. Of longer definitions, releases before
-        # 0.5.0 get an excerpt with the first rows, so each row must fit into one. `WHOLE_MAX` is
-        # the limit for all rows together.
+        # Releases before 0.5.0 get an excerpt of longer definitions, so each row must fit into one.
         if size <= DEFINITIONS_MAX:
             return
         largest = max(len(row.encoded) for row in self._rows.values())

@@ -13,7 +13,7 @@ from serfd.text import is_printable
 
 MARK = "␛{"
 """How each escape begins."""
-_ESCAPE = r"␛\{((?:10|[0-9a-f])?[0-9a-f]{2,4})\}"
+_ESCAPE_PATTERN = r"␛\{((?:10|[0-9a-f])?[0-9a-f]{2,4})\}"
 
 
 def escaped(value: Any) -> Any:
@@ -54,7 +54,7 @@ def _escape_of(char: str) -> str:
 
 
 def _unescape(text: str) -> str:
-    return re.sub(_ESCAPE, _character_of, text) if MARK in text else text
+    return re.sub(_ESCAPE_PATTERN, _character_of, text) if MARK in text else text
 
 
 def _character_of(escape: re.Match[str]) -> str:

@@ -55,7 +55,7 @@ class PushPullState(NamedTuple):
     handled_events: bytes = b""
     handled_queries: bytes = b""
     """Digests of the recent events and queries that the sender has handled (`serfd.serf.handled`),
-    in fields that real agents, which are HashiCorp's, lack and skip."""
+    in fields that real agents lack and skip."""
     missing: bytes = b""
     """The members that have failed or are rebooting (`serfd.wire.missing_messages`), in another
     such field."""

@@ -1,9 +1,6 @@
 """The wire formats of services: the tag `svc~`, and the definitions whose digest it carries.
 
-A member's *definitions* list its service instances, one *row* each, without their health. They are
-too long for gossip, so the tag has only their *digest*, a hash by which other members fetch them.
-Releases before 0.5.0 get an *excerpt* of long definitions. docs/spec/services.md describes the
-formats.
+docs/spec/services.md describes them.
 """
 
 from binascii import a2b_base64, b2a_base64
@@ -43,7 +40,7 @@ READS_WHOLE = b"\x01"
 excerpts. It ends the trailer after the member's tags; trailers without it have an even length."""
 _VERSION = "1"
 _DIGEST_TEXT_SIZE = DIGEST_SIZE // 3 * 4
-_FULL_ENTRY = msgpack.encode(SERVICES_TAG) + bytes([0xA1 + _DIGEST_TEXT_SIZE]) + b"+"
+_FULL_DIGEST_PREFIX = msgpack.encode(SERVICES_TAG) + bytes([0xA1 + _DIGEST_TEXT_SIZE]) + b"+"
 """The bytes that precede the digest which `with_full_digest` adds to the encoded tags: the tag's
 name, MessagePack's header of a string, and a plus sign."""
 _SHARED_MAX = 256
@@ -115,16 +112,20 @@ def with_full_digest(tags: bytes, digest: bytes) -> bytes:
     # plus that number below 16, otherwise 0xDE and two bytes.
     count = 1 + (tags[1] & 0x0F if size == 2 else int.from_bytes(tags[2:4], "big"))
     header = bytes([0x80 + count]) if count < 16 else b"\xde" + count.to_bytes(2, "big")
-    return b"".join((tags[:1], header, _FULL_ENTRY, b2a_base64(digest, newline=False), tags[size:]))
+    return b"".join(
+        (tags[:1], header, _FULL_DIGEST_PREFIX, b2a_base64(digest, newline=False), tags[size:])
+    )
 
 
 def full_digest_in(meta: bytes) -> bytes | None:
     """Return the digest that `with_full_digest` has added to a node's metadata, if there is one."""
     start = _header_size(meta)
-    if not meta.startswith(_FULL_ENTRY, start):
+    if not meta.startswith(_FULL_DIGEST_PREFIX, start):
         return None
     try:
-        digest = a2b_base64(meta[start + len(_FULL_ENTRY) :][:_DIGEST_TEXT_SIZE], strict_mode=True)
+        digest = a2b_base64(
+            meta[start + len(_FULL_DIGEST_PREFIX) :][:_DIGEST_TEXT_SIZE], strict_mode=True
+        )
     except ValueError:
         return None
     return digest if len(digest) == DIGEST_SIZE else None
@@ -148,7 +149,7 @@ def encode_row(service: Service) -> bytes:
         service.weight,
         service.checks,
     )
-    # Fields newer than 0.5.0 (*later* fields) go by name into an extra last column.
+    # Later fields go by name into an extra last column.
     later = {
         name: dict(sorted(value.items())) if isinstance(value, Mapping) else value
         for name, value in later_values(service).items()
@@ -217,7 +218,7 @@ def _service(row: Row) -> Service:
     if WHOLE_KEY in meta:
         raise WireError(f"the instance {instance[:40]!r} has the reserved key {WHOLE_KEY!r}")
     if len(text) + len(tags) + len(checks) <= _SHARED_MAX:
-        instance, name, tags, checks = map(_one_copy, (instance, name, tags, checks))
+        instance, name, tags, checks = map(_interned, (instance, name, tags, checks))
     own_meta, warning_weight = unpack_warning_weight(meta)
     return Service(
         id=instance,
@@ -242,6 +243,6 @@ def _later_values(instance: str, plain: Mapping[str, Any]) -> dict[str, Any]:
 
 
 @lru_cache(maxsize=1024)
-def _one_copy(value: Hashable) -> Any:
+def _interned(value: Hashable) -> Any:
     """Return a recent value that equals this one, so that both share their memory."""
     return value

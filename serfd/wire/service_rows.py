@@ -33,8 +33,7 @@ class Row(Struct, array_like=True, forbid_unknown_fields=True, gc=False):
     weight: _U16
     checks: tuple[str, ...]
     later: dict[str, Any] | None = None
-    """The instance's fields that are newer than 0.5.0, by name. Without any, this column is
-    omitted."""
+    """By name. Without any later field, this column is omitted."""
 
 
 ROW = msgpack.Decoder(Row)

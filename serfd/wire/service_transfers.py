@@ -1,9 +1,8 @@
 """Requests for definitions of services, and their answers: compressed, and only what has changed.
 
-A member's *definitions* list its service instances, and are requested by their *digest*, a hash.
 With each digest, the asker names a *base*: older definitions that it has. The answer may then be a
-*difference*, a list of *pieces* (the array's header and its rows), in which a piece that the base
-has too is only a number. docs/spec/services.md describes the formats.
+*difference*, a list of pieces (the array's header and its rows), in which a piece that the base has
+too is only a number. docs/spec/services.md describes the formats.
 """
 
 import zlib
@@ -75,7 +74,6 @@ def encode_answer(request: TransferRequest, known: Mapping[bytes, bytes]) -> byt
     for digest, base in request.bases.items():
         if digest not in known or (entries and len(known[digest]) > room):
             continue
-        # An older release gets an *excerpt* of long definitions: only their first instances.
         data = excerpt_of(known[digest]) if request.is_plain else known[digest]
         room -= len(data)
         if request.is_plain or len(data) <= PLAIN_MAX:
@@ -96,7 +94,11 @@ def decode_answer(answer: bytes, bases: Mapping[bytes, bytes]) -> dict[bytes, by
     room = limit = WHOLE_MAX if len(entries) == 1 else DEFINITIONS_MAX
     found = {}
     for entry in entries:
-        pieces = [entry] if isinstance(entry, bytes) else _applied(entry[1], bases.get(entry[0]))
+        pieces = (
+            [entry]
+            if isinstance(entry, bytes)
+            else _apply_difference(entry[1], bases.get(entry[0]))
+        )
         # Before they are joined: a difference can name a large piece many times.
         room -= sum(map(len, pieces))
         if room < 0:
@@ -118,7 +120,7 @@ def _difference(definitions: bytes, base: bytes | None) -> bytes:
     )
 
 
-def _applied(difference: bytes, base: bytes | None) -> list[bytes]:
+def _apply_difference(difference: bytes, base: bytes | None) -> list[bytes]:
     """Return the pieces that a difference and its base stand for. Raises WireError."""
     decompressor = zlib.decompressobj()
     try:

@@ -1,8 +1,5 @@
 """The messages of `fail_after`. Each travels in the field `Watch` of a ping.
 
-A member with `fail_after` sends heartbeats to its *watchers*, which declare it failed if it falls
-silent. Its *reserves* are backup watchers, and a *deputy* pings it only at another node's request.
-
 Other agents skip `Watch` and merely ack the ping; serfd does not ack it. serfd 0.3.0 ignores the
 fields marked `OMITTED` below, and never sends them (spec/heartbeats 2).
 """
@@ -22,7 +19,6 @@ class Heartbeat(NamedTuple):
 
     fail_after_ms: int
     """0: expect no heartbeats, or no more."""
-    # Whether the receiver shall answer with an `Offer`.
     wants_offer: bool
     second: str = ""
     third: str = ""
@@ -62,8 +58,7 @@ class Silence(NamedTuple):
 
 WatchMessage: TypeAlias = Heartbeat | Offer | Inquiry | Silence
 
-# A form's first argument is its type byte, which must also be its index here. `repeats` marks
-# messages that arrive many times unchanged, so that their decoding is cached.
+# A form's type byte must also be its index here.
 _FORMS: tuple[Form[Any], ...] = (
     Form(
         0,

@@ -17,7 +17,7 @@ from serfd.wire.swim_messages import Ack
 
 COUNTED_MAX = 24
 """Random members that are pinged in one headcount."""
-SHARE = 0.25
+ANSWERING_SHARE_MIN = 0.25
 """More than this share must answer. It is well below a half, so that the smaller of two sites
 notices the death of the larger one, also if packets are lost."""
 
@@ -40,7 +40,9 @@ class Headcount:
     def is_enough(self, *, since: float) -> bool:
         """Whether a headcount has begun since then, and enough members have answered it."""
         # This node counts on both sides, as a member that was asked and has answered.
-        return self._began_at >= since and len(self.answered) + 1 > SHARE * (self._asked + 1)
+        return self._began_at >= since and len(self.answered) + 1 > ANSWERING_SHARE_MIN * (
+            self._asked + 1
+        )
 
     def take(self, *, since: float, again_after: float) -> None:
         """Begin a headcount, unless one has begun since then and is at most `again_after` old."""

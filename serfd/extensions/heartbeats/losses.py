@@ -1,9 +1,4 @@
-"""What a node makes of the failures that it sees: who flaps, and whether many die together.
-
-A member is *lost* when it is suspected or declared failed, and many losses in a short time are a
-*wave*. A member *flaps* if it keeps failing and coming back; this node then refuses to watch its
-heartbeats.
-"""
+"""What a node makes of the failures that it sees: who flaps, and whether many die together."""
 
 import math
 
@@ -56,7 +51,7 @@ class Losses:
     def lost(self, peer: Peer) -> bool:
         """A member is suspected or has failed. Return whether that is news, and part of a wave."""
         lost_at = self._lost_at
-        # `changed_at` is when the member got its present state, so this loss was counted already.
+        # This loss was counted already.
         if lost_at.get(peer.name) == peer.changed_at:
             return False
         lost_at.renew(peer.name, peer.changed_at)

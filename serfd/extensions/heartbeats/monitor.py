@@ -1,10 +1,5 @@
 """The evidence that a member with `fail_after` has gone silent, and when it is declared failed.
 
-Such a member sends heartbeats to two of its three *watchers*, and keeps *reserves* to replace them.
-In an *inquiry*, one node asks another for how long the member has ignored its pings. In a
-*headcount*, it pings random members to see whether it is cut off itself. `Watcher` sends the
-messages.
-
 Times are shares of the member's `fail_after`, counted from its last heartbeat:
 
     0.28   the next heartbeat is due
@@ -26,8 +21,7 @@ from serfd.gossip.peer import Peer, State
 from serfd.wire.watch_messages import Heartbeat, Silence
 
 WATCHERS_MIN = 2
-"""The fewest watchers (nodes that monitor a member) needed to declare that member failed. The
-member sends its heartbeats to only this many."""
+"""The fewest watchers that can declare a member failed. Only so many get its heartbeats."""
 VOLUNTEERS_MAX = 14
 """The most nodes that monitor one member, as its watchers or in reserve. If half the cluster dies,
 one member in 16,000 loses all of them."""
@@ -35,10 +29,9 @@ INTERVAL = 0.28
 """The time between two heartbeats of a member, as a fraction of its `fail_after`."""
 REMINDER_BEATS = 12
 """How many heartbeats a member sends between two reminders. A reminder goes to the next of its
-reserves (its backup watchers), or to a random member."""
+reserves, or to a random member."""
 REMINDER_INTERVAL = (VOLUNTEERS_MAX - WATCHERS_MIN + 1) * REMINDER_BEATS * INTERVAL
-"""The longest time between a member's reminders to the same reserve (backup watcher), in multiples
-of the member's `fail_after`."""
+"""The longest time between two reminders to one reserve, in multiples of `fail_after`."""
 PING_INTERVAL = 0.04
 """The time between two pings to a silent member, as a fraction of its `fail_after`."""
 OVERDUE = INTERVAL + PING_INTERVAL
@@ -46,9 +39,7 @@ OVERDUE = INTERVAL + PING_INTERVAL
 INQUIRY_AFTER = 0.27
 HEADCOUNT_AFTER = 0.35
 VERDICT_AFTER = 0.55
-"""When a watcher asks other nodes about a silent member (`INQUIRY_AFTER`), counts the nodes that it
-can reach (`HEADCOUNT_AFTER`), and may declare the member failed (`VERDICT_AFTER`). Each is a
-fraction of the member's `fail_after`, counted from the first unanswered ping."""
+"""Fractions of the member's `fail_after`, counted from the first unanswered ping."""
 STALL = 0.2
 """How late this node's timer may fire, as a fraction of a member's `fail_after`. If it is later,
 this node itself has stalled, and discards its evidence that the member is silent."""
@@ -80,11 +71,9 @@ class Evidence:
     def __init__(self, now: float) -> None:
         self.since = now
         self.pings = 0
-        # The sequence numbers of the latest inquiries.
-        self.inquiries: deque[int] = deque(maxlen=INQUIRIES_OPEN)
+        self.inquiry_seqs: deque[int] = deque(maxlen=INQUIRIES_OPEN)
         self.respondents: dict[Peer, None] = {}
-        """The nodes that have answered an inquiry about the silent member, other watchers
-        included."""
+        """The nodes that have answered an inquiry, other watchers included."""
         self._answered: set[int] = set()
         self._others_since = now
         """The time since which all respondents, except those that abstain, have pinged the silent
@@ -114,30 +103,27 @@ class Monitor:
         self.peer = peer
         self.role = role
         self.fail_after = fail_after
-        # When `Watcher`'s timer for this member is due next.
-        self.due = math.inf
+        self.timer_due = math.inf
         self.beat: Heartbeat | None = None
         """The member's heartbeat that made this node its watcher, kept to recognize repeats."""
-        self.colleagues: list[Peer] = []
+        self.other_watchers: list[Peer] = []
         """The member's other watchers; empty unless this node is a watcher too."""
         self.heard_at = -math.inf
         """When the member's last heartbeat, or its last answer to a ping, arrived."""
         self.pings_until = -math.inf
-        """The time after which this node stops pinging the silent member."""
         self.kept_until = -math.inf
-        """The time until which this node, as a reserve or deputy, keeps this record of the
-        member."""
+        """For a reserve or deputy: until when it keeps this record."""
         self.may_accuse = role is MonitorRole.WATCHER
         """Whether this node sends inquiries about the member, and so may declare it failed."""
-        self.seq: int | None = None
+        self.ping_seq: int | None = None
         """The sequence number of all pings since the last heartbeat; None before the first."""
         self.evidence: Evidence | None = None
 
     def is_repeated(self, peer: Peer, beat: Heartbeat) -> bool:
         """Whether a heartbeat equals the member's last one and came in time, as nearly all do."""
         is_same = beat == self.beat and peer is self.peer
-        # With `seq`, pings have begun, so the heartbeat is late and must end them.
-        return is_same and self.seq is None and peer.state is State.ALIVE
+        # Once pings have begun, the heartbeat is late and must end them.
+        return is_same and self.ping_seq is None and peer.state is State.ALIVE
 
     def current_evidence(self, now: float) -> Evidence | None:
         """Return the evidence of the member's silence, or None if there is none.
@@ -155,15 +141,15 @@ class Monitor:
         # A reserve or deputy that has not heard the member lately may only just have begun to ping.
         # Its short silence is no sign of life, so it abstains, as does a node that stalled.
         is_new = self.role is not MonitorRole.WATCHER and now - self.heard_at > self.fail_after
-        # The last argument is `abstains`; see `Evidence.add`.
-        return Silence(self.peer.name, int(1000 * silent), is_new or self._has_stalled(now))
+        abstains = is_new or self._has_stalled(now)
+        return Silence(self.peer.name, int(1000 * silent), abstains)
 
-    def has_all_colleagues(self, evidence: Evidence) -> bool:
+    def hears_all_watchers(self, evidence: Evidence) -> bool:
         """Whether this node is a watcher, and all of the member's other watchers answer it."""
-        return bool(self.colleagues) and all(
-            colleague in evidence.respondents for colleague in self.colleagues
+        return bool(self.other_watchers) and all(
+            colleague in evidence.respondents for colleague in self.other_watchers
         )
 
     def _has_stalled(self, now: float) -> bool:
         """Whether a ping is long overdue: this node did not run, or put it off for lack of CPU."""
-        return now > self.due + STALL * self.fail_after
+        return now > self.timer_due + STALL * self.fail_after

@@ -1,8 +1,5 @@
 """After a wave of failures, each node repeats the verdicts to two neighbours.
 
-A *wave* is the failure of many members in a short time, a *verdict* is the rumour that one of them
-is dead, and a *recap* is the repetition. `Watcher` reports each failure here.
-
 While half of a cluster is dead, half of all gossip is lost, and among many verdicts and survivors
 some miss each other. Such a survivor would wait for its next state exchange and then for a whole
 suspicion. The neighbours are those that follow by name, so that nobody is left out by chance.

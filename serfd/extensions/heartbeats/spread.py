@@ -1,8 +1,4 @@
-"""Which members should watch a node: those that are least likely to die with it, or together.
-
-A node with `fail_after` sends heartbeats to its *watchers*, which notice when it dies. `Heartbeats`
-chooses them with `spread`.
-"""
+"""Which members should watch a node: those that are least likely to die with it, or together."""
 
 import math
 from collections.abc import Collection, Sequence

@@ -1,15 +1,4 @@
-"""`Voter`: what one node remembers about leases, and how it answers ballots.
-
-A *lease*, identified by a *key*, is the right to run a resource. With a *ballot*, a member
-*requests* it for some seconds, or with a duration of 0 ends the request or only asks. The voter
-keeps the requests in the order of their arrival, and its *vote* names the members whose requests
-come first. `serfd.ownership.protocol` draws the conclusions.
-
-A member begins a new *session* when its plugin starts or replaces the lease; ballots are numbered
-within it. A session on this node is *in charge* if it knows what runs here and its plugin goes on.
-A *move* sends the resource to a *chosen* member. The *watermark*, or `mark`, says how far the
-holders have got with their work.
-"""
+"""`Voter`: what one node remembers about leases, and how it answers ballots."""
 
 import math
 from typing import Annotated, NamedTuple
@@ -55,7 +44,6 @@ class _Request(NamedTuple):
     is_question: bool = False
     """Whether the ballot only asked about the lease, and neither made a request nor ended one. If
     so, `until` is the time at which the ballot arrived."""
-    # Until this time, a move has chosen the member as the next holder.
     chosen_until: float = -math.inf
     is_refused: bool = False
     """Whether this voter refused the request because another member's came first. Other voters may
@@ -69,7 +57,7 @@ class _Request(NamedTuple):
 _NO_REQUEST = _Request(0, -math.inf)
 
 
-class _Local(NamedTuple):
+class _LocalSession(NamedTuple):
     """The last ballot of a lease on the voter's own node."""
 
     ballot: Ballot
@@ -77,20 +65,17 @@ class _Local(NamedTuple):
     until: float
 
 
-class _Discarded(NamedTuple):
-    """A watermark (how far a lease's holders have got with their work) that was discarded.
-
-    It lay in the future by the clock of a ballot's sender; `at` is when that ballot arrived.
-    """
+class _DiscardedMark(NamedTuple):
+    """A watermark that lay in the future by the clock of a ballot's sender."""
 
     mark: int
     mark_since: int
-    at: float
+    discarded_at: float
     mark_max: int
     """The limit in that ballot. No right watermark can have been higher at that time."""
 
 
-class _Renewal(NamedTuple):
+class _CachedRenewal(NamedTuple):
     """A holder's last ballot and the votes on it, cached since the next is likely the same."""
 
     member: str
@@ -98,28 +83,25 @@ class _Renewal(NamedTuple):
     vote: Vote
     news: list[Vote]
     at: float
-    until: float
-    """When this cached renewal becomes invalid, because the role that a lease on this node has
-    reported expires, which changes the votes."""
+    valid_until: float
+    """Then the role that a lease on this node has reported expires, which changes the votes."""
 
 
-class _Entry(Struct):
+class _LeaseRecord(Struct):
     """All that the voter knows about one lease."""
 
     requests: dict[tuple[str, int], _Request] = {}
-    """The requests for the lease by member and session, oldest first. Ended requests stay, so that
-    their ballot numbers reveal outdated ballots."""
-    local: dict[int, _Local] = {}
-    """The last ballot of each of this node's own sessions for the lease, by session number. There
-    are two while a reload replaces the lease."""
+    """By member and session, oldest first. Ended requests stay, so that their ballot numbers reveal
+    outdated ballots."""
+    local: dict[int, _LocalSession] = {}
+    """By this node's session. There are two while a reload replaces the lease."""
     mark: int = 0
     mark_since: int = 0  # the watermark says nothing about work before this point
-    discarded: _Discarded | None = None
+    discarded: _DiscardedMark | None = None
     knows_holder: bool = False  # whether any member has ever been seen to hold the lease
     given_back_at: float = -math.inf
     """When this node gave the lease back; minus infinity if somebody has held it since."""
-    renewal: _Renewal | None = None
-    """The holder's last ballot with its votes, cached until a different ballot arrives."""
+    renewal: _CachedRenewal | None = None
 
 
 class RememberedRequest(Struct):
@@ -155,9 +137,9 @@ class Voter:
 
     def __init__(self, name: str, now: float) -> None:
         self._name = name
-        self._started = now
+        self._started_at = now
         self._remembers_since = now
-        self._entries: dict[bytes, _Entry] = {}
+        self._entries: dict[bytes, _LeaseRecord] = {}
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -165,11 +147,8 @@ class Voter:
     def vote(self, now: float, member: str, ballot: Ballot) -> tuple[Vote | None, list[Vote]]:
         """Record a member's ballot on a lease, and vote on it. Raises TableFullError.
 
-        Returns this node's vote, or None if the ballot is outdated, and a list of unprompted votes
-        for this node's own leases. These tell a waiting lease of a change, so that it need not ask.
-        A holding lease is told when a move has chosen a member; that vote has the ballot number 0.
-        When one of this node's sessions takes charge, its other sessions that still have a request
-        get a vote too.
+        Returns this node's vote, or None if the ballot is outdated, and the news for this node's
+        leases. News that a move has chosen a member has the ballot number 0.
         """
         entry = self._entry(now, ballot.key)
         before = self._last_request(now, entry, member, ballot.session)
@@ -183,14 +162,14 @@ class Voter:
         if last and _repeats(now, member, ballot, last) and before.until > now:
             return self._renew(now, entry, ballot, last)
         has_held = before.has_held and before.until > now
-        self._catch_up(now, entry, ballot)
+        self._apply_reported_ends(now, entry, ballot)
         self._record(now, entry, member, ballot, before)
         self._note_mark(now, entry, ballot)
         is_given_back = has_held and not ballot.duration
         if ballot.is_holding:
             entry.knows_holder = True
             entry.given_back_at = -math.inf
-        # Which of this node's leases get an unprompted vote depends on the ballot:
+        # Which of this node's leases get news depends on the ballot:
         #   this node's own, and it takes charge    the other sessions that have a request
         #   another's that makes or ends a request  the sessions without a request
         #   another's question, about a move        all sessions
@@ -223,7 +202,9 @@ class Voter:
         # given once, so it is not cached.
         if has_held and _is_undisputed(now, entry, ballot) and not (news and member == self._name):
             ends = [local.until for local in entry.local.values() if local.until > now]
-            entry.renewal = _Renewal(member, ballot, vote, news, now, min(ends, default=math.inf))
+            entry.renewal = _CachedRenewal(
+                member, ballot, vote, news, now, min(ends, default=math.inf)
+            )
         return vote, news
 
     def vetted(self, now: float, ballot: Ballot) -> Ballot:
@@ -304,7 +285,7 @@ class Voter:
         stopped_at = now - downtime
         self._remembers_since = stopped_at - memory.seconds
         for stored in memory.keys:
-            entry = self._entries[stored.key] = _Entry(knows_holder=stored.knows_holder)
+            entry = self._entries[stored.key] = _LeaseRecord(knows_holder=stored.knows_holder)
             for request in stored.requests:
                 member = request.member.decode("utf-8", "surrogateescape")
                 until = stopped_at + request.remaining
@@ -321,7 +302,7 @@ class Voter:
         # voter can tell it of the end. A refused request was never kept, so its end is unknown.
         return not request.is_refused
 
-    def _entry(self, now: float, key: bytes) -> _Entry:
+    def _entry(self, now: float, key: bytes) -> _LeaseRecord:
         """Return a key's entry; a new one may evict the least recent. Raises TableFullError."""
         entries = self._entries
         if key not in entries and len(entries) >= KEYS_MAX:
@@ -331,10 +312,10 @@ class Voter:
                 entries[oldest] = entry  # the next ballot tries another one
                 raise TableFullError(f"this node votes on {KEYS_MAX} leases already")
         # Inserting the key again moves it to the end, so the dict is in order of last use.
-        entries[key] = entries.pop(key) if key in entries else _Entry()
+        entries[key] = entries.pop(key) if key in entries else _LeaseRecord()
         return entries[key]
 
-    def _last_request(self, now: float, entry: _Entry, member: str, session: int) -> _Request:
+    def _last_request(self, now: float, entry: _LeaseRecord, member: str, session: int) -> _Request:
         """Return a session's last request for the lease; if it has none, make room for one."""
         requests = entry.requests
         if (member, session) not in requests and len(requests) >= REQUESTS_MAX:
@@ -345,7 +326,7 @@ class Voter:
         return requests.get((member, session), _NO_REQUEST)
 
     def _renew(
-        self, now: float, entry: _Entry, ballot: Ballot, last: _Renewal
+        self, now: float, entry: _LeaseRecord, ballot: Ballot, last: _CachedRenewal
     ) -> tuple[Vote, list[Vote]]:
         """Vote on a ballot that repeats the holder's last one, by updating the cached votes."""
         entry.requests[last.member, ballot.session] = _Request(
@@ -359,22 +340,22 @@ class Voter:
         )
         role = ballot.local_role if last.member == self._name else None
         if role is not None:
-            entry.local[ballot.session] = _Local(ballot, role, now + role.lasts)
-        news = [self._later(now, vote, vote.ballot, now - last.at) for vote in last.news]
-        return self._later(now, last.vote, ballot, now - last.at), news
+            entry.local[ballot.session] = _LocalSession(ballot, role, now + role.lasts)
+        news = [self._aged(now, vote, vote.ballot, now - last.at) for vote in last.news]
+        return self._aged(now, last.vote, ballot, now - last.at), news
 
-    def _later(self, now: float, vote: Vote, ballot: Ballot, seconds: float) -> Vote:
+    def _aged(self, now: float, vote: Vote, ballot: Ballot, seconds: float) -> Vote:
         """Return a copy of a cached vote for `ballot`, with its ages advanced by `seconds`."""
         local = vote.local
         if local.questions:
             questions = [(name, age + seconds) for name, age in local.questions]
             local = replace(local, questions=tuple(questions))
-        uptime = now - self._started
+        uptime = now - self._started_at
         memory = now - self._remembers_since
         return replace(vote, ballot=ballot, uptime=uptime, memory=memory, local=local)
 
     def _record(
-        self, now: float, entry: _Entry, member: str, ballot: Ballot, before: _Request
+        self, now: float, entry: _LeaseRecord, member: str, ballot: Ballot, before: _Request
     ) -> None:
         """Store a ballot as its session's request; only a renewal keeps its place in line."""
         own = (member, ballot.session)
@@ -385,7 +366,7 @@ class Voter:
             # n2 bids while n1 holds, is refused, and crashes. If its request stood in line, it
             # would keep n3 waiting when n1 gives the lease back. A holder's request is kept even
             # behind a rival: other voters have granted it, and the resource is running.
-            if not ballot.is_holding and self._ahead(now, entry, own):
+            if not ballot.is_holding and self._requests_ahead(now, entry, own):
                 duration = 0.0
         # This stays true while the holder is stopping, so that its last ballot counts as giving
         # back.
@@ -407,7 +388,7 @@ class Voter:
             restart_wait=ballot.restart_wait,
         )
 
-    def _catch_up(self, now: float, entry: _Entry, ballot: Ballot) -> None:
+    def _apply_reported_ends(self, now: float, entry: _LeaseRecord, ballot: Ballot) -> None:
         """End the requests that `ballot` reports as ended, whose last ballots this voter missed."""
         for member, session, number in ballot.ended:
             whose = member.decode("utf-8", "surrogateescape"), session
@@ -416,7 +397,7 @@ class Voter:
             if request is not None and request.until > now and request.number < number:
                 entry.requests[whose] = _Request(number, now, announced=request.announced)
 
-    def _note_mark(self, now: float, entry: _Entry, ballot: Ballot) -> None:
+    def _note_mark(self, now: float, entry: _LeaseRecord, ballot: Ballot) -> None:
         """Update the lease's watermark; discard one that is ahead of the ballot sender's clock.
 
         n1 runs the job of 3:00, its clock is set back to 1:00, and its ballot discards the
@@ -429,28 +410,30 @@ class Voter:
         if old is not None and ballot.mark_max < ANY_MARK:
             # Watermarks are times in seconds: this was the sender's limit at the time of the
             # discard.
-            mark_max_then = ballot.mark_max - (now - old.at)
+            mark_max_then = ballot.mark_max - (now - old.discarded_at)
             if entry.mark < old.mark <= mark_max_then:
                 entry.mark = old.mark
                 entry.mark_since = old.mark_since
                 entry.discarded = None
         if entry.mark > ballot.mark_max:
-            entry.discarded = _Discarded(entry.mark, entry.mark_since, now, ballot.mark_max)
+            entry.discarded = _DiscardedMark(entry.mark, entry.mark_since, now, ballot.mark_max)
         # Take the ballot's watermark if it is higher, or if this voter's has just been discarded.
         if not ballot.mark <= entry.mark <= ballot.mark_max:
             entry.mark = ballot.mark
             entry.mark_since = min(ballot.mark_since, ballot.mark)
 
-    def _note_local_role(self, now: float, entry: _Entry, ballot: Ballot) -> None:
+    def _note_local_role(self, now: float, entry: _LeaseRecord, ballot: Ballot) -> None:
         if (local_role := ballot.local_role) is not None:
             entry.local = {
                 session: local
                 for session, local in entry.local.items()
                 if local.until > now and (self._name, session) in entry.requests
             }
-            entry.local[ballot.session] = _Local(ballot, local_role, now + local_role.lasts)
+            entry.local[ballot.session] = _LocalSession(ballot, local_role, now + local_role.lasts)
 
-    def _ahead(self, now: float, entry: _Entry, own: tuple[str, int]) -> dict[str, float]:
+    def _requests_ahead(
+        self, now: float, entry: _LeaseRecord, own: tuple[str, int]
+    ) -> dict[str, float]:
         """Return the members whose requests are ahead of session `own`, with their expiry times."""
         ahead: dict[str, float] = {}
         # A session without a standing request comes after all others. A member's other sessions are
@@ -463,9 +446,9 @@ class Voter:
         return ahead
 
     def _answer(
-        self, now: float, entry: _Entry, member: str, ballot: Ballot, given_back_by: str = ""
+        self, now: float, entry: _LeaseRecord, member: str, ballot: Ballot, given_back_by: str = ""
     ) -> Vote:
-        ahead = self._ahead(now, entry, (member, ballot.session))
+        ahead = self._requests_ahead(now, entry, (member, ballot.session))
         holders = (
             name
             for (name, _), request in entry.requests.items()
@@ -488,7 +471,7 @@ class Voter:
             ballot=ballot,
             rivals=tuple(ahead)[:RIVALS_MAX],
             mark=entry.mark,
-            uptime=now - self._started,
+            uptime=now - self._started_at,
             knows_holder=entry.knows_holder,
             mark_since=entry.mark_since,
             role=local_role.role,
@@ -505,7 +488,9 @@ class Voter:
             local=news,
         )
 
-    def _news_for_standbys(self, now: float, entry: _Entry, given_back_by: str = "") -> list[Vote]:
+    def _news_for_standbys(
+        self, now: float, entry: _LeaseRecord, given_back_by: str = ""
+    ) -> list[Vote]:
         """Return a fresh vote for each of this node's leases that stands by without a request."""
         return [
             self._answer(now, entry, self._name, local.ballot, given_back_by)
@@ -514,7 +499,12 @@ class Voter:
         ]
 
     def _local_news(
-        self, now: float, entry: _Entry, session: int, ahead: dict[str, float], given_back_by: str
+        self,
+        now: float,
+        entry: _LeaseRecord,
+        session: int,
+        ahead: dict[str, float],
+        given_back_by: str,
     ) -> LocalNews:
         questions = (
             (name, now - request.until)
@@ -537,7 +527,9 @@ class Voter:
             ),
         )
 
-    def _ended(self, now: float, entry: _Entry, member: str, ballot: Ballot) -> tuple[Ended, ...]:
+    def _ended(
+        self, now: float, entry: _LeaseRecord, member: str, ballot: Ballot
+    ) -> tuple[Ended, ...]:
         """Return the other members' ended requests for the lease that `member` needs to know of.
 
         This node's own leases get all; another member gets those of the member that it waits for.
@@ -574,7 +566,7 @@ def _remembered(now: float, member: str, session: int, request: _Request) -> Rem
     return RememberedRequest(name, session, number, min(remaining, DURATION_MAX), wait)
 
 
-def _is_undisputed(now: float, entry: _Entry, ballot: Ballot) -> bool:
+def _is_undisputed(now: float, entry: _LeaseRecord, ballot: Ballot) -> bool:
     """Whether `ballot` is the lease holder's, and no rival request or move is pending."""
     if not (ballot.is_holding and ballot.duration) or ballot.ended or entry.discarded:
         return False
@@ -584,10 +576,10 @@ def _is_undisputed(now: float, entry: _Entry, ballot: Ballot) -> bool:
     return not is_moved and sum(request.until > now for request in requests) == 1
 
 
-def _repeats(now: float, member: str, ballot: Ballot, last: _Renewal) -> bool:
+def _repeats(now: float, member: str, ballot: Ballot, last: _CachedRenewal) -> bool:
     """Whether `ballot` repeats the cached one, apart from its number and a grown `mark_max`."""
     before = last.ballot
-    if member != last.member or now >= last.until or ballot.mark_max < before.mark_max:
+    if member != last.member or now >= last.valid_until or ballot.mark_max < before.mark_max:
         return False
     # A watermark above its own ballot's limit is discarded by the next ballot, so that needs the
     # full path.
@@ -595,12 +587,12 @@ def _repeats(now: float, member: str, ballot: Ballot, last: _Renewal) -> bool:
     return is_kept and before == replace(ballot, number=before.number, mark_max=before.mark_max)
 
 
-def _is_in_charge(now: float, entry: _Entry, session: int) -> bool:
+def _is_in_charge(now: float, entry: _LeaseRecord, session: int) -> bool:
     local = entry.local.get(session)
     return local is not None and local.until > now and local.local_role.is_in_charge
 
 
-def _announced(entry: _Entry, own: tuple[str, int]) -> int:
+def _announced(entry: _LeaseRecord, own: tuple[str, int]) -> int:
     """Return the lowest watermark of unfinished work that another session has announced, or 0.
 
     Ended requests count too, because the work may have begun behind a broken link.
@@ -609,7 +601,7 @@ def _announced(entry: _Entry, own: tuple[str, int]) -> int:
     return min((mark for mark in marks if mark > entry.mark), default=0)
 
 
-def _chosen(now: float, entry: _Entry) -> str:
+def _chosen(now: float, entry: _LeaseRecord) -> str:
     """Return the member to which an operator has moved the lease; empty if there is none.
 
     Of two such members, the one that does not hold the lease yet wins: it was chosen later.
