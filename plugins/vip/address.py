@@ -1,10 +1,7 @@
 """One virtual address: taken, renewed, announced and released.
 
-The member that *holds* the address has a *lease* on it, which the *voters* among the members grant.
 `OwnedResource` says whether this node should have the address, and its `Holder` calls `_take` or
-`_release`. A *standby* is a candidate that does not hold it. With `follows`, a *follower* runs
-where another resource, its *leader*, runs. To *linger* is to let connections end before the address
-moves.
+`_release`.
 """
 
 import errno
@@ -110,17 +107,15 @@ class VirtualAddress:
         self._renewed_at = 0.0
         """When the lifetime was last renewed, on a clock that counts suspended time too."""
         self._lifetime = int(settings.lifetime)
-        """The lifetime that the kernel was last given."""
         # Not a timer of the plugin: when serfd stops, those end before the followers have stopped.
-        self._renewal = Timer(agent.reactor, self._renew)
-        self._lingering = Timer(agent.reactor, self._prolong)
+        self._renewal_timer = Timer(agent.reactor, self._renew)
+        self._linger_timer = Timer(agent.reactor, self._prolong)
         """With `linger_needs_lease`, is set while the address stays for its last connections."""
         self._announcements: list[Callable[[], None]] = []
         self._has_carrier = True
         self._no_carrier_at = -math.inf
         self._candidates = Selection(tags=settings.tags)
         self._missing_since = math.inf
-        """The reactor's time since which this node has been a candidate without the interface."""
         self._missing_interface = ProblemSlot(agent.report_problem)
         # The longest that a release takes: `Linger` may run two more programs after its wait.
         linger = settings.linger + 2 * PROGRAM_TIME_MAX if settings.linger else 0.0
@@ -128,11 +123,10 @@ class VirtualAddress:
             agent,
             name,
             settings,
-            self._follow,
+            self._update_holder,
             start_max=settings.timeout if settings.gained else 0.0,
-            # These three say how long a stop may take. Removing the address takes no time, unless
-            # it lingers. `gained` and `lost` are the operator's programs for after a take and a
-            # release. The next holder waits out `stop_time` even after a crash, but not `linger`.
+            # Removing the address takes no time, unless it lingers. The next holder waits out
+            # `stop_time` even after a crash, but not `linger`.
             needs_allowance=bool(settings.lost),
             stop_time=0.0 if settings.linger_needs_lease else linger,
             linger=linger if settings.linger_needs_lease else 0.0,
@@ -172,7 +166,7 @@ class VirtualAddress:
         if self._programs is not None:
             self._programs.want(is_wanted=False)
 
-    def _follow(self) -> None:
+    def _update_holder(self) -> None:
         self._holder.want(is_wanted=self._resource.is_wanted)
 
     def _check_carrier(self) -> None:
@@ -223,7 +217,7 @@ class VirtualAddress:
     def _changed(self) -> None:
         is_held = self._holder.is_held is True
         self._agent.metrics.gauge(f"held.{self._name}", float(is_held))
-        self._renewal.set(self._lifetime / RENEWALS if is_held else math.inf)
+        self._renewal_timer.set(self._lifetime / RENEWALS if is_held else math.inf)
         self.announce()
         # `lost` may stop the server, so it waits for the connections; `_release` starts it.
         is_lingering = self.settings.linger and self._holder.state == "releasing"
@@ -239,7 +233,7 @@ class VirtualAddress:
             found = kernel.find(self._address)
             if found is not None and (found.is_foreign or found.interface != interface):
                 raise HolderError(f"it is configured on {found.interface}, but not by serfd")
-            if neighbour := await self._agent.in_thread(self._neighbour):
+            if neighbour := await self._agent.in_thread(self._neighbour_with_address):
                 raise HolderError(f"{neighbour} on {interface} answers for it")
             if self._resource.is_wanted:
                 self._add()
@@ -253,7 +247,7 @@ class VirtualAddress:
         needs_lease = self.settings.linger_needs_lease
 
         def has_address() -> bool:
-            return self._lingering.is_set or not needs_lease
+            return self._linger_timer.is_set or not needs_lease
 
         if not needs_lease:
             # The address is renewed no more, so the kernel would remove it under the connections.
@@ -267,7 +261,7 @@ class VirtualAddress:
         except OSError as error:
             raise HolderError(self._explained(error)) from None
         finally:
-            self._lingering.cancel()
+            self._linger_timer.cancel()
             linger.end()
             self.start_lost()
 
@@ -282,11 +276,11 @@ class VirtualAddress:
             is_fresh = _now() - self._renewed_at < self._lifetime
             if granted_for > 0 and is_fresh and kernel.find(self._address) is not None:
                 self._add()
-                self._lingering.set(min(granted_for, self._lifetime / RENEWALS))
+                self._linger_timer.set(min(granted_for, self._lifetime / RENEWALS))
             else:
                 self._remove()
 
-    def _neighbour(self) -> str:
+    def _neighbour_with_address(self) -> str:
         """Return which other machine on the link answers for the address; empty if none. Blocks."""
         with Link(self._address, self.settings.interface) as link:
             return link.holder()
@@ -317,7 +311,7 @@ class VirtualAddress:
             except OSError as error:
                 self._lose(self._explained(error))
             else:
-                self._renewal.set(self._lifetime / RENEWALS)
+                self._renewal_timer.set(self._lifetime / RENEWALS)
             return
         # Another member may have taken the address meanwhile, so it must not simply be added again.
         # After a suspension it may still be here, because the kernel's clock stood still too.

@@ -157,8 +157,7 @@ def _entries(like: IPInterface) -> list[_Entry]:
     for head, values in netlink_request(_GET_ADDRESSES, _ADDRESS.pack(_family(like), 0, 0, 0, 0)):
         _, prefix, flags, _, link = _ADDRESS.unpack(head)
         address = ip_interface((values.get(_IFA_LOCAL) or values[_IFA_ADDRESS], prefix))
-        # This plugin's addresses have its label, or else the flags and prefix that `add` gives
-        # them.
+        # This plugin's addresses have its label, or else the flags and prefix that `add` sets.
         is_virtual = values.get(_IFA_LABEL, b"").endswith(LABEL) or (
             flags & _DEPRECATED and (prefix == 32 if like.version == 4 else flags & _NO_DETECTION)
         )

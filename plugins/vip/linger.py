@@ -53,14 +53,14 @@ class Linger:
         self._ip = ip
         self._table = f"serfd_vip_{ip.packed.hex()}"
         source = f"[{ip}]" if ip.version == 6 else str(ip)
-        self._open = (
+        self._open_sockets_filter = (
             "-Htn", "state", "connected", "exclude", "time-wait", "exclude", "fin-wait-2",
             "src", source,
         )  # fmt: skip
         self._is_blocking = False
         self._forwarded: Sequence[bytes] = ()
         """The forwarded connections at the last look."""
-        self._is_blind = False
+        self._has_logged_list_failure = False
 
     async def wait(
         self,
@@ -116,7 +116,7 @@ class Linger:
         agent = self._agent
         looking = agent.in_thread(conntrack.forwarded, self._ip).addTimeout(timeout, agent.reactor)
         _ = looking.addCallbacks(self._found, self._not_found)
-        sockets = await self._run(("ss", *self._open), timeout)
+        sockets = await self._run(("ss", *self._open_sockets_filter), timeout)
         await looking
         return bool(sockets or self._forwarded)
 
@@ -126,7 +126,7 @@ class Linger:
         # Their end will not pass here, so for days every later move would wait for them.
         forgetting = agent.in_thread(conntrack.forget, self._ip, self._forwarded)
         _ = forgetting.addTimeout(PROGRAM_TIME_MAX, agent.reactor).addErrback(lambda _: None)
-        await self._run(("ss", "--kill", *self._open), PROGRAM_TIME_MAX)
+        await self._run(("ss", "--kill", *self._open_sockets_filter), PROGRAM_TIME_MAX)
         await forgetting
 
     def _found(self, forwarded: Sequence[bytes]) -> None:
@@ -134,8 +134,8 @@ class Linger:
 
     def _not_found(self, failure: Failure) -> None:
         """Log, only once, that forwarded connections cannot be listed; the last list stays."""
-        if not self._is_blind:
-            self._is_blind = True
+        if not self._has_logged_list_failure:
+            self._has_logged_list_failure = True
             self._failed(HolderError(f"cannot list forwarded connections: {failure.value!r}"))
 
     def _failed(self, error: HolderError) -> None:

@@ -18,6 +18,8 @@ PROBE_TIME: Final = 0.05
 _ETHERNET = 1
 """ARPHRD_ETHER; other interfaces have no neighbours to speak to."""
 _ARP = 0x0806
+_ARP_REQUEST = 1
+_ARP_REPLY = 2
 _IPV6 = 0x86DD
 _FRAME = struct.Struct("!6s6sH")
 _ARP_PACKET = struct.Struct("!HHBBH6s4s6s4s")
@@ -48,7 +50,7 @@ class Link:
         self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
         try:
             self._socket.bind((interface, kind))
-            _, _, _, hardware, self._own = self._socket.getsockname()
+            _, _, _, hardware, self._own_mac = self._socket.getsockname()
         except OSError:
             self._socket.close()
             raise
@@ -66,10 +68,10 @@ class Link:
             return
         if self._is_arp:
             # Some systems take only requests into account, others only replies.
-            self._send_arp(1, self._ip, _NOBODY)
-            self._send_arp(2, self._ip, _ALL_ETHERNET)
+            self._send_arp(_ARP_REQUEST, self._ip, _NOBODY)
+            self._send_arp(_ARP_REPLY, self._ip, _ALL_ETHERNET)
         else:
-            options = _TARGET_LINK + self._own
+            options = _TARGET_LINK + self._own_mac
             # Without the router flag, hosts delete their default route through this address.
             flags = _OVERRIDE | _ROUTER if is_router(self._interface) else _OVERRIDE
             self._send_ndp(_ADVERTISEMENT, flags, self._ip, _ALL_NODES, options)
@@ -84,7 +86,7 @@ class Link:
         for _ in range(PROBES):
             # A probe has zeros as its sender's IP address, so that it does not claim the address.
             if self._is_arp:
-                self._send_arp(1, bytes(4), _NOBODY)
+                self._send_arp(_ARP_REQUEST, bytes(4), _NOBODY)
             else:
                 # The solicited-node multicast group, which the holder of the address listens to.
                 group = IPv6Address("ff02::1:ff00:0").packed[:13] + self._ip[13:]
@@ -107,7 +109,7 @@ class Link:
         """Return the Ethernet address of the sender if it says that it has the address."""
         source = frame[6:12]
         body = frame[_FRAME.size :]
-        if source == self._own:
+        if source == self._own_mac:
             return b""
         if self._is_arp:
             if len(body) < _ARP_PACKET.size:
@@ -120,11 +122,12 @@ class Link:
         is_answer = body[6:7] == bytes([_ICMPV6]) and body[head : head + 1] == b"\x88"
         return source if is_answer and body[head + 8 : head + 24] == self._ip else b""
 
-    def _send_arp(self, operation: int, sender: bytes, target: bytes) -> None:
-        # `operation` is 1 for a request and 2 for a reply. `sender` is an IP address, and `target`
-        # an Ethernet address. The constants say: Ethernet, IPv4, and their address sizes.
-        body = _ARP_PACKET.pack(1, 0x0800, 6, 4, operation, self._own, sender, target, self._ip)
-        self._socket.send(_FRAME.pack(_ALL_ETHERNET, self._own, _ARP) + body)
+    def _send_arp(self, operation: int, sender_ip: bytes, target_mac: bytes) -> None:
+        # The constants say: Ethernet, IPv4, and their address sizes.
+        body = _ARP_PACKET.pack(
+            1, 0x0800, 6, 4, operation, self._own_mac, sender_ip, target_mac, self._ip
+        )
+        self._socket.send(_FRAME.pack(_ALL_ETHERNET, self._own_mac, _ARP) + body)
 
     def _send_ndp(
         self, kind: int, flags: int, source: bytes, destination: bytes, options: bytes
@@ -136,7 +139,7 @@ class Link:
         header = _IPV6_HEADER.pack(6 << 28, len(body), _ICMPV6, 255, source, destination)
         # The Ethernet address of an IPv6 multicast group, RFC 2464.
         group = b"\x33\x33" + destination[-4:]
-        self._socket.send(_FRAME.pack(group, self._own, _IPV6) + header + body)
+        self._socket.send(_FRAME.pack(group, self._own_mac, _IPV6) + header + body)
 
 
 def _checksum(data: bytes) -> int:

@@ -1,17 +1,16 @@
 """`OneCaller`: the lease of `keep_in_step`, and how all members wait for its holder's calls.
 
-`keep_in_step` calls a plugin's function to update something outside of serfd. With a quorum, only
-the *holder* of a lease, which the *voters* grant, makes these calls. A *drain* takes a member or an
-instance out of service, and waits until the other members *confirm* that they have applied it.
+With a quorum, only the holder of a lease calls the plugin's function. A drain waits until the other
+members confirm that they have applied it.
 
 n1 holds and is drained. If n2 confirmed the drain because it does not hold, and n1 because it holds
 no longer, the drain would end before n2, the new holder, has removed n1's instance. So each member
 confirms only when the holder, whichever that is by then, has succeeded with the change.
 docs/spec/draining.md describes the messages.
 
-With `give_up_after`, a holder whose calls keep failing *gives up*: it leaves the lease to another
-member, and asks the new holder until a call there has succeeded. A *run* is one turn to call the
-function; `RunProgress` numbers the runs, and judges whether one has applied a change.
+With `give_up_after`, a holder whose calls keep failing leaves the lease to another member, and asks
+the new holder until a call there has succeeded. `RunProgress` numbers the attempts to call the
+function, and judges whether one has applied a change.
 """
 
 import logging
@@ -109,21 +108,20 @@ class OneCaller:
         """The holder's last answer to the question whether its calls work."""
         self._session = agent.random.getrandbits(48)
         self._unheld_since = inf
-        self._unserved = ProblemSlot(agent.report_problem)
+        self._no_plugin_slot = ProblemSlot(agent.report_problem)
         """The problem that none of the voters runs the plugin."""
-        self._applied = Topic(f"in-step {name}", _Question, _Answer)
-        self._who_holds = Topic(f"holder {name}", bool, str)
-        # Each entry is a function that undoes its registration, for `close`.
-        self._ends = [
-            agent.answer(self._applied, self._reply),
-            agent.answer(self._who_holds, lambda *_: self.holder),
+        self._applied_topic = Topic(f"in-step {name}", _Question, _Answer)
+        self._holder_topic = Topic(f"holder {name}", bool, str)
+        self._unregisters = [
+            agent.answer(self._applied_topic, self._reply),
+            agent.answer(self._holder_topic, lambda *_: self.holder),
             agent.later(0, self._end_leftovers),
             agent.every(PLUGINS_START, self._check_voters),
             agent.report_unfinished(self._unfinished),
             self._giving_up.close,
         ]
         if give_up_after:
-            self._ends.append(agent.every(RECOVERY_POLL, self._ask_for_recovery))
+            self._unregisters.append(agent.every(RECOVERY_POLL, self._ask_for_recovery))
 
     @property
     def is_held(self) -> bool:
@@ -144,9 +142,9 @@ class OneCaller:
 
     def close(self) -> None:
         """Give up the lease, and answer no more questions."""
-        for end in self._ends:
+        for end in self._unregisters:
             end()
-        self._unserved.set(None)
+        self._no_plugin_slot.set(None)
         self._owners.close()
 
     async def wait_for_holder(self, change: MaintenanceChange) -> None:
@@ -215,14 +213,12 @@ class OneCaller:
             self._unheld_since = inf
             return ""
         self._unheld_since = min(self._unheld_since, now)
-        # `memory` is how long the voters may keep the lease for a holder that has crashed.
         is_due = now < self._unheld_since + self._lease.terms.memory + GRACE
         return f"the lease of {self._name}" if is_due else ""
 
     async def _check_voters(self) -> None:
         """Report a problem if no voter has the plugin; otherwise a voter's lease would do that."""
         problem = None
-        # Only with a trusted member list, and if there are candidates (`order`) at all.
         if self._agent.trust and self._lease.view.order and await self._find_holder() is None:
             subject = self._lease.subject
             voters = ", ".join(self._lease.view.voters)
@@ -233,7 +229,7 @@ class OneCaller:
                 subject=subject,
                 is_outage=True,
             )
-        self._unserved.set(problem)
+        self._no_plugin_slot.set(problem)
 
     # Giving up.
 
@@ -242,7 +238,7 @@ class OneCaller:
         giving_up = self._giving_up
         is_failing = self._is_failing
         # `give_up_after` counts from the first of the failed calls in a row. After that time the
-        # node *rests*: it votes as unfit for a while, so that a fit member takes the lease.
+        # node votes as unfit for a while, so that a fit member takes the lease.
         giving_up.note(is_trying=is_failing, has_succeeded=has_succeeded, has_failed=is_failing)
         if is_failing and giving_up.is_resting and not self.awaits_recovery:
             self.awaits_recovery = True
@@ -281,7 +277,7 @@ class OneCaller:
             return self.holder
         found = None
         for voter in [name for name in voters if name not in self._lease.view.failed]:
-            answer = await self._agent._topics.request(voter, self._who_holds, question=True)
+            answer = await self._agent._topics.request(voter, self._holder_topic, question=True)
             if isinstance(answer, str):
                 if answer:
                     return answer
@@ -290,19 +286,18 @@ class OneCaller:
 
     async def _ask_holder(self, question: _Question) -> _Answer:
         agent = self._agent
-        # *Optional*: an instance is drained, but the function gets a list of members, which may
-        # have nothing to do with it. Such a drain waits only while the calls work. *Stuck* ends the
-        # wait of an optional or a forced drain; any other goes on waiting.
+        # If an instance is drained but the function gets a list of members, the two may be
+        # unrelated. Such a drain is optional: it waits only while the calls work. A stuck answer
+        # ends the wait of an optional or a forced drain; any other goes on waiting.
         is_optional = self._progress.is_optional(question.instance)
         if not agent.trust:
             return _Answer(agent.trust.reason, is_stuck=True)
         if not (holder := await self._find_holder()):
             # A takeover ends within seconds, so it is waited for. It is hopeless if no voter has
-            # the plugin (None), or if the lease has had no holder for longer than a failover
-            # (`outage`).
+            # the plugin, or if the lease has had no holder for longer than a failover.
             is_stuck = is_optional or holder is None or bool(self._lease.outage)
             return _Answer(f"{self._name} has no holder", is_stuck=is_stuck)
-        answer = await agent._topics.request(holder, self._applied, question)
+        answer = await agent._topics.request(holder, self._applied_topic, question)
         if isinstance(answer, NoAnswer):
             return _Answer(f"{holder}, which holds {self._name}, does not answer")
         # Neither a reason nor a session: the holder has excused itself, as `_reply` describes.

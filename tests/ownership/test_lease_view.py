@@ -15,7 +15,7 @@ USUAL = NodePosition("n1", Trust.TRUSTED, quorum=2)
     [
         ({}, {}, {}),
         ({"is_booting": True}, {}, {"order": ("n3", "n2", "n1")}),
-        ({}, {"is_held_back": True}, {"settled": {"n2"}, "has_given_up": True}),
+        ({}, {"has_given_up": True}, {"settled": {"n2"}, "has_given_up": True}),
         ({}, {"lacks_unfit_tag": True}, {"lacks_unfit_tag": True}),
         ({"population": 5}, {}, {"population": 5}),
         ({"trust": Trust.JOINING}, {}, {"has_joined": False, "may_begin": False}),
@@ -26,5 +26,5 @@ USUAL = NodePosition("n1", Trust.TRUSTED, quorum=2)
     ],
 )
 def test_each_fact_changes_only_its_part_of_the_view(own, key, changes):
-    key = {"is_held_back": False, "lacks_unfit_tag": False} | key
+    key = {"has_given_up": False, "lacks_unfit_tag": False} | key
     assert lease_view(VIEW, USUAL._replace(**own), **key) == VIEW._replace(**changes)

@@ -1,12 +1,6 @@
 """`Candidates`: what membership says about who votes on a resource, and who should hold it.
 
-A *key* names a resource. Its *voters* are the members that grant the lease on it, and its
-*candidates* are those that may hold it; a *witness* only votes. A candidate has *settled* once it
-has been a member for `settle` seconds, and is *unfit* while it cannot serve the key. `Owners`
-passes the result of `view` to each lease, and uses `elected` for keys without one.
-
-A member is *unwell* if only its tag `health` keeps it from being a candidate, and *drained* while
-an operator frees it for maintenance.
+`Owners` passes the result of `view` to each lease, and uses `elected` for keys without one.
 
 Two quorums are sure to overlap only if the quorum is a majority of all members that may vote. Then
 each of those members is a voter on every node, so what `view` adds from local state is among them
@@ -47,7 +41,6 @@ class Candidates:
         own_tags_changed: Callable[[], None],
     ) -> None:
         """`changed` is called when the voters or the order of any key may have changed."""
-        # `own_tags_changed` is called after each update of this node's own member entry.
         self._agent = agent
         self._rules = rules
         self._terms = rules.terms
@@ -57,11 +50,10 @@ class Candidates:
         self.is_released = False
         """Whether this node has given up everything."""
         self._electable: frozenset[str] = frozenset()
-        self._valid_until = -math.inf
-        """When `_electable` must be worked out again."""
+        self._electable_until = -math.inf
         self._newcomers = Newcomers(agent, rules.terms)
-        self._index = VoterIndex(agent, rules, self._outdated)
-        self._ends = [
+        self._index = VoterIndex(agent, rules, self._invalidate)
+        self._unsubscribes = [
             agent.follow(self._happened),
             agent.on_trust_change(lambda _: self._trust_changed()),
             self._index.close,
@@ -69,13 +61,13 @@ class Candidates:
 
     def close(self) -> None:
         """Stop following the members."""
-        for end in self._ends:
+        for end in self._unsubscribes:
             end()
 
     def release(self) -> None:
         """This node is no candidate any more."""
         self.is_released = True
-        self._valid_until = -math.inf
+        self._electable_until = -math.inf
 
     @property
     def count(self) -> int:
@@ -89,9 +81,9 @@ class Candidates:
 
     def next_settled(self) -> float:
         """Return when the next newcomer has been there for `settle`; infinity if there is none."""
-        self.electable()  # brings `_valid_until` up to date
+        self.electable()  # brings `_electable_until` up to date
         own = self._newcomers.own_settled_at
-        return min(self._valid_until, own if own > self._agent.reactor.seconds() else math.inf)
+        return min(self._electable_until, own if own > self._agent.reactor.seconds() else math.inf)
 
     # Without a lease, and in releases up to 0.3.0, membership alone elects the owner.
 
@@ -100,7 +92,7 @@ class Candidates:
         agent = self._agent
         now = self._agent.reactor.seconds()
         self._index.catch_up()
-        if now < self._valid_until:
+        if now < self._electable_until:
             return self._electable
         newcomers = self._newcomers.refresh(now)
         settled = self._index.candidates - newcomers.keys()
@@ -109,8 +101,7 @@ class Candidates:
         witnesses = sum(status is Status.ALIVE for status in self._index.witnesses.values())
         is_quorum = len(settled) + witnesses >= self._terms.quorum
         self._electable = frozenset(settled if is_quorum else ())
-        # `newcomers` has their times of joining, so this is when the first of them settles.
-        self._valid_until = min(newcomers.values(), default=math.inf) + self._terms.settle
+        self._electable_until = min(newcomers.values(), default=math.inf) + self._terms.settle
         return self._electable
 
     def elected(self, key: str | bytes, besides: Collection[str] = ()) -> str:
@@ -119,7 +110,7 @@ class Candidates:
         # Each filter applies only if it leaves somebody: an unfit owner is better than none, and if
         # nobody has the tag `own-KEY`, the order alone decides.
         able = able - self._index.with_tag(UNFIT + key_text(key)) or able
-        able = self._sticking(key_text(key), able) or able
+        able = self._sticky_owners(key_text(key), able) or able
         return max(able, key=rank(key, self._rules.prefer, self._index.hashes), default="")
 
     def has_newcomer(self) -> bool:
@@ -140,8 +131,7 @@ class Candidates:
     ) -> View:
         """Return the voters and candidates for a key.
 
-        `is_fit` and `is_held` say whether this node can serve the key, and whether it holds it.
-        `last_owner` is the last other owner, and `chosen` the target of an operator's move.
+        The arguments are what only this node knows.
         """
         me = self._agent.name
         elected = self.elected(key)
@@ -177,12 +167,11 @@ class Candidates:
             unfit.add(me)
         if self.is_released:
             candidates.discard(me)
-        sticking = self._sticking(key, frozenset(candidates))
+        sticking = self._sticky_owners(key, frozenset(candidates))
         worst_first = sorted(
             candidates, key=lambda name: (name not in unfit, name in sticking, order(name))
         )
-        # `index.failed` has no witnesses. Unless one has failed, the view gets that very set, which
-        # the index updates in place.
+        # Unless a witness has failed, the view gets the index's own set, which is updated in place.
         failed = [name for name, status in self._index.witnesses.items() if status is Status.FAILED]
         return View(
             voters=tuple(sorted(voters)),
@@ -222,18 +211,17 @@ class Candidates:
         # 2 * quorum - 1 is the most voters of which the quorum is a majority.
         size = max(VOTERS, 2 * self._terms.quorum - 1) - len(self._rules.witnesses)
         voters = {*index.witnesses, *nlargest(size, index.candidates, key=order)}
-        # `hashes` has all that may vote except witnesses: the candidates, and the unwell, leaving
-        # and failed members. The unwell and leaving go on voting, or a pair would lose its quorum
-        # when one enters maintenance. They are picked separately, and so displace no candidate.
+        # The unwell and leaving members go on voting, or a pair would lose its quorum when one
+        # enters maintenance. They are picked separately, and so displace no candidate.
         if len(index.hashes) > len(index.candidates):
             voters.update(nlargest(size, index.hashes.keys() - index.failed, key=order))
-        # Failed members fill the voters up to `terms.members`, the N of "majority of N". One may
-        # only have been cut off, and its vote can arrive long before gossip has brought it back.
+        # Failed members fill the voters up to the N of "majority of N". One may only have been cut
+        # off, and its vote can arrive long before gossip has brought it back.
         if self._terms.quorum > 1:
             voters.update(nlargest(self._terms.members - len(voters), index.failed, key=order))
         return voters
 
-    def _sticking(self, key: str, able: frozenset[str]) -> frozenset[str]:
+    def _sticky_owners(self, key: str, able: frozenset[str]) -> frozenset[str]:
         """Return those of `able` that keep a key under `sticky`: they have the tag `own-KEY`."""
         if not self._terms.is_sticky:
             return frozenset()
@@ -248,19 +236,19 @@ class Candidates:
 
     def _trust_changed(self) -> None:
         self._newcomers.note_trust()
-        self._outdated()
+        self._invalidate()
 
     def _happened(self, event: Event) -> None:
         if not isinstance(event, MemberEvent):
             return
-        # An update of tags is left to `VoterIndex`, which calls `_outdated` only if the change
+        # An update of tags is left to `VoterIndex`, which calls `_invalidate` only if the change
         # concerns ownership. This node's own update may also have made room for a missing tag.
         if event.kind is not MemberEventKind.UPDATE:
             self._newcomers.note_event(event)
-            self._outdated()
+            self._invalidate()
         elif any(member.name == self._agent.name for member in event.members):
             self._own_tags_changed()
 
-    def _outdated(self) -> None:
-        self._valid_until = -math.inf
+    def _invalidate(self) -> None:
+        self._electable_until = -math.inf
         self._changed()

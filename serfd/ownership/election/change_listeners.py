@@ -1,9 +1,8 @@
 """`ChangeListeners`: calls the functions that a plugin has passed to `Owners.on_change`.
 
-Such a function asks `Owners.mine` for its keys, and starts or stops their resources itself. Asking
-*declares* a key. The plugin never sees the lease of a declared key, so this class tells that lease
-when the resource may be running, as a `Holder` does for other leases. A *lease* is the right to run
-the resource, which other members, the *voters*, grant on request.
+Such a function asks `Owners.mine` for its keys, and starts or stops their resources itself. The
+plugin never sees the lease of a declared key, so this class tells that lease when the resource may
+be running, as a `Holder` does for other leases.
 
 Say n1 wins a lease, and its function is still starting the resource when n2 asks for a handover. n1
 keeps its request with the voters until a later call of the function has stopped the resource. If n1
@@ -26,24 +25,19 @@ further keys are listed without a lease."""
 
 
 class ChangeListeners:
-    """Calls all functions in *rounds*, one round at a time, and repeats a round that has failed."""
+    """Calls all functions, one round of calls at a time, and repeats a round that has failed."""
 
     def __init__(
         self, agent: PluginAgent, elected: ElectedKeys, retry_due: Callable[[], None]
     ) -> None:
-        """`retry_due` is called when it is time to repeat a failed round.
-
-        `elected` lists the keys without a lease, and their owners, for `serfctl owner`.
-        """
         self._agent = agent
         self._elected = elected
         self._retry_due = retry_due
         self.functions: list[Callable[[], object]] = []
-        self.leases: list[Lease] = []
-        """The leases of the declared keys."""
-        self._unleased: dict[str, str] = {}
-        """The owner of each key that was declared in the last round, and got no lease."""
-        self._seen: object = None
+        self.declared_leases: list[Lease] = []
+        self._unleased_owners: dict[str, str] = {}
+        """For each key that was declared in the last round, and got no lease."""
+        self._last_arguments: object = None
         """The arguments of `call_if_changed` in the last round; None if a lease was won since."""
         self._retries = retries_of(agent, self._retry)
         self._is_retry_due = False
@@ -66,12 +60,12 @@ class ChangeListeners:
 
     def declare_leased(self, lease: Lease) -> None:
         """Take charge of the lease of a declared key; report its changes to `lease_changed`."""
-        self.leases.append(lease)
+        self.declared_leases.append(lease)
 
     def declare_unleased(self, key: str, elect: Callable[[], str]) -> None:
         """List a declared key for `serfctl owner` if there is room; `elect` returns its owner."""
-        if len(self._unleased) < LEASES_MAX:
-            self._unleased[key] = elect()
+        if len(self._unleased_owners) < LEASES_MAX:
+            self._unleased_owners[key] = elect()
 
     def lease_changed(self, lease: Lease) -> None:
         """Count the resource as starting from the moment at which its lease is won.
@@ -81,7 +75,7 @@ class ChangeListeners:
         """
         if lease.is_held:
             lease.use(self, is_running=True, is_starting=True)
-            self._seen = None
+            self._last_arguments = None
 
     async def run_round(self, report: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run `report`, which ends with `call_if_changed`, after all earlier rounds."""
@@ -93,22 +87,24 @@ class ChangeListeners:
         `held` are the leases that this node holds. `owners` is any value that changes when the
         owner of a key may have changed.
         """
-        if (held, owners) == self._seen and not self._is_retry_due:
+        if (held, owners) == self._last_arguments and not self._is_retry_due:
             # Without an argument, this reports the same keys and owners again.
             self._elected.update()
             return
-        self._seen = (held, owners)
-        self._unleased = {}
+        self._last_arguments = (held, owners)
+        self._unleased_owners = {}
         self._is_retry_due = False
         try:
             await self._retries.awaited(self._call_functions(held))
         finally:
-            self._elected.update({} if self._is_stopped or not self.functions else self._unleased)
-            for lease in self.leases:
+            self._elected.update(
+                {} if self._is_stopped or not self.functions else self._unleased_owners
+            )
+            for lease in self.declared_leases:
                 # A lease that n1 has won during this round is not in `held`, but a function may
                 # have started its resource. If it counted as stopped, n1 could give the lease to
                 # n2 at once. So it stays in use until the next round (leases.md §4, Exclusion).
-                if self._seen is not None:
+                if self._last_arguments is not None:
                     lease.use(self, is_running=lease in held)
 
     def stop(self) -> None:
@@ -124,7 +120,7 @@ class ChangeListeners:
 
     def end_leases(self) -> None:
         """Count the resources of all declared keys as stopped, so that others may take them."""
-        for lease in self.leases:
+        for lease in self.declared_leases:
             lease.use(self, is_running=False)
 
     async def _call_functions(self, held: set[Lease]) -> None:
@@ -134,7 +130,7 @@ class ChangeListeners:
                 await result
         # The functions have succeeded, so this plugin knows what runs here. Only now may a lease
         # end the requests that an earlier run of the plugin has left with the voters.
-        for lease in held.intersection(self.leases):
+        for lease in held.intersection(self.declared_leases):
             lease.set_acted(self, has_acted=True)
 
     def _retry(self) -> None:

@@ -1,7 +1,7 @@
 """`ElectedKeys`: keeps the daemon informed about keys without a lease, which membership assigns.
 
-A *key* names a resource. Without a lease, each member computes its owner from the member list. The
-daemon needs these keys for `serfctl owner` and for a *drain*, which frees a node for maintenance.
+Without a lease, each member computes a key's owner from the member list. The daemon needs these
+keys for `serfctl owner` and for drains.
 
 Say n1 owns a key without a lease, and is drained. It sets the tag `unfit-KEY`, so all members elect
 n2 instead. No votes could tell them that n1 wants to give the key up. If the tag has no room, or
@@ -22,7 +22,7 @@ from serfd.ownership.election.voter_index import DRAINED
 TAGS_SPARED = 64
 """Bytes of this node's tags that the tags `unfit-KEY` leave for other uses, where they can."""
 
-_NO_LEASE = "it has no lease, because its `Owners` have no quorum"
+_WHY_UNMOVABLE = "it has no lease, because its `Owners` have no quorum"
 
 
 class _Key(NamedTuple):
@@ -31,7 +31,7 @@ class _Key(NamedTuple):
     session: int
     """The random number under which the key is reported to the daemon."""
     unfollow: Callable[[], None]
-    """Withdraws the report, and ends the daemon's calls of `_ordered` for this key."""
+    """Withdraws the report, and ends the daemon's calls of `_apply_order` for this key."""
     owner: str
     since: float | None
     """When `owner` got the key, on the reactor's clock; None if this node did not see that."""
@@ -47,10 +47,7 @@ class ElectedKeys:
         changed: Callable[[], None],
         has_newcomer: Callable[[], bool],
     ) -> None:
-        """`changed` is called when a drain has begun or ended.
-
-        `has_newcomer` returns whether another candidate has yet to settle. A drain waits for it.
-        """
+        """`changed` is called when a drain has begun or ended. A drain waits for newcomers."""
         self._agent = agent
         self._changed = changed
         self._has_newcomer = has_newcomer
@@ -60,7 +57,6 @@ class ElectedKeys:
         self._keys: dict[str, _Key] = {}
         self._is_drained = False
         self._minds_maintenance = rules.minds_maintenance
-        """Whether the keys' `tags` exclude a member that is in maintenance."""
 
     def update(self, owners: Mapping[str, str] | None = None) -> None:
         """Report these keys with their owners, and withdraw others; None repeats the last ones."""
@@ -72,9 +68,9 @@ class ElectedKeys:
         for name, owner in owners.items():
             if (key := self._keys.get(name)) is None:
                 session = agent.random.getrandbits(48)
-                key = _Key(session, agent.resources.follow(session, self._ordered), "", None)
+                key = _Key(session, agent.resources.follow(session, self._apply_order), "", None)
                 if agent.resources.is_drained:
-                    self._ordered(Order(is_drained=True))
+                    self._apply_order(Order(is_drained=True))
             if owner != key.owner:
                 # Another member that already owns a key when it is first listed may have done so
                 # for long, so the time is unknown.
@@ -91,7 +87,7 @@ class ElectedKeys:
                 HELD if is_mine else RELEASED,
                 key.owner,
                 key.since,
-                hindrance=_NO_LEASE,  # why `serfctl owner -move` cannot move it
+                hindrance=_WHY_UNMOVABLE,
                 minds_maintenance=self._minds_maintenance,
                 kept_because=self._why_kept(name, tags) if is_mine and self._is_drained else "",
             )
@@ -112,7 +108,7 @@ class ElectedKeys:
                 tags[tag] = DRAINED
         return tags
 
-    def _ordered(self, order: Order) -> None:
+    def _apply_order(self, order: Order) -> None:
         """Note what the operator wants. Only a drain matters, since a move needs a lease."""
         if order.is_drained is not self._is_drained:
             self._is_drained = order.is_drained

@@ -1,8 +1,5 @@
 """`Inheritances`: what a lease that holds leaves to the one that replaces it in a reload.
 
-A *lease* is a plugin's right to run a resource on this node. A *drained* node, which is being freed
-for maintenance, takes no new lease. `Owners` leaves and takes the inheritances.
-
 Say n1 is drained, but still holds because no other member can take over. A reload replaces its
 lease. The new lease inherits the old one's place, so n1 takes the resource again. Otherwise the
 drain would keep n1 from taking it, and the resource would run nowhere.

@@ -1,10 +1,9 @@
 """Completes the `View` that a lease gets with what only this node knows about itself.
 
-A `View` names the voters of one key, and its candidates in order, best one first. `Candidates`
-builds it from the member list, so it is much the same on all members. But that list does not say
-whether this node can trust it, is booting, or has given up starting the resource. `lease_view` adds
-these facts. They decide whether and when this node asks for the lease, and never change the voters
-(leases.md §1).
+`Candidates` builds a view from the member list, so it is much the same on all members. But that
+list does not say whether this node can trust it, is booting, or has given up starting the resource.
+`lease_view` adds these facts. They decide whether and when this node asks for the lease, and never
+change the voters (leases.md §1).
 
 Say n1 comes first in the order, but has given up starting the resource, and n2 runs it. When n1 is
 fit again, the member list alone would let it ask for a handover, and it would keep taking a working
@@ -29,7 +28,6 @@ class NodePosition(NamedTuple):
     acts_alone: bool = False
     """Whether this node has met nobody since its start, and `alone_after` has passed."""
     is_booting: bool = False
-    """Whether this node has started after a shutdown, and not all its checks have passed yet."""
     population: int = 0
     """The number of candidates and witnesses if the quorum is meant to be a majority; otherwise 0.
     The lease reports a problem if they are too many for that."""
@@ -40,17 +38,15 @@ class NodePosition(NamedTuple):
         return self.acts_alone or self.trust is not Trust.JOINING
 
 
-def lease_view(view: View, own: NodePosition, *, is_held_back: bool, lacks_unfit_tag: bool) -> View:
+def lease_view(view: View, own: NodePosition, *, has_given_up: bool, lacks_unfit_tag: bool) -> View:
     """Return the candidates' view of one key, completed by what only this node knows.
 
     Args:
         view: what the member list says about the key.
         own: the facts about this node.
-        is_held_back: whether this node has given up starting the resource (`give_up_after`), and
-            has not succeeded since. It then leaves the key to a working holder, even one that comes
-            later in the order, and lets the others try first when the key is free. The same fact is
-            set by `Owners.hold_back`, and read by the protocol as `View.has_given_up`. It outlasts
-            the minute for which a node that gives up is also unfit.
+        has_given_up: this node then leaves the key to a working holder, even one that comes later
+            in the order, and lets the others try first when the key is free. That outlasts the
+            minute for which a node that gives up is also unfit.
         lacks_unfit_tag: whether this node must say in its votes that it cannot serve the key,
             because it does not set the tag `unfit-KEY`, or has no room for it.
     """
@@ -60,9 +56,8 @@ def lease_view(view: View, own: NodePosition, *, is_held_back: bool, lacks_unfit
         # This node goes last, even among the unfit. n1 returns from a shutdown, and should not go
         # before n2, which has kept running with one failed check (leases.md §10).
         order = tuple(sorted(order, key=lambda name: name == own.name))
-    if is_held_back:
+    if has_given_up:
         # Only a settled candidate replaces a holder by its place, so this node counts as unsettled.
-        # n1 comes first but cannot start the resource: it must not keep taking it away from n2.
         settled = {name for name in order if name != own.name and name in settled}
     return view._replace(
         order=order,
@@ -71,5 +66,5 @@ def lease_view(view: View, own: NodePosition, *, is_held_back: bool, lacks_unfit
         may_begin=may_take_lease(own.trust, quorum=own.quorum, acts_alone=own.acts_alone),
         population=own.population,
         lacks_unfit_tag=lacks_unfit_tag,
-        has_given_up=is_held_back,
+        has_given_up=has_given_up,
     )

@@ -1,8 +1,7 @@
 """`Newcomers`: which members have not yet been in the cluster for `settle` seconds.
 
-A member that has been there for so long has *settled*. For each resource, `Candidates` puts the
-members in an *order*, best one first. A better place is no reason to move the resource to a member
-that has not settled, so a member that keeps restarting does not disturb the holder.
+A better place in the order is no reason to move the resource to a member that has not settled, so a
+member that keeps restarting does not disturb the holder.
 
 Say n2 holds, and n1, which comes first in the order, crashes a few seconds after each start. n1
 never settles, so n2 keeps the resource. Otherwise each start of n1 would move the resource, and
@@ -25,8 +24,8 @@ class Newcomers:
     def __init__(self, agent: PluginAgent, terms: Terms) -> None:
         self._agent = agent
         self._terms = terms
-        self._joined: dict[str, float] = {}
-        """When other members joined, without those that were there from the start."""
+        self._joined_at: dict[str, float] = {}
+        """Without the members that were there from the start."""
         self._awaits_others = False
         """Whether this node has been waiting to meet its cluster."""
         self._met_at = -math.inf
@@ -41,28 +40,25 @@ class Newcomers:
     def refresh(self, now: float) -> dict[str, float]:
         """Forget the members that have settled, and return when each of the others joined."""
         settle = self._terms.settle
-        self._joined = {name: at for name, at in self._joined.items() if now < at + settle}
-        # `terms.quorum` is the number of votes that a holder needs. If it is 0, two owners are
-        # better than none, so this node counts itself as settled from its start. Otherwise no owner
-        # is better than two, so it is a newcomer to itself for as long as it is one to the others.
-        # If n1 took a key that has no lease at its start, n2, which does not count n1 yet, would
-        # own that key too until n1 has settled.
+        self._joined_at = {name: at for name, at in self._joined_at.items() if now < at + settle}
+        # Without a quorum, two owners are better than none, so this node counts itself as settled
+        # from its start. Otherwise no owner is better than two, so it is a newcomer to itself for
+        # as long as it is one to the others. If n1 took a key that has no lease at its start, n2,
+        # which does not count n1 yet, would own that key too until n1 has settled.
         if self._terms.quorum and self._agent.uptime < settle:
-            return {**self._joined, self._agent.name: now - self._agent.uptime}
-        return self._joined
+            return {**self._joined_at, self._agent.name: now - self._agent.uptime}
+        return self._joined_at
 
     def settled_among(self, names: set[str]) -> set[str]:
         """Return those of these members that had settled at the last `refresh`."""
-        # `_joined` never has this node, which is judged by its own start and first meeting.
-        settled = names - self._joined.keys()
+        # `_joined_at` never has this node, which is judged by its own start and first meeting.
+        settled = names - self._joined_at.keys()
         if self._agent.reactor.seconds() < self.own_settled_at or self._agent.awaits_others:
             settled.discard(self._agent.name)
         return settled
 
     def note_trust(self) -> None:
         """Record whether this node still waits to meet its cluster."""
-        # `Candidates` calls this whenever the node's trust in its member list changes.
-        # `awaits_others` holds while there are nodes to join, and none has been met yet.
         if self._agent.awaits_others:
             self._awaits_others = True
         else:
@@ -73,14 +69,14 @@ class Newcomers:
         now = self._agent.reactor.seconds()
         for member in event.members:
             if event.kind is not MemberEventKind.JOIN:
-                self._joined.pop(member.name, None)
+                self._joined_at.pop(member.name, None)
             elif member.name != self._agent.name:
                 self._meet()
                 # Members that appear within `MEETING` were there before this node, and so count as
                 # settled. If a quorum is needed, they are newcomers all the same, because this
                 # node may be one to them.
                 if self._terms.quorum or now >= self._met_at + MEETING:
-                    self._joined[member.name] = now
+                    self._joined_at[member.name] = now
 
     def _meet(self) -> None:
         if self._awaits_others:

@@ -1,26 +1,14 @@
 """`Owners`: the members agree on an owner for each resource.
 
-A *key* names a resource, such as a floating IP. A member can stand out for a key in three ways:
+A key without a `Lease` is owned by the elected member, so members that see different clusters
+disagree. A key with one is owned by its holder, and `Candidates` only supplies the lease's view.
 
-- The *elected* member is the one that `Candidates` computes from the member list, without a
-  message. It owns a key that has no `Lease`, so members that see different clusters disagree.
-- The *holder* is the member to which the *voters* have granted the key's lease. It owns a key that
-  has one. `Candidates` then only supplies the lease's *view*: who votes, and who goes first.
-- The *chosen* member is the target of an operator's move, and goes before the other candidates.
-
-Each change of members, leases or fitness schedules one *review*, `_owners_changed`, through
-`_plan`. The review gives each lease a new view, updates this node's tags (`ResourceTags`), and
-calls the functions that the plugin has passed to `on_change` (`ChangeListeners`). A key for which
-such a function asks `mine` is *declared*: with a quorum, it gets a lease behind the scenes.
-
-A node is *unfit* for a key if it should own it only when no other member can. Resources form a
-*group* if they are *followers* of one resource, the *leader*, and so run on the leader's holder.
-With `sticky`, an owner sets the tag `own-KEY`, so that it keeps the key when a better one returns.
+A review gives each lease a new view, updates this node's tags (`ResourceTags`), and calls the
+functions that the plugin has passed to `on_change` (`ChangeListeners`).
 
 A reload replaces a plugin's `Owners` and their leases. Two things keep its resources on this node
-meanwhile. A *reservation* (`reserve`) keeps the old leases in use, so that no other member takes
-them. An `Inheritance` tells each new lease that this node held the old one, so that the node takes
-the resource again even if it is drained. Until then, the new lease is called an *heir*.
+meanwhile. `reserve` makes a reservation, and an `Inheritance` makes each new lease an heir, so that
+the node takes the resource again even if it is drained.
 """
 
 import math
@@ -45,22 +33,21 @@ from serfd.ownership.election.rules import HEALTH, ElectionRules, check_voters, 
 from serfd.ownership.leases.lease import Lease
 from serfd.ownership.protocol.values import ALLOWANCE, TERM
 
-RESERVED = 1.5
+RESERVATION_TIME = 1.5
 """Seconds after a reload for which a lease stays reserved for the new `Owners` to take it."""
-BURST = 0.05
+GATHER_TIME = 0.05
 """Seconds for which `Owners` gathers changes of members before it works out the owners again."""
 
 
 class _KeyState(Struct):
     """What `Owners` remembers about a leased key. It may exist before the lease does."""
 
-    last_owner: str = ""
-    """The last owner other than this node."""
+    last_other_owner: str = ""
     recorded_owner: str = ""
     """The owner that was last written to the node's history."""
     votes_as_unfit: bool = False
     """Whether this node is unfit for the key, and says so only in its votes."""
-    is_held_back: bool = False
+    has_given_up: bool = False
     """Whether this node leaves the key to a working holder, even if that ranks lower."""
 
 
@@ -114,40 +101,29 @@ class Owners:
             is_majority=isinstance(quorum, str),
         )
         self._candidates_max = 2 * terms.quorum - 1 if rules.is_majority else math.inf
-        """The most candidates of which `quorum` is still a majority; beyond that, a warning is
-        logged."""
+        """The most candidates of which `quorum` is still a majority."""
         self._leases: dict[str, Lease] = {}
         self._keys: defaultdict[str, _KeyState] = defaultdict(_KeyState)
         self._has_unleased_keys = False
         """Whether the plugin has asked for the owner of a key that has no lease."""
-        # Four helpers share the work. Each `partial(self._plan, 0)` lets one of them schedule a
-        # review at once. `ElectedKeys` reports the declared keys without a lease to the daemon, for
-        # `serfctl owner` and drains, and calls back when a drain begins or ends. The lambda is
-        # needed because `_candidates` does not exist yet.
+        # The lambda is needed because `_candidates` does not exist yet.
         self._elected = ElectedKeys(
-            agent, rules, partial(self._plan, 0), lambda: self._candidates.has_newcomer()
+            agent, rules, partial(self._plan_review, 0), lambda: self._candidates.has_newcomer()
         )
         # This object is shared by the node's plugins, and so outlasts a reload.
         self._inheritances: Inheritances = agent.shared(Inheritances)
-        # Keeps this node's tags `own-KEY` and `unfit-KEY`, and calls back when they may have to
-        # change. It reads the very dict `_leases`, to which this class keeps adding.
-        self._tags = ResourceTags(agent, self._leases, self._elected, partial(self._plan, 0))
+        # It reads the very dict `_leases`, to which this class keeps adding.
+        self._tags = ResourceTags(agent, self._leases, self._elected, partial(self._plan_review, 0))
         self._is_stopped = self._has_acted_alone = False
         self._view_changed: Callable[[], None] = lambda: None  # set by `group_lease`
-        self._timer = Timer.in_plugin(agent, self._owners_changed)
-        # Calls the functions of `on_change`, and calls back when a failed call is to be repeated.
-        self._listeners = ChangeListeners(agent, self._elected, partial(self._plan, 0))
-        # Follows the member list, and calls back when the candidates or this node's tags change.
+        self._timer = Timer.in_plugin(agent, self._review)
+        self._listeners = ChangeListeners(agent, self._elected, partial(self._plan_review, 0))
         self._candidates = Candidates(agent, rules, self._members_changed, self._own_tags_changed)
         self._is_booting = agent.registry.is_booting
-        """Whether this node has started after a shutdown and not all its checks have passed yet.
-        Until they have, it counts as unfit to own any key."""
-        # `_is_booting` follows from this node's withdrawals, its stored orders for maintenance.
         self._subscriptions = [agent.registry.follow_withdrawals(self._withdrawals_changed)]
-        # The registry is told that `health=maint` can keep this node from holding a resource.
         if HEALTH in tags:
             self._subscriptions.append(agent.registry.need_health_tag())
-        self._end = agent.at_stop(self._stop)
+        self._stop_now = agent.at_stop(self._stop)
         """Calls `_stop` now, instead of when the plugin stops."""
 
     def owner(self, key: str | bytes, *, besides: Collection[str] = ()) -> Member | None:
@@ -169,7 +145,7 @@ class Owners:
             # A follower runs only where its leader does, so an election would say nothing.
             if self._rules.follows:
                 return None
-        # The plugin relies on the election from now on, so `_election` must report its changes.
+        # The plugin relies on the election from now on, so it must be told of its changes.
         self._has_unleased_keys |= lease is None or bool(besides)
         return self._candidates.member(self._candidates.elected(key, besides))
 
@@ -180,11 +156,11 @@ class Owners:
         calls this, `key` counts as one of the plugin's keys from then on. With a quorum, this node
         owns such a key only while it holds its lease.
         """
-        if self._listeners.is_calling:  # the functions of `on_change` are being called
+        if self._listeners.is_calling:
             self._declare(key)
         if (lease := self._leases.get(key_text(key))) is not None:
             return lease.is_held
-        self._has_unleased_keys = True  # from now on, `_election` must report changes
+        self._has_unleased_keys = True  # from now on, `_election_inputs` must report changes
         # Without a lease, only the member list shows that there is a quorum, so it must be trusted.
         return self._is_elected(key) and (self._rules.terms.quorum < 2 or bool(self._agent.trust))
 
@@ -216,7 +192,7 @@ class Owners:
         double up to 30 s, or after the seconds of a `RetryLater`.
         """
         self._listeners.add(function)
-        self._plan(0)
+        self._plan_review(0)
 
     async def release(self) -> None:
         """Give up all keys, because this node is leaving; for the hook `leaving`.
@@ -226,7 +202,7 @@ class Owners:
         self._leave_inheritances()
         self._candidates.release()
         self._update_leases()
-        await self._listeners.run_round(self._report)
+        await self._listeners.run_round(self._tell_listeners)
 
     def abandon(self) -> None:
         """Note that a hook was cancelled while it waited for its `Holder`s after `release`.
@@ -260,12 +236,12 @@ class Owners:
         end = agent.at_stop(partial(use, is_running=False))
 
         def end_soon(successor: Owners | None = None) -> None:
-            # A new lease calls `end_reservation` as soon as it is held or not wanted. After
-            # `RESERVED` seconds, all reservations end in any case.
+            # A new lease ends its reservation as soon as it is held or not wanted. The timer ends
+            # the rest.
             for key, new_lease in successor._leases.items() if successor else ():
                 if key in held:
                     new_lease.end_reservation = partial(held[key].use, user, is_running=False)
-            agent.later(RESERVED, end)
+            agent.later(RESERVATION_TIME, end)
 
         return end_soon
 
@@ -292,7 +268,7 @@ class Owners:
 
     def close(self) -> None:
         """Stop following the owners and calling `on_change` functions, while the plugin goes on."""
-        self._end()
+        self._stop_now()
         self._unsubscribe()
         self._candidates.close()
         self._tags.close()
@@ -319,15 +295,10 @@ class Owners:
         `view_changed` is called when the voters or the holder may have changed. `follows` names the
         resource that this one follows, or is empty. For a follower, the caller tells the lease who
         votes and who may hold.
+
+        `is_ranked` only enters the hash by which the voters compare their settings. `Terms`
+        describes the last three arguments.
         """
-        # `is_ranked`: the resource has a `rank` program, whose number decides who takes over. Here
-        # that only enters the hash by which the voters compare their settings.
-        # `wait_for_restart`: the seconds for which others leave the resource to a holder whose
-        # daemon has stopped cleanly. With `assume_restart`, so do members that were stopped when
-        # the holder went down.
-        # `linger`: the seconds of `allowance` that a stop uses only while a quorum still renews the
-        # lease, as when it waits for connections to end. After a crash, nobody waits for them.
-        #
         # Changing the rules for all keys is safe, because these `Owners` serve only this resource.
         terms = self._rules.terms._replace(
             awaits_restart=bool(wait_for_restart),
@@ -341,9 +312,9 @@ class Owners:
 
     def hold_back(self, key: str, *, is_held_back: bool) -> None:
         """Set whether this node leaves `key` to a working holder even if that ranks lower."""
-        if is_held_back is not self._keys[key].is_held_back:
-            self._keys[key].is_held_back = is_held_back
-            self._plan(0)
+        if is_held_back is not self._keys[key].has_given_up:
+            self._keys[key].has_given_up = is_held_back
+            self._plan_review(0)
 
     @property
     def is_released(self) -> bool:
@@ -365,7 +336,7 @@ class Owners:
         """
         if is_unfit is not self._keys[key].votes_as_unfit:
             self._keys[key].votes_as_unfit = is_unfit
-            self._plan(0)
+            self._plan_review(0)
 
     # Leases.
 
@@ -395,16 +366,20 @@ class Owners:
         terms = self._rules.terms_for(start_max)
 
         def report() -> None:
-            self._plan(0)
+            self._plan_review(0)
             changed()
 
-        # The first callback is for winning or losing the lease. The second is for other news, such
-        # as a new holder elsewhere.
         self._leases[key] = Lease(
-            self._agent, key, scope, terms, report, partial(self._plan, 0), self._rules.witnesses
+            self._agent,
+            key,
+            scope,
+            terms,
+            report,
+            partial(self._plan_review, 0),
+            self._rules.witnesses,
         )
         self._note_sticky(key)
-        self._plan(0)
+        self._plan_review(0)
         return self._leases[key]
 
     def _leave_inheritances(self) -> None:
@@ -454,13 +429,13 @@ class Owners:
         view = self._candidates.view(
             key,
             is_fit=self._tags.is_fit(key) and not (own.is_booting or state.votes_as_unfit),
-            last_owner=state.last_owner,
+            last_owner=state.last_other_owner,
             chosen=lease.chosen,
             is_held=lease.is_held or lease.is_heir,
         )
         # In both cases the others see no tag, so the lease must say in its votes that it is unfit.
         lacks_tag = state.votes_as_unfit or UNFIT + key in self._tags.missing
-        view = lease_view(view, own, is_held_back=state.is_held_back, lacks_unfit_tag=lacks_tag)
+        view = lease_view(view, own, has_given_up=state.has_given_up, lacks_unfit_tag=lacks_tag)
         # A follower's view is discarded: `OwnedResource` gives its lease one that is derived from
         # the leader's, when `_update_leases` calls `_view_changed`.
         if not self._rules.follows:
@@ -472,7 +447,7 @@ class Owners:
         if has_joined:
             self._record(key, "" if owner is None else owner.name)
         if owner is not None and owner.name != self._agent.name:
-            self._keys[key].last_owner = owner.name
+            self._keys[key].last_other_owner = owner.name
 
     def _record(self, key: str, owner: str) -> None:
         before = self._keys[key].recorded_owner
@@ -495,8 +470,8 @@ class Owners:
         self._elected.update({})  # takes all keys without a lease out of `serfctl owner`
         # The hook `stop` may still call `release`. If n1 gave its leases back now, n2 would start
         # before the functions on n1 have stopped the resources (leases.md §4, Exclusion). So the
-        # leases of declared keys, `_listeners.leases`, stay in use for as long as a hook may take.
-        if self._listeners.leases:
+        # leases of declared keys stay in use for as long as a hook may take.
+        if self._listeners.declared_leases:
             self._agent.reactor.callLater(self._agent.hook_timeout, self._listeners.end_leases)
 
     def _unsubscribe(self) -> None:
@@ -508,7 +483,7 @@ class Owners:
         is_booting = self._agent.registry.is_booting
         if self._is_booting != is_booting:
             self._is_booting = is_booting
-            self._plan(0)
+            self._plan_review(0)
 
     def _is_elected(self, key: str | bytes) -> bool:
         """Whether membership elects this node for `key`, regardless of any lease."""
@@ -525,14 +500,14 @@ class Owners:
     def _members_changed(self) -> None:
         # A plugin that only asks `owner` or `mine` for plain keys needs no review.
         if self._listeners.functions or self._tags.sticky_keys or self._leases:
-            self._plan(BURST)
+            self._plan_review(GATHER_TIME)
 
-    def _plan(self, delay: float) -> None:
+    def _plan_review(self, delay: float) -> None:
         """Schedule a review of the owners in `delay` seconds, unless one is due earlier."""
         if not self._is_stopped:
             self._timer.set_within(delay)
 
-    async def _owners_changed(self) -> None:
+    async def _review(self) -> None:
         """Review the owners: update the leases, and then tell the listeners."""
         # Time alone can change an owner: when a member has settled, or `alone_after` has passed.
         due = self._candidates.next_settled()
@@ -553,21 +528,21 @@ class Owners:
             )
         self._update_leases()
         if not self._listeners.has_queued_round:  # a queued round will include this change
-            await self._listeners.run_round(self._report)
+            await self._listeners.run_round(self._tell_listeners)
 
-    async def _report(self) -> None:
+    async def _tell_listeners(self) -> None:
         """Schedule an update of the tags if needed, and call the listeners if owners changed."""
         if self._tags.may_need_update(is_booting=self._announces_boot):
             self._agent.later(0, self._update_tags)
         held = {lease for lease in self._leases.values() if lease.is_held}
         owners = [getattr(self.owner(key), "name", "") for key in self._leases]
-        await self._listeners.call_if_changed(held, (owners, self._election()))
+        await self._listeners.call_if_changed(held, (owners, self._election_inputs()))
 
-    def _election(self) -> object:
+    def _election_inputs(self) -> object:
         """Return the inputs of the election without leases, to detect changes; None if unused."""
-        # `_listeners.leases` are those of the declared keys. If the plugin has such leases and has
-        # never relied on the election, a change of the election is no reason to call it.
-        if self._listeners.leases and not self._has_unleased_keys:
+        # If the plugin has leases of declared keys and has never relied on the election, a change
+        # of the election is no reason to call it.
+        if self._listeners.declared_leases and not self._has_unleased_keys:
             return None
         agent = self._agent
         candidates = self._candidates
@@ -582,7 +557,7 @@ class Owners:
         if self._rules.terms.is_sticky:
             self._tags.add_sticky(key)
 
-    def _sticks(self, key: str) -> bool:
+    def _needs_sticky_tag(self, key: str) -> bool:
         """Whether this node should have the tag `own-KEY`."""
         lease = self._leases.get(key)
         # Until its first votes arrive, as after a restart, a lease is not held. Deleting the tag
@@ -598,9 +573,9 @@ class Owners:
 
     async def _update_tags(self) -> None:
         await self._tags.update(
-            self._sticks, is_released=self.is_released, is_booting=self._announces_boot
+            self._needs_sticky_tag, is_released=self.is_released, is_booting=self._announces_boot
         )
 
     def _own_tags_changed(self) -> None:
         if self._tags.is_incomplete:  # there may be room now for a tag that is missing
-            self._plan(BURST)
+            self._plan_review(GATHER_TIME)

@@ -1,16 +1,14 @@
 """`ResourceTags`: sets this node's tags `own-KEY` and `unfit-KEY`, as far as there is room.
 
-A *key* names a resource. `unfit-KEY` tells the other members that this node cannot serve it, and
-`own-KEY` that this node owns it and should keep it. A member's tags are limited to 512 bytes.
+A member's tags are limited to 512 bytes.
 
 Say n1 comes first for a key without a lease, but cannot serve it. n1 sets `unfit-KEY`, so all
 members elect n2. Without the tag, they would go on electing n1. With `sticky`, n2 then sets
 `own-KEY`, so that the key does not move back when n1 has recovered.
 
-A node also sets `unfit-KEY` while it is *booting* (it has started after a shutdown, and not all its
-checks have passed yet), and while it is *drained* (an operator frees it for maintenance) unless a
-lease's votes suffice. The value is then `DRAINED` instead of "1". Elections read only a tag's name;
-the value tells this node which tags to delete afterwards.
+A node also sets `unfit-KEY` while it is booting, and while it is drained unless a lease's votes
+suffice. The value is then `DRAINED` instead of "1". Elections read only a tag's name; the value
+tells this node which tags to delete afterwards.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -126,15 +124,15 @@ class ResourceTags:
         Tags that are neither needed nor set are left out.
         """
         tags = self._agent.tags
-        # A lease tells of a drain in its votes. It *needs* the tag as well if a candidate runs
-        # 0.3.0, which cannot read that. Such a tag may take the last room, as may a booting node's.
+        # A lease tells of a drain in its votes. It needs the tag as well if a candidate runs 0.3.0,
+        # which cannot read that. Such a tag may take the last room, as may a booting node's.
         due = {
             UNFIT + key: is_booting or lease.needs_unfit_tag for key, lease in self._leases.items()
         }
         # A key without a lease has only the tag, and gets it if that leaves `TAGS_SPARED` bytes.
         with_room = self._elected.unfit_tags(is_booting=is_booting)
         due |= {UNFIT + key: UNFIT + key in with_room for key in self._elected.names}
-        # A lease without a majority *wants* the tag if a candidate does not answer, and so may not
+        # A lease without a majority wants the tag if a candidate does not answer, and so may not
         # hear its votes. One silent member can cause that for all leases at once, so these tags
         # must leave `TAGS_SPARED` bytes. One that is set already stays.
         for tag in (UNFIT + key for key, lease in self._leases.items() if lease.wants_unfit_tag):

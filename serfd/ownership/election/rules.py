@@ -1,8 +1,4 @@
-"""`ElectionRules`: the settings of one `Owners`, and the functions that check them.
-
-An `Owners` picks one member for each *key*, the name of a resource. With a *lease*, that member
-needs the votes of a quorum. *Candidates* vote and may hold the lease; *witnesses* only vote.
-"""
+"""`ElectionRules`: the settings of one `Owners`, and the functions that check them."""
 
 import math
 import re
@@ -81,17 +77,14 @@ def common_terms(
     quorum: int | str, lease: float, allowance: float, settle: float, *, is_sticky: bool
 ) -> Terms:
     """Return `ElectionRules.terms` for these arguments of `Owners`. Raises ValueError."""
-    # A candidate whose daemon has run for less than `settle` seconds lets the others bid first.
     if settle < 0:
         raise ValueError(f"settle is {settle:g}, expected 0 or more seconds")
     check_lease(lease, allowance)
     size = quorum_size(quorum)
     members = _voter_count(quorum)
-    # `allowance` is how long the resource may take to stop. `memory` is the longest that a voter
-    # keeps a holder's request once the resource has started: the lease, stretched by `MARGIN` for
-    # late timers, and the stop. The 0.0 stands for `start_max`, which `terms_for` fills in.
     memory = MARGIN * lease + allowance
-    return Terms(size, lease, allowance, 0.0, memory, members, is_sticky, settle=settle)
+    start_max = 0.0  # `terms_for` fills it in
+    return Terms(size, lease, allowance, start_max, memory, members, is_sticky, settle=settle)
 
 
 def quorum_size(quorum: int | str) -> int:

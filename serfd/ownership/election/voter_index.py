@@ -1,12 +1,4 @@
-"""`VoterIndex`: the members that may vote on the keys of one `Owners`, grouped by their state.
-
-`Owners` picks one member for each *key*, the name of a resource, among the members that match its
-setting `tags`. *Witnesses* are named in the settings: they vote, but never own a key. `Candidates`
-reads the groups to choose each key's voters.
-
-Two tags concern ownership. A member sets `own-KEY` (the prefix `STICKY`) while it holds a key that
-stays with its holder, and `unfit-KEY` (the prefix `UNFIT`) while it cannot hold that key.
-"""
+"""`VoterIndex`: the members that may vote on the keys of one `Owners`, grouped by their state."""
 
 from collections.abc import Callable
 

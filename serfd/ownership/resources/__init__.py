@@ -14,4 +14,15 @@
     unit_runs       tells from those signals whether a run has crashed
     restarts        carries out `wait_for_restart`
     splits          says when `gained` must be repeated
+
+Words, besides those of `serfd.ownership`:
+
+    gained, lost  the operator's programs that start and stop a resource
+    step          one pass of a group over its resources, which decides what should run now
+    turn          the time for which a holder keeps trying to start, before it gives up
+    to rest       to be unfit for a while, after giving up
+    test          one run of `check` and one *look* at the unit, with `systemctl show`
+    run           of a unit: from a start to its end
+    attempt       a start of a unit that has not come up
+    reader        any object that stands for a caller of the bus; each follows one unit at a time
 """

@@ -1,8 +1,6 @@
 """`Fitness`: whether this node would serve a resource, judged by its checks and its starts.
 
-The member that holds the resource's lease runs the program `gained` to start it. An *unfit* node
-holds only if no other candidate can. `OwnedResource` judges a *group*, a *leader* and the resources
-that follow it, as a whole.
+`OwnedResource` judges a group as a whole.
 
 Say n1 holds, but its `gained` keeps failing. After `give_up_after`, n1 counts as unfit for `REST`,
 so n2, which is fit, takes over. Otherwise n1 would keep the lease, because it is alive and answers,
@@ -31,10 +29,7 @@ TURN_MAX = 3600.0
 
 
 class GivingUp:
-    """Carries out `give_up_after`: a holder that has failed for that long is unfit for `REST`.
-
-    A *turn* is the time for which a holder keeps trying.
-    """
+    """Carries out `give_up_after`: a holder that has failed for that long is unfit for `REST`."""
 
     def __init__(self, agent: PluginAgent, after: float, due: Callable[[], None]) -> None:
         """`after` is in seconds; 0: never. `due` is called when `note` should be called again."""
@@ -112,7 +107,6 @@ class Fitness:
         self._passes: dict[str, bool | None] = dict.fromkeys(requires)
         """For each requirement, whether it passes; None before its first result."""
         self._unknown: list[str] = []
-        """The requirements that name nothing on this node."""
         self._silent_check = ""
         """A required check that passes only by exiting with 1 in silence; empty if none does."""
         self._unfollow: Callable[[], None] = lambda: None
@@ -174,17 +168,18 @@ class Fitness:
         me = self._agent.name
         what = subject_of(self._agent, self._name)
         problem = None
-        # `view.order` lists the candidates. An empty `_passes` means that `requires` is not set:
-        # then no check makes the holder unfit, however ill it is.
+        # Without `requires`, no check makes the holder unfit, however ill it is.
         if self._unknown and me in view.order:
             cause = f"{what} requires {self._unknown[0]!r}, but {me} has no such check or service"
             remedy = "add it, or correct `requires`"
             problem = NodeProblem("settings", cause, remedy, subject=what)
-        elif is_held and not self._passes and (healthy := self._healthier(view, strangers)):
+        elif is_held and not self._passes and (healthy := self._healthy_successor(view, strangers)):
             cause = f"{what} stays on {me}, which is critical, although {healthy} is healthy"
             remedy = "name the checks that it needs in `requires`, or use serfctl owner -move"
             problem = NodeProblem("owner", cause, remedy, subject=what)
-        elif is_held and self._silent_check and (passing := self._passing(view, strangers)):
+        elif (
+            is_held and self._silent_check and (passing := self._passing_successor(view, strangers))
+        ):
             cause = (
                 f"{what} stays on {me}, where the required check {self._silent_check!r} exits with "
                 f"1, which is only a warning, although {passing} is passing"
@@ -193,21 +188,21 @@ class Fitness:
             problem = NodeProblem("owner", cause, remedy, subject=what)
         self._problem.set(problem)
 
-    def _healthier(self, view: View, strangers: Collection[str]) -> str:
+    def _healthy_successor(self, view: View, strangers: Collection[str]) -> str:
         """Return a healthy candidate that could take over, if this node is critical."""
         if self._agent.tags.get(HEALTH) != Health.CRITICAL.text:
             return ""
-        able = self._able(view, strangers)
+        able = self._possible_successors(view, strangers)
         return next((member.name for member in able if member.tags.get(HEALTH) not in AILING), "")
 
-    def _passing(self, view: View, strangers: Collection[str]) -> str:
+    def _passing_successor(self, view: View, strangers: Collection[str]) -> str:
         """Return a candidate that could take over, and that has not even a warning."""
-        able = self._able(view, strangers)
+        able = self._possible_successors(view, strangers)
         return next(
             (member.name for member in able if health_in(member.tags) == Health.PASSING), ""
         )
 
-    def _able(self, view: View, strangers: Collection[str]) -> Iterator[Member]:
+    def _possible_successors(self, view: View, strangers: Collection[str]) -> Iterator[Member]:
         """Return the other candidates that could take over."""
         able = (name for name in view.order if name not in view.unfit and name not in strangers)
         return filter(None, (self._agent.member(name) for name in able if name != self._agent.name))

@@ -1,15 +1,15 @@
 """`Groups`: the resources of all plugins in one process, so that one can follow another.
 
-A *follower* runs only on the member on which the resource that it `follows` has started. That
-resource may follow another in turn. The one at the end of this chain is the *leader*.
+A follower runs only on the member on which the resource that it `follows` has started. That
+resource may follow another in turn. The one at the end of this chain is the leader.
 
 Say the plugin `owner` has the resource "db", and the address 10.0.0.9/24 of `vip` follows it.
 
 1. Neither plugin knows the other, so both list their resources in `Groups.resources`.
 2. The address asks `followed_by`, which finds "db". With a misspelt name it would raise
    NoLeaderError, and the address would not run.
-3. "db" starts. Each change makes the group take a *step*, which decides what should run now. A step
-   can cause further changes, so `step` queues their steps: none begins in the middle of another.
+3. "db" starts. Each change makes the group take a step. A step can cause further changes, so `step`
+   queues their steps: none begins in the middle of another.
 """
 
 from collections.abc import Callable

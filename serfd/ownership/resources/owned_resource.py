@@ -1,14 +1,11 @@
 """`OwnedResource`: says when this node should run a resource, which may be part of a group.
 
 A plugin such as `owner` or `vip` creates one for each configured resource, and lets its `Holder`s
-start and stop it as `is_wanted` says. The resource runs only under a *lease*, which a quorum of
-*voters* grants to one of the *candidates*. `gained` and `lost` are the programs that start and stop
-it. A holder that is cut off stops the resource when its lease expires. The lease's *allowance* is
-the time that it has for that: the voters make the next holder wait so much longer.
+start and stop it as `is_wanted` says.
 
-A group is a *leader* and the resources that follow it, directly or through others. Each has a lease
-of its own, so a member that knows nothing of the group is still excluded from each part. A follower
-has the leader's voters, and its only candidate is the member on which what it follows has started.
+Each part of a group has a lease of its own, so a member that knows nothing of the group is still
+excluded from each part. A follower has the leader's voters, and its only candidate is the member on
+which what it follows has started.
 
 Say an address follows a database, and n1 hands both to n2. n1 removes the address, and then stops
 the database. n2 starts the database, and only then becomes the candidate for the address. As two
@@ -86,7 +83,7 @@ class OwnedResource:
         if not settings.follows:
             # The lease's allowance covers the longest stop, with `linger`. But the lease gets
             # `linger` too, and leaves it out of what it requests from the voters, so it delays
-            # nobody after a crash. A follower's allowance is set in `_view`.
+            # nobody after a crash. A follower's allowance is set in `_follower_view`.
             allowance = Seconds(self._stop_time + (settings.allowance if needs_allowance else 0.0))
             # With `rank`, a member that returns must not get the resource by its place alone.
             is_sticky = settings.sticky or bool(settings.rank)
@@ -110,10 +107,10 @@ class OwnedResource:
         self._is_out_of_time = False
         """Whether the plugin is ending, so that the resource no longer waits for its followers."""
         self._holders: list[Holder] = []
-        self._reported: bool | None = None
-        """`is_wanted` at the last call of `changed`; None before the first."""
-        # The plugin's last word in `set_fit`; None if it has never called that.
-        self._is_fit: bool | None = None
+        self._told_is_wanted: bool | None = None
+        """None before the first call of `changed`."""
+        # None if the plugin has never called `set_fit`.
+        self._plugin_says_fit: bool | None = None
         self._supervision: Supervision | None = None
         self._has_told_fitness = False
         self._groups: Groups[OwnedResource] = agent.shared(Groups)
@@ -122,13 +119,11 @@ class OwnedResource:
         self._followers: list[OwnedResource] = []
         self._problem = ProblemSlot(agent.report_problem)
         self._leader_grace = Timer.in_plugin(agent, self._report_missing_leader)
-        # Fires at `_waits_until`. It is not a timer of the plugin, because those end before the
-        # hook `stop`, in which a resource still waits for its followers.
+        # Not a timer of the plugin, because those end before the hook `stop`, in which a resource
+        # still waits for its followers.
         self._deadline = Timer(agent.reactor, self._update)
         self._waiting: list[Deferred[None]] = []
-        # With `repeat_gained`, while the resource is wanted: notices that a partition has healed.
         self._splits: Splits | None = None
-        # With `rank`: runs that program, and compares the candidates' results before a start.
         self._scores: Scores | None = None
         if settings.rank:
             self._scores = Scores(
@@ -140,12 +135,9 @@ class OwnedResource:
                 tags=settings.tags,
                 decided=self._update,
             )
-        # With `wait_for_restart`: has the voters reserve the lease while this node restarts.
-        self._restart: RestartWait | None = None
+        self._restart_wait: RestartWait | None = None
         if common.wait_for_restart:
-            self._restart = RestartWait(agent, self._lease)
-        # Finds this node unfit for the resource if a check in `requires` fails, or if starting has
-        # kept failing for `give_up_after`.
+            self._restart_wait = RestartWait(agent, self._lease)
         self._fitness = Fitness(
             agent, name, self._update, requires=common.requires, give_up_after=common.give_up_after
         )
@@ -198,13 +190,13 @@ class OwnedResource:
 
     def set_fit(self, *, is_fit: bool) -> None:
         """Say whether this node can serve the resource; if not, its whole group moves away."""
-        if is_fit is not self._is_fit:
-            self._is_fit = is_fit
+        if is_fit is not self._plugin_says_fit:
+            self._plugin_says_fit = is_fit
             self._update()
 
     async def settled(self) -> None:
         """Wait until this resource is neither starting, stopping, nor waiting for its followers."""
-        if self._reported and not self._may_run():
+        if self._told_is_wanted and not self._may_run():
             stopping = Deferred[None]()
             self._waiting.append(stopping)
             await stopping
@@ -260,10 +252,10 @@ class OwnedResource:
         return self if self._followed is None else self._followed._leader()
 
     def _may_run(self) -> bool:
-        is_next = not self.follows or self._is_next()
-        return self._lease.is_held and is_next and not self._is_held_back()
+        is_in_order = not self.follows or self._has_followed_started()
+        return self._lease.is_held and is_in_order and not self._must_wait_to_start()
 
-    def _is_held_back(self) -> bool:
+    def _must_wait_to_start(self) -> bool:
         """Whether the resource must not start yet, although this node may hold the lease.
 
         That is so while the candidates' ranks are compared, and while the resource that a reload
@@ -272,7 +264,7 @@ class OwnedResource:
         is_comparing = self._scores is not None and self._scores.is_comparing
         return is_comparing or (self.plugin, self.name) in map(_key, self._groups.stopping)
 
-    def _is_next(self) -> bool:
+    def _has_followed_started(self) -> bool:
         """Whether the resource that this one follows has started here, and is not about to stop."""
         return self._followed is not None and self._followed._has_started()
 
@@ -288,7 +280,7 @@ class OwnedResource:
 
     def _is_running(self) -> bool:
         # Once the plugin has been told to run it, it counts even before a `Holder` has begun.
-        is_own = bool(self._reported) or any(holder.is_running for holder in self._holders)
+        is_own = bool(self._told_is_wanted) or any(holder.is_running for holder in self._holders)
         return is_own or self._has_running_follower()
 
     def _has_running_follower(self) -> bool:
@@ -296,10 +288,10 @@ class OwnedResource:
 
     def _awaits_followers(self) -> bool:
         # A group stops in reverse order: what runs stays wanted until its followers have stopped.
-        is_in_time = self._agent.reactor.seconds() < self._waits_until()
-        return bool(self._reported) and is_in_time and self._has_running_follower()
+        is_in_time = self._agent.reactor.seconds() < self._followers_deadline()
+        return bool(self._told_is_wanted) and is_in_time and self._has_running_follower()
 
-    def _waits_until(self) -> float:
+    def _followers_deadline(self) -> float:
         """Return the time at which this resource stops even if its followers still run.
 
         Suppose that n1 is cut off, and the `lost` of a follower hangs. n2 starts the leader after
@@ -330,9 +322,8 @@ class OwnedResource:
 
     def _view_changed(self) -> None:
         """List or unlist this resource in `Groups` as its plugin starts or stops, and update it."""
-        # `Owners` calls this whenever the voters or the holder may have changed. The first call
-        # lists the resource. The first one after `Owners` has closed moves it to `stopping`, where
-        # it stays until `_step` finds that nothing of it runs.
+        # The first call lists the resource. The first one after `Owners` has closed moves it to
+        # `stopping`, where it stays until `_step` finds that nothing of it runs.
         resources = self._groups.resources
         if self.owners.is_closed and self in resources:
             resources.remove(self)
@@ -373,11 +364,11 @@ class OwnedResource:
         # First a follower's lease learns who may hold it, because the rest of the step reads that.
         if self.follows:
             self._find_followed()
-            self._lease.update_members(self._view())
-        # Before `_report` begins a stop: the voters must hear of the restart even if the daemon
+            self._lease.update_members(self._follower_view())
+        # Before the plugin begins a stop: the voters must hear of the restart even if the daemon
         # ends during that stop.
-        if self._restart is not None:
-            self._restart.update(
+        if self._restart_wait is not None:
+            self._restart_wait.update(
                 is_running=self._is_running(), has_failing_check=self._fitness.has_failing_check
             )
         if self._supervision is not None:
@@ -386,13 +377,13 @@ class OwnedResource:
             self._groups.comparing.add(_key(self))
         elif self._lease.is_held:
             self._groups.comparing.discard(_key(self))
-        # The followers go first, because `_report` and `_use_lease` ask whether they still run. The
+        # The followers go first, because the next calls ask whether they still run. The
         # list is copied, because a follower's step may detach it.
         for follower in list(self._followers):
             follower._step()
-        # In this order: `_report` makes the plugin's holders start, which use the lease themselves,
+        # In this order: `_tell_plugin` starts the holders, which use the lease themselves,
         # and only then does `_use_lease` stop saying that the resource is about to start.
-        self._report()
+        self._tell_plugin()
         self._use_lease()
         self._plan_deadline()
         if not (self.follows or self.owners.is_closed):
@@ -440,7 +431,7 @@ class OwnedResource:
                 NodeProblem("settings", cause, remedy, subject=subject, may_pass=False)
             )
 
-    def _view(self) -> View:
+    def _follower_view(self) -> View:
         """Return the voters and the only candidate for the lease of a resource with `follows`.
 
         This also copies the terms of the leader's lease to that lease.
@@ -458,7 +449,7 @@ class OwnedResource:
             holder = leader._lease.holder
             # Releases without leases know no groups, and elect a member for each name separately.
             view = leader._lease.view._replace(elected=leader.owners.elected(self.name))
-            may_hold = self._is_next() and not self.owners.is_released
+            may_hold = self._has_followed_started() and not self.owners.is_released
             if may_hold:
                 candidate = me
             elif holder == me:  # the group is here, but this part is not due yet, or no longer
@@ -473,16 +464,18 @@ class OwnedResource:
             is_closed=self.owners.is_closed,
         )
 
-    def _report(self) -> None:
+    def _tell_plugin(self) -> None:
         """Call `changed` if `is_wanted` has changed, and wake those that wait in `settled`."""
         is_wanted = self.is_wanted
         # The first call of `changed` waits until it is known whether this node will run the
         # resource. An earlier daemon may have left it running, and an early "not wanted" would stop
         # it only to start it again.
-        is_open = self._reported is None and (self._lease.is_undecided or self._is_held_back())
-        if is_wanted is self._reported or is_open:
+        is_undecided = self._told_is_wanted is None and (
+            self._lease.is_undecided or self._must_wait_to_start()
+        )
+        if is_wanted is self._told_is_wanted or is_undecided:
             return
-        self._reported = is_wanted
+        self._told_is_wanted = is_wanted
         self._splits = None  # ends the loop of `_look_for_split`
         self._changed()
         # `repeat_gained` applies only without a quorum, and a follower has that of its leader.
@@ -502,9 +495,9 @@ class OwnedResource:
         """
         # This resource's own holders report to the lease themselves. So `is_running` below is only
         # about the followers, whose holders use other leases.
-        is_about_to_start = self._lease.is_held and not self._reported
+        is_about_to_start = self._lease.is_held and not self._told_is_wanted
         followers = [holder for part in self._parts()[1:] for holder in part._holders]
-        is_following = any(part._reported for part in self._parts()[1:]) or any(
+        is_following = any(part._told_is_wanted for part in self._parts()[1:]) or any(
             holder.keeps_lease for holder in followers
         )
         self._lease.use(
@@ -514,15 +507,15 @@ class OwnedResource:
             stuck_for=max((holder.stuck_for for holder in followers), default=0.0),
         )
         # An earlier daemon may have left a request with the voters, which keeps other members from
-        # starting. The lease ends it once each user has *acted*: has started or stopped its part
-        # with success, and so knows what runs here. That must include the followers. Before the
-        # plugin has created a holder, nothing is known.
+        # starting. The lease ends it once each user has started or stopped its part with success,
+        # and so knows what runs here. That must include the followers. Before the plugin has
+        # created a holder, nothing is known.
         has_acted = bool(self._holders) and all(holder.has_acted for holder in followers)
         self._lease.set_acted(self, has_acted=has_acted)
 
     def _plan_deadline(self) -> None:
-        awaits_followers = self._reported and not self._may_run()
-        self._deadline.set_at(self._waits_until() if awaits_followers else math.inf)
+        awaits_followers = self._told_is_wanted and not self._may_run()
+        self._deadline.set_at(self._followers_deadline() if awaits_followers else math.inf)
 
     def _judge_fitness(self) -> None:
         # For `give_up_after`, a group has started when all parts work, and has failed when any has.
@@ -555,7 +548,7 @@ class OwnedResource:
         """Tell `Owners` whether this node can serve the resource and all that follow it."""
         # None is no opinion. If there has never been one, `Owners` need not maintain the tag
         # `unfit-NAME`. If the last one has gone with a follower, this node is fit again.
-        verdicts = (self._fitness.is_fit, *(part._is_fit for part in self._parts()))
+        verdicts = (self._fitness.is_fit, *(part._plugin_says_fit for part in self._parts()))
         known = [is_fit for is_fit in verdicts if is_fit is not None]
         if known or self._has_told_fitness:
             self._has_told_fitness = True
@@ -591,7 +584,7 @@ class OwnedResource:
             agent.logger.info("%s: another member may have had it; repeating gained", self.name)
             holder = self._holders[-1]
             holder.repeat(partial(holder.run, settings.gained))
-        # `term` is the lease's duration, so this looks several times between two renewals.
+        # This looks several times between two renewals.
         agent.later(term / STEPS, self._look_for_split, splits)
 
 

@@ -1,8 +1,4 @@
-"""`OwnedThings`: all resources of one plugin, which it releases and reloads together.
-
-A *resource*, such as a floating IP, runs on the one member to which the voters grant its *lease*.
-Each resource has an `Owners`, which takes part in that election for this node.
-"""
+"""`OwnedThings`: all resources of one plugin, which it releases and reloads together."""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Generic, Protocol, TypeVar
@@ -45,7 +41,6 @@ class OwnedThings(dict[str, T], Generic[S, T]):
         """Return tags that name the resources this node cannot serve yet; for hook `first_tags`."""
         tags: dict[str, str] = {}
         for thing in self.values():
-            # A node has limited room for tags, and `besides` names those that already take some.
             tags |= thing.owners.first_tags(besides=tags)
         return tags
 
@@ -56,8 +51,8 @@ class OwnedThings(dict[str, T], Generic[S, T]):
     async def reload(self, settings: Mapping[str, S]) -> None:
         """Release the resources whose settings have changed, and take them with the new ones."""
         old = {name: thing for name, thing in self.items() if settings.get(name) != thing.settings}
-        # `old` has the changed and the removed resources. A changed one is reserved: its lease is
-        # not given back during the stop, so no other member takes it before its successor here can.
+        # A changed resource is reserved: its lease is not given back during the stop, so no other
+        # member takes it before its successor here can.
         reserved = {name: thing.owners.reserve() for name, thing in old.items() if name in settings}
         try:
             await _release(list(old.values()))
@@ -67,8 +62,6 @@ class OwnedThings(dict[str, T], Generic[S, T]):
                 del self[name]
             for name in settings.keys() - self.keys():
                 self[name] = self._make(name, settings[name])
-            # `reserve` has returned a function that takes the new `Owners`. The reservation then
-            # lasts until they hold the lease or do not want it, or until it times out.
             for name, end in reserved.items():
                 end(self[name].owners)
 

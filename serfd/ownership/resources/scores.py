@@ -1,10 +1,10 @@
 """`Scores`: a program says which candidate should start a resource that has no holder.
 
-The program is the setting `rank`. The member that wins the resource's *lease*, the right to run it,
-starts nothing yet. It has the candidates run the program, and passes the lease to the best one by
-an *offer*: it invites that candidate to ask for a handover, as after an operator's move. Only the
-lease proves that the last holder has stopped, so only its winner can ask for scores that the last
-holder no longer changes. See docs/spec/leases.md.
+The program is the setting `rank`. The member that wins the resource's lease starts nothing yet. It
+has the candidates run the program, and offers the lease to the best one: it invites that candidate
+to ask for a handover, as after an operator's move. Only the lease proves that the last holder has
+stopped, so only its winner can ask for scores that the last holder no longer changes. See
+docs/spec/leases.md.
 
 Say the program prints how far a replica has got, and the primary n1 fails. n2 wins the lease, but
 n3 has the higher score, so n2 passes the lease to n3. By the order alone, n2 would start, and the
@@ -67,12 +67,12 @@ class _Comparison(Struct):
 
     number: int
     until: float
-    """The end of the wait for scores, and then of the wait for the first of `better`."""
+    """The end of the wait for scores, and then of the wait for the first of `offers_due`."""
     scores: dict[str, Decimal | None] = {}
     questions: "dict[str, Deferred[bytes | NoAnswer]]" = {}
     """By candidate, those whose answer is awaited."""
-    better: list[str] | None = None
-    """Once the scores are in, the candidates that are still to get an offer, best one first."""
+    offers_due: list[str] | None = None
+    """Those still to get an offer, best one first; None while the scores are collected."""
 
 
 class Scores:
@@ -114,7 +114,7 @@ class Scores:
     def lease_changed(self, *, was_comparing: bool) -> None:
         """Begin a comparison if this node has won the lease, unless by a move or in a reload.
 
-        `was_comparing`: this node's last holding has ended before the scores had decided.
+        A reload is no exception if it has interrupted a comparison.
         """
         lease = self._lease
         if self._was_held and lease.is_held:  # a confirmation, as before a repeated start
@@ -153,24 +153,24 @@ class Scores:
         now = self._agent.reactor.seconds()
         if comparison is None:
             return
-        # `better` is the phase. None: scores are being collected. Not empty: its first member has
-        # the offer, and has not taken it if `until` is reached, since losing the lease would have
-        # ended the comparison. Empty: nobody better is left, and this node starts.
-        if comparison.better is None and (now >= comparison.until or self._has_all(comparison)):
-            comparison.better = self._better(comparison)
+        # An offer that reaches `until` was not taken, since losing the lease ends the comparison.
+        if comparison.offers_due is None and (
+            now >= comparison.until or self._has_all_scores(comparison)
+        ):
+            comparison.offers_due = self._better_candidates(comparison)
             comparison.until = now + OFFER
-        elif comparison.better and now >= comparison.until:
-            late = comparison.better.pop(0)
+        elif comparison.offers_due and now >= comparison.until:
+            late = comparison.offers_due.pop(0)
             comparison.until = now + OFFER
             self._agent.logger.warning("%s: %s has not taken over", self._name, late)
-        # `is_chosen`: an operator has moved the resource here meanwhile, whatever the scores say.
-        if comparison.better == [] or self._lease.is_chosen:
+        # An operator may have moved the resource here meanwhile, whatever the scores say.
+        if comparison.offers_due == [] or self._lease.is_chosen:
             self._end_comparison()
             self._decided()
             return
         self._timer.set_at(comparison.until)
         self._timer.set_within(ASK_INTERVAL)
-        if comparison.better is None:
+        if comparison.offers_due is None:
             for member in self._unanswered(comparison):
                 if member not in comparison.questions:
                     self._ask_for_score(comparison, member)
@@ -180,17 +180,14 @@ class Scores:
             # Each offer is sent once, because it says for how long it stands. Its answer is of no
             # use: a candidate accepts by asking for the lease.
             offer = _Ask(comparison.number, offered_for)
-            _ = self._ask(comparison.better[0], offer, timeout=ASK_INTERVAL)
+            _ = self._ask(comparison.offers_due[0], offer, timeout=ASK_INTERVAL)
 
     def _candidates(self) -> list[str]:
         """Return the fit candidates, or all if none of those would take the resource."""
         view = self._lease.view
         heard = self._lease.heard
-        # `order` has the candidates, best one first. The `unfit` ones among them should hold only
-        # if nobody else can.
         fit = [name for name in view.order if name not in view.unfit]
-        # A member votes with the role `VOTER` if it will not take the resource, as when it is
-        # drained. One that is not in `heard`, such as this node, counts as willing.
+        # One that has not been heard, such as this node, counts as willing.
         is_any_willing = any(
             name not in heard or heard[name].vote.role is not Role.VOTER for name in fit
         )
@@ -211,14 +208,14 @@ class Scores:
     def _unanswered(self, comparison: _Comparison) -> list[str]:
         return [name for name in self._candidates() if name not in comparison.scores]
 
-    def _has_all(self, comparison: _Comparison) -> bool:
+    def _has_all_scores(self, comparison: _Comparison) -> bool:
         # n1 has died, and its lease expires before membership knows, so it is still a candidate.
-        # Its score is not waited for unless it still votes; `uptimes` has the voters that answer.
+        # Its score is not waited for unless it still votes.
         lease = self._lease
         gone = "" if lease.last_holder in lease.uptimes else lease.last_holder
         return all(name == gone for name in self._unanswered(comparison))
 
-    def _better(self, comparison: _Comparison) -> list[str]:
+    def _better_candidates(self, comparison: _Comparison) -> list[str]:
         """Log the scores, and return the candidates whose score is higher than this node's."""
         found = {name: comparison.scores.get(name) for name in self._candidates()}
         shown = (
@@ -246,8 +243,8 @@ class Scores:
     def _answered(self, comparison: _Comparison, member: str, answer: bytes | NoAnswer) -> None:
         """Record a candidate's score. It has none with an older release, or no program."""
         del comparison.questions[member]
-        # `SILENT`: the program still runs, or a packet was lost. `ABSENT`: the member has no score,
-        # which is final unless its plugin has yet to start. Without an entry, `_go_on` asks again.
+        # The program still runs, a packet was lost, or the member's plugin has yet to start.
+        # Without an entry, `_go_on` asks again.
         if answer is NoAnswer.SILENT or (
             answer is NoAnswer.ABSENT and self._is_starting_up(member)
         ):
@@ -256,13 +253,12 @@ class Scores:
             comparison.scores[member] = Decimal(answer.decode())
         else:
             comparison.scores[member] = None
-        if comparison.better is None and self._has_all(comparison):
+        if comparison.offers_due is None and self._has_all_scores(comparison):
             self._timer.set(0.0)
 
     def _is_starting_up(self, member: str) -> bool:
         """Whether a candidate's daemon votes already, but its plugin has yet to start."""
         heard = self._lease.heard.get(member)
-        # `STRANGER` is the role of a voter on which no plugin has the resource, or not yet.
         is_other = member not in (self._agent.name, self._lease.last_holder)
         is_voter = member in self._lease.view.voters
         return is_other and is_voter and (heard is None or heard.vote.role is Role.STRANGER)
@@ -279,7 +275,7 @@ class Scores:
             return NoAnswer.ABSENT
         # This node, n1, has given up starting the resource, and n2 has given up after it. Now n3
         # has won the lease. If n1 answered with a higher score, it would get the resource back, and
-        # n3 would never have its turn. `is_passed_on` is true in just that case.
+        # n3 would never have its turn.
         if self._lease.is_passed_on and winner != self._agent.name:
             return NoAnswer.ABSENT
         if run is None or run.comparison != ask.comparison:

@@ -1,7 +1,5 @@
 """`Splits`: tells a holder without a quorum when another member may have held too, and has stopped.
 
-The holder of a resource keeps asking the other members, its *voters*, several times in each *term*,
-the duration of its lease. Their votes name any other member that holds or requests the resource.
 `OwnedResource` runs the program `gained` again after each split.
 
 n1 and n2 are separated, and both tell a provider to send an address to them. When they meet, n2
@@ -47,7 +45,6 @@ class Splits:
             # A vote from before this holding, or from a voter that is silent now, says nothing.
             if asked_at < max(self._since, now - SILENCE * term):
                 continue
-            # `rivals` are other members that request the lease; `holder` is another that holds it.
             has_rival |= bool(vote.rivals or vote.holder)
             last = self._last.get(name)
             contact = _Contact(asked_at, vote.uptime or 0.0)

@@ -1,16 +1,7 @@
 """`Supervision`: notices when a resource dies on its holder, and starts it again.
 
-While this node holds the resource, it is *tested* at intervals: serfd runs the setting `check`, a
-program, and looks at the resource's systemd unit, if it has them. `OwnedResource.watch` sets this
-up.
+While this node holds the resource, it is tested at intervals. `OwnedResource.watch` sets this up.
 """
-
-# The states of a unit that matter here:
-# - RETRYING: a start has failed, and a later one may succeed.
-# - CANNOT_START: starts have gone on failing beyond a grace period.
-# - LONG_ATTEMPT: after CANNOT_START, one attempt has lasted since the previous look.
-# - CRASHING: it started well, but keeps crashing. FAILED: it has failed for good.
-# `state.is_retried` is true for the first three. The `Holder` runs the resource's starts and stops.
 
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -74,8 +65,6 @@ class ReportedUnit:
     @property
     def state(self) -> UnitState:
         """The `UnitState` that corresponds to the results of the two functions."""
-        # `name` is what `failed_unit` has last returned, so it is empty unless the unit has failed.
-        # `has_started` is False if its starts keep failing, and None while a retry may succeed.
         if (has_started := self._has_started()) is None:
             return UnitState.LONG_ATTEMPT if self.name else UnitState.RETRYING
         if has_started:
@@ -135,9 +124,9 @@ class Supervision:
         """Why `condition` is `fails`."""
         self._passes: bool | None = None if check else True
         """Whether `check` passes; None after a start, until it passes or has failed enough."""
-        self._failures = 0
+        self._failed_checks = 0
         """How many times in a row `check` has failed."""
-        self._restarts = 0
+        self._fruitless_restarts = 0
         """How many times the resource has been started again without coming to work."""
         self._pause_ends_at = 0.0
         """The reactor's time before which the next of those starts must not begin."""
@@ -169,7 +158,7 @@ class Supervision:
         self._timer.cancel()
         if self._testing is not None:
             self._testing.cancel()
-        self._failures = self._restarts = 0
+        self._failed_checks = self._fruitless_restarts = 0
         self.condition = UNTESTED
         self.fault = None
         self._passes = None if self._check else True
@@ -189,10 +178,10 @@ class Supervision:
             error, start_unit = await self._testing
         finally:
             self._testing = None
-        self._failures = self._failures + 1 if error else 0
+        self._failed_checks = self._failed_checks + 1 if error else 0
         self._judge(error)
         # Fewer failures than `FAILURES` decide nothing: the last verdict stands.
-        if not error or self._failures >= FAILURES:
+        if not error or self._failed_checks >= FAILURES:
             self._passes = not error
         # Only during this call can `is_working` say that a unit cannot start.
         self._is_test_fresh = True
@@ -202,10 +191,10 @@ class Supervision:
         # restarts nothing. Without one, a unit whose start has failed is left to systemd's retries,
         # until `look` returns `start_unit` because systemd has given up.
         pause = INTERVAL
-        if self._failures >= FAILURES:
+        if self._failed_checks >= FAILURES:
             pause = min(pause, await self._restart_if_due(self._take))
         elif self._check or not self._unit.state.is_retried:
-            self._restarts = 0
+            self._fruitless_restarts = 0
         elif start_unit is not None:
             pause = min(pause, await self._restart_if_due(start_unit))
         if self._holder.is_held:
@@ -216,12 +205,12 @@ class Supervision:
         now = self._agent.reactor.seconds
         # The first restart is at once, and later ones wait for the growing pause. `_round` tests
         # again when that ends, so that a resource which has recovered is not restarted.
-        if not self._restarts or now() >= self._pause_ends_at:
+        if not self._fruitless_restarts or now() >= self._pause_ends_at:
             if not self._holder.error:  # else the holder is repeating a start that has failed
                 self._holder.repeat(partial(self._when_granted, start))
                 await self._holder.settled()
-            self._restarts += 1
-            self._pause_ends_at = now() + _PAUSES.pause(self._restarts)
+            self._fruitless_restarts += 1
+            self._pause_ends_at = now() + _PAUSES.pause(self._fruitless_restarts)
         left: float = self._pause_ends_at - now()
         return max(left, RETRY_MIN)
 
@@ -254,7 +243,7 @@ class Supervision:
         subject = subject_of(self._agent, self._name)
         unit = self._unit.name
         state = self._unit.state
-        if self._failures >= FAILURES:
+        if self._failed_checks >= FAILURES:
             remedy = "remove the cause, which the log shows; serfd keeps starting it"
             return NodeProblem(
                 "owner", f"{subject} fails its check: {error}", remedy, subject=subject

@@ -1,7 +1,6 @@
 """`UnitBus`: one connection to the system bus, on which systemd announces the changes of units.
 
-jeepney writes and parses the messages. The bus lets every user subscribe. A *reader* is any object
-that stands for a caller; each follows one unit at a time.
+jeepney writes and parses the messages. The bus lets every user subscribe.
 """
 
 import re
