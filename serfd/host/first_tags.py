@@ -1,7 +1,7 @@
 """`FirstTags`: sets the tags that plugins return from their hook `first_tags`.
 
-`PluginHost` calls it before the node gossips, and at a reload for new or changed plugins. A
-*drop-in* is a plugin whose file lies in `drop_in_dir`; its failure stops neither start nor reload.
+`PluginHost` calls it before the node gossips, and at a reload for new or changed plugins. The
+failure of a drop-in stops neither start nor reload.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -24,8 +24,8 @@ class FirstTags:
     def __init__(self, agent: Agent, watchdog: Watchdog) -> None:
         self._agent = agent
         self._watchdog = watchdog
-        self._results: dict[str, Mapping[str, str]] = {}
-        """By the name of the plugin; empty for a plugin without the hook."""
+        self._last_tags_by_plugin: dict[str, Mapping[str, str]] = {}
+        """Empty for a plugin without the hook."""
         self.drop_in_answered: Callable[[LoadedPlugin, str], None] = lambda plugin, why: None
         """Gets each drop-in that was asked, and why it has failed; empty if it has not."""
 
@@ -37,7 +37,9 @@ class FirstTags:
         """
         # A bundled plugin that has run keeps its tags up to date by itself.
         asked = [
-            plugin for plugin in plugins if not (plugin.is_bundled and plugin.name in self._results)
+            plugin
+            for plugin in plugins
+            if not (plugin.is_bundled and plugin.name in self._last_tags_by_plugin)
         ]
         results: dict[str, Mapping[str, str]] = {plugin.name: {} for plugin in asked}
         tags: dict[str, str] = {}
@@ -45,20 +47,18 @@ class FirstTags:
             why = ""
             try:
                 results[plugin.name] = await self._ask(plugin, blocking=blocking)
-                merged = tags | dict(self._changed(plugin.name, results[plugin.name]))
-                self._check(plugin.name, merged, delete=self._abandoned(results))
+                merged = tags | dict(self._tags_to_set(plugin.name, results[plugin.name]))
+                self._check(plugin.name, merged, delete=self._abandoned_tags(results))
                 tags = merged
             except SerfdError as error:
-                # `is_signal`: the hook has failed only because a signal is ending the daemon's
-                # start.
                 if not plugin.found.is_drop_in or is_signal(error):
                     raise
                 why = str(error)
                 del results[plugin.name]
             if plugin.found.is_drop_in:
                 self.drop_in_answered(plugin, why)
-        delete = self._abandoned(results)
-        self._results |= results
+        delete = self._abandoned_tags(results)
+        self._last_tags_by_plugin |= results
         if tags or delete:
             # The tags take effect at once, and the result is not awaited. They are not stored
             # first, because a node must be able to turn critical even on a full disk. A failure to
@@ -68,7 +68,7 @@ class FirstTags:
 
     def forget(self, plugin: str) -> None:
         """Forget the result of a plugin that was removed. Its tags stay."""
-        self._results.pop(plugin, None)
+        self._last_tags_by_plugin.pop(plugin, None)
 
     def _check(self, plugin: str, tags: Mapping[str, str], *, delete: Sequence[str]) -> None:
         try:
@@ -77,8 +77,6 @@ class FirstTags:
             raise ConfigError(f"plugin {plugin!r}: {FIRST_TAGS}: {error}") from None
 
     async def _ask(self, plugin: LoadedPlugin, *, blocking: bool) -> dict[str, str]:
-        # `child` is set if the plugin has a process of its own. With `blocking`, the daemon waits
-        # for that process without running the reactor.
         if plugin.child is not None:
             return dict(await plugin.child.first_tags(blocking=blocking))
         limit = plugin.agent.hook_timeout
@@ -87,23 +85,23 @@ class FirstTags:
         with self._watchdog.loading(plugin.name, FIRST_TAGS, limit, must_end=must_end):
             return dict(first_tags_of(plugin))
 
-    def _changed(self, plugin: str, result: Mapping[str, str]) -> Mapping[str, str]:
+    def _tags_to_set(self, plugin: str, result: Mapping[str, str]) -> Mapping[str, str]:
         """Return the tags of a result that are to be set.
 
         After a plugin's first result, those are the tags that differ from its last one. `health` is
         then left out: from this hook it means "not checked yet", which is no longer true.
         """
-        last = self._results.get(plugin)
+        last = self._last_tags_by_plugin.get(plugin)
         if last is None:
             return result
         return {k: value for k, value in result.items() if k != HEALTH_TAG and last.get(k) != value}
 
-    def _abandoned(self, results: Mapping[str, Mapping[str, str]]) -> list[str]:
+    def _abandoned_tags(self, results: Mapping[str, Mapping[str, str]]) -> list[str]:
         """Return the tags that no plugin returns any longer, unless somebody has changed them."""
-        kept = {HEALTH_TAG}.union(*(self._results | dict(results)).values())
+        kept = {HEALTH_TAG}.union(*(self._last_tags_by_plugin | dict(results)).values())
         return [
             tag
             for plugin in results
-            for tag, value in self._results.get(plugin, {}).items()
+            for tag, value in self._last_tags_by_plugin.get(plugin, {}).items()
             if tag not in kept and self._agent.tags.get(tag) == value
         ]

@@ -2,4 +2,12 @@
 
 `plugin_agent.py` adds the optional features to that agent, and the other modules carry out its
 methods. Plugins import all of it from `serfd.hooks`.
+
+Terms:
+
+- A *subscription* is a timer, watch or listener that lasts while its plugin runs.
+- A *question* goes straight to one member, and is repeated until its answer comes. Its *topic*
+  names its kind, and has the encodings.
+- A *drain* puts service instances into maintenance, and waits until every *reader*, such as a
+  plugin that configures a load balancer, has applied that.
 """

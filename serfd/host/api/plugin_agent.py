@@ -38,10 +38,6 @@ class PluginAgent(CorePluginAgent, FullClusterAgent):
     list of strings.
     """
 
-    # `_while_running(begin)` calls `begin` as soon as the plugin runs. `begin` returns a function
-    # that undoes it, which is called when the plugin stops or calls the function that it has got. A
-    # *drain* puts instances into maintenance, and waits until their *readers*, such as a plugin
-    # that configures a load balancer, have stopped using them.
     if TYPE_CHECKING:
         _agent: FullAgent
 
@@ -110,19 +106,17 @@ class PluginAgent(CorePluginAgent, FullClusterAgent):
             return PluginReader(self, self._agent.readers, apply, service).stop
 
         def end() -> None:
-            if stops:
-                stops.pop()()
+            if pending_stops:
+                pending_stops.pop()()
                 self.reads.remove(service)
-                # `caller` is None unless the plugin runs. `retire` tells the cluster that the
-                # plugin no longer reads the service. One that is stopping must not say so, because
-                # drains have to wait for its next instance.
+                # A plugin that is stopping must not retire as a reader, because drains have to wait
+                # for its next instance.
                 if self._subscriptions.caller is not None:
                     self._agent.readers.retire(self.plugin)
 
-        # The host announces `reads` to the cluster before the plugin starts. `stops` is a list so
-        # that `end` can empty it, and then does nothing if it is called again.
+        # The host announces the service to the cluster before the plugin starts.
         self.reads.append(service)
-        stops = [self._while_running(begin)]
+        pending_stops = [self._while_running(begin)]
         return end
 
     def check_output(self, instance: Instance, *, timeout: float = 1.0) -> "Deferred[str]":

@@ -1,8 +1,7 @@
 """`PluginReader`: runs a plugin's function for each change that a drain waits for.
 
-A *drain* puts service instances into maintenance, and waits until every *reader*, such as a plugin
-that configures a proxy, has applied that. The daemon's `Readers` hands each such request to this
-class as a numbered *job*, and gets the outcome back. The class lives in the plugin's process.
+The daemon's `Readers` hands each change to this class as a numbered job, and gets the outcome back.
+The class lives in the plugin's process.
 """
 
 import asyncio

@@ -1,8 +1,4 @@
-"""`PluginTopics`: the questions that one plugin asks, and those that it answers.
-
-A *question* goes straight to one member, and is repeated until its answer comes. A `Topic` names a
-kind of question, and has the encodings for it and its answer. The `Carrier` sends the packets.
-"""
+"""`PluginTopics`: the questions that one plugin asks, and those that it answers."""
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
@@ -44,16 +40,15 @@ class PluginTopics:
     def __init__(self, carrier: Carrier, plugin: str) -> None:
         self._carrier = carrier
         self._plugin = plugin
-        # This calls each `begin` once the plugin runs, and ends what that began when it stops.
         self._subscriptions = Subscriptions()
-        # By topic, the function that stops answering it. A new `answer` replaces the earlier one.
-        self._ends: dict[str, End] = {}
+        # A new `answer` replaces the earlier one for its topic.
+        self._end_by_topic: dict[str, End] = {}
 
     def ask(
         self, member: str, topic: Topic[Q, A], question: Q, *, timeout: float, interval: float
     ) -> Deferred[A | NoAnswer]:
         """See `PluginAgent.ask`."""
-        own = self._own(topic)
+        own = self._own_topic(topic)
         return asking.ask(self._carrier, member, own, question, timeout=timeout, interval=interval)
 
     def request(
@@ -66,14 +61,14 @@ class PluginTopics:
         interval: float = asking.INTERVAL,
     ) -> Deferred[A | NoAnswer]:
         """Like `ask`, but `timeout` and `interval` are for a LAN, and grow on a slower link."""
-        own = self._own(topic)
+        own = self._own_topic(topic)
         return asking.request(
             self._carrier, member, own, question, timeout=timeout, interval=interval
         )
 
     def answer(self, topic: Topic[Q, A], reply: Reply[Q, A]) -> End:
         """See `PluginAgent.answer`."""
-        own = self._own(topic)
+        own = self._own_topic(topic)
 
         def begin() -> End:
             caller = self._subscriptions.caller
@@ -82,16 +77,16 @@ class PluginTopics:
                 self._carrier, own, _Replies(self._carrier, own, reply, caller).asked
             )
 
-        if end_earlier := self._ends.get(own.name):
+        if end_earlier := self._end_by_topic.get(own.name):
             end_earlier()
-        end = self._ends[own.name] = self._subscriptions.add(begin)
+        end = self._end_by_topic[own.name] = self._subscriptions.add(begin)
         return end
 
     def serve(self, caller: Caller | None) -> None:
         """Begin to answer through `caller`; with None, end that."""
         self._subscriptions.serve(caller)
 
-    def _own(self, topic: Topic[Q, A]) -> Topic[Q, A]:
+    def _own_topic(self, topic: Topic[Q, A]) -> Topic[Q, A]:
         """Return the topic under the plugin's name, with encodings that check each message."""
         name = name_on_the_wire(self._plugin, topic.name)
         return Topic(name, _checked(topic.question, "question"), _checked(topic.answer, "answer"))
@@ -106,19 +101,19 @@ class _Replies:
         self._send = partial(asking.send_answer, carrier, topic)
         self._reply = reply
         self._caller = caller
-        self._under_way: dict[tuple[str, bytes], deque[Question]] = {}
+        self._copies_under_way: dict[tuple[str, bytes], deque[Question]] = {}
         """By member and payload, the copies of each question that is being worked on."""
 
     def asked(self, arrived: Question, question: object) -> None:
         key = arrived.member, arrived.payload
-        if key in self._under_way:
-            self._under_way[key].append(arrived)
-        elif len(self._under_way) < ANSWERING_MAX:
-            copies = self._under_way[key] = deque([arrived], maxlen=REPETITIONS_MAX)
+        if key in self._copies_under_way:
+            self._copies_under_way[key].append(arrived)
+        elif len(self._copies_under_way) < ANSWERING_MAX:
+            copies = self._copies_under_way[key] = deque([arrived], maxlen=REPETITIONS_MAX)
             call = partial(self._call, copies, question)
             # The log names a call by `__name__`, which should be that of the plugin's function.
             call.__dict__["__name__"] = getattr(self._reply, "__name__", "answer")
-            _ = self._caller.call(call).addCallback(lambda _: self._under_way.pop(key))
+            _ = self._caller.call(call).addCallback(lambda _: self._copies_under_way.pop(key))
 
     def _call(self, copies: deque[Question], question: object) -> Coroutine[Any, Any, None] | None:
         def send(reply: object) -> None:

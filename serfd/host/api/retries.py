@@ -28,8 +28,7 @@ class Retries:
         """The function of `timer` must cause another call."""
         self._timer = timer
         self._failures = failures
-        self._attempts = 0
-        """How many calls in a row have failed, or have raised `RetryLater`."""
+        self._unsuccessful_in_a_row = 0
         self.end = failures.end
         """Ends the plugin's problem, if any, because the function is no longer used."""
 
@@ -67,12 +66,12 @@ class Retries:
                 raise
 
     def _succeeded(self) -> None:
-        self._attempts = 0
+        self._unsuccessful_in_a_row = 0
         self._failures.note(has_failed=False)
 
     def _postpones(self, error: BaseException) -> bool:
         """Plan the next attempt, and return whether the function has only asked for that."""
-        self._attempts += 1
-        self._timer.set(pause_after(error, self._attempts))
+        self._unsuccessful_in_a_row += 1
+        self._timer.set(pause_after(error, self._unsuccessful_in_a_row))
         self._failures.note(has_failed=not isinstance(error, RetryLater))
         return isinstance(error, RetryLater)

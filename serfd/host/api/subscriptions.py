@@ -52,27 +52,27 @@ class Subscriptions:
     def __init__(self) -> None:
         self.caller: Caller | None = None
         """None unless the plugin runs."""
-        self._all: dict[Callable[[], End], End | None] = {}
-        """The function that begins each, with the one that ends it while the plugin runs."""
+        self._end_by_begin: dict[Callable[[], End], End | None] = {}
+        """A subscription has no `End` until the plugin runs."""
 
     def add(self, begin: Callable[[], End]) -> End:
         """Call `begin` as soon as the plugin runs, and its result when the subscription ends."""
-        self._all[begin] = None if self.caller is None else begin()
+        self._end_by_begin[begin] = None if self.caller is None else begin()
         return partial(self.end, begin)
 
     def end(self, begin: Callable[[], End]) -> None:
         """End a subscription, unless it has ended."""
-        if end := self._all.pop(begin, None):
+        if end := self._end_by_begin.pop(begin, None):
             end()
 
     def serve(self, caller: Caller | None) -> None:
         """Begin all subscriptions; with None, end them."""
         self.caller = caller
-        for begin in tuple(self._all):
+        for begin in tuple(self._end_by_begin):
             if caller is None:
                 self.end(begin)
-            elif begin in self._all:
-                self._all[begin] = begin()
+            elif begin in self._end_by_begin:
+                self._end_by_begin[begin] = begin()
 
     def timer(self, delay: float, step: Step, *, is_repeated: bool) -> End:
         """Take a step after `delay` seconds; if repeated, that long after each has ended."""
@@ -116,19 +116,18 @@ class Failures:
         self._owner = owner
         self._interval = interval
         self.count = 0
-        self._told: Caller | None = None
-        """The caller that shows the plugin as failing because of this function, if any does."""
+        self._caller_showing_failure: Caller | None = None
         self._has_ended = False
 
     def note(self, *, has_failed: bool) -> None:
         """Take the outcome of a call."""
         self.count = count = self.count + 1 if has_failed and not self._has_ended else 0
         is_failing = count >= FAILURES_MAX or count * self._interval >= FAILING_TIME_MAX
-        before = self._told
-        self._told = self._owner.caller if is_failing else None
-        caller = self._told or before
+        before = self._caller_showing_failure
+        self._caller_showing_failure = self._owner.caller if is_failing else None
+        caller = self._caller_showing_failure or before
         if caller is not None:
-            caller.judge_function(id(self), is_failing=self._told is not None)
+            caller.judge_function(id(self), is_failing=self._caller_showing_failure is not None)
 
     def end(self) -> None:
         """Forget the failures and ignore further ones, because the function is no longer used."""

@@ -4,6 +4,14 @@ The child runs the ordinary `PluginAgent` and `HookCaller` (`server`), on a prox
 `Agent` (`bridge`) and a copy of its members (`replica`). The daemon keeps the mailbox, calls hooks
 through `caller`, and supervises the `process` with `supervisor`.
 
+Terms:
+
+- Over the bridge, either end can *tell* (call and forget) or *ask* (get a Deferred). Only the child
+  can also block for a result, with `call` and `get`.
+- Each end offers one *root* object, which the other end has as `bridge.other`.
+- Plain values are copied. Any other object is *lent*: it travels as a number, and the other end
+  uses it through a proxy.
+
 A new member of the plugins' `Agent` needs no code here if it follows these rules:
 
 - It uses only public members of the daemon's `Agent`, or it is a member of `NodeView`.

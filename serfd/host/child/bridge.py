@@ -1,10 +1,9 @@
 """`Bridge`: one end of the calls between the daemon and a child. It has no socket.
 
-A *child* is the process of a plugin with `own_process`. Both ends can `tell` (call and forget) and
-`ask` (get a Deferred). Only the child can also block for a result, with `call` and `get`.
+Both ends can `tell` (call and forget) and `ask` (get a Deferred). Only the child can also block for
+a result, with `call` and `get`.
 
-Plain values are copied. Any other object is *lent*: it travels as a number, and the other end uses
-it through a `Remote`, which *releases* it when garbage collected. A child can lend only callables
+A `Remote` releases its lent object when it is garbage collected. A child can lend only callables
 and serfd's own objects.
 """
 
@@ -62,12 +61,9 @@ class Bridge:
         """The number of each collected `Remote` and how often it was received, until that is
         sent."""
         self._call_ids = count()
-        self._awaited: dict[int, Deferred[Any]] = {}
-        """By call id, the results that this end expects."""
-        self._working: dict[int, Deferred[Any]] = {}
-        """By call id, the Deferreds whose results the other end expects."""
-        self._subscriptions: dict[object, Callable[[], object]] = {}
-        """The functions that end what the other end has subscribed to; `close` calls them."""
+        self._results_awaited_here: dict[int, Deferred[Any]] = {}
+        self._work_awaited_there: dict[int, Deferred[Any]] = {}
+        self._ends_of_subscriptions: dict[object, Callable[[], object]] = {}
         self._why_closed = ""
         self.other: Any = self._resolve(_ROOT)
         """The root of the other end."""
@@ -98,11 +94,11 @@ class Bridge:
         kind, call_id, *fields = message
         if kind == _SETTLE:
             outcome, value = fields
-            result = self._awaited.pop(call_id, None)
+            result = self._results_awaited_here.pop(call_id, None)
             if result is not None:
                 result.callback(value if outcome == _VALUE else Failure(value))
         elif kind == _CANCEL:
-            work = self._working.pop(call_id, None)
+            work = self._work_awaited_there.pop(call_id, None)
             if work is not None:
                 work.cancel()
         elif kind == _RELEASE:
@@ -121,12 +117,12 @@ class Bridge:
     def close(self, why: str, *, cancel: bool) -> None:
         """The other end is gone: end its subscriptions, and `cancel` its commands."""
         self._why_closed = why
-        while self._subscriptions:
-            self._subscriptions.popitem()[1]()
-        while cancel and self._working:
-            self._working.popitem()[1].cancel()
-        while self._awaited:
-            self._awaited.popitem()[1].errback(ChildGone(why))
+        while self._ends_of_subscriptions:
+            self._ends_of_subscriptions.popitem()[1]()
+        while cancel and self._work_awaited_there:
+            self._work_awaited_there.popitem()[1].cancel()
+        while self._results_awaited_here:
+            self._results_awaited_here.popitem()[1].errback(ChildGone(why))
 
     # Calls from this end.
 
@@ -145,11 +141,11 @@ class Bridge:
 
     def _expect(self, call_id: int) -> "Deferred[Any]":
         def cancel(_: object) -> None:
-            del self._awaited[call_id]
+            del self._results_awaited_here[call_id]
             self._post([_CANCEL, call_id])
 
-        self._awaited[call_id] = Deferred(cancel)
-        return self._awaited[call_id]
+        self._results_awaited_here[call_id] = Deferred(cancel)
+        return self._results_awaited_here[call_id]
 
     def _wait(self, kind: int, target: "Remote", name: str, *arguments: object) -> Any:
         assert self._exchange is not None
@@ -171,7 +167,10 @@ class Bridge:
         self, kind: int, call_id: int, target: int, name: str, args: list[Any], kwargs: Any
     ) -> tuple[int, object]:
         """Call or read an attribute of a lent object; return the reply's kind and value."""
-        if len(self._lent) + len(self._working) + len(self._subscriptions) > HELD_MAX:
+        if (
+            len(self._lent) + len(self._work_awaited_there) + len(self._ends_of_subscriptions)
+            > HELD_MAX
+        ):
             raise UnavailableError(f"more than {HELD_MAX} commands and subscriptions are open")
         found = getattr(self._lent[target][0], name)
         if kind == _GET:
@@ -192,8 +191,8 @@ class Bridge:
             and any(type(argument) is Remote for argument in (*args, *kwargs.values()))
         ):
             key = object()
-            self._subscriptions[key] = result
-            return _VALUE, lambda: self._subscriptions.pop(key, lambda: None)()
+            self._ends_of_subscriptions[key] = result
+            return _VALUE, lambda: self._ends_of_subscriptions.pop(key, lambda: None)()
         return _VALUE, list(result) if isinstance(result, Iterator) else result
 
     def _follow(self, call_id: int, work: "Deferred[Any]") -> tuple[int, object]:
@@ -204,7 +203,7 @@ class Bridge:
         """
 
         def ended(result: object) -> None:
-            if self._working.pop(call_id, None) is None:
+            if self._work_awaited_there.pop(call_id, None) is None:
                 return
             if not isinstance(result, Failure):
                 self._post([_SETTLE, call_id, _VALUE, result])
@@ -213,14 +212,14 @@ class Bridge:
             else:
                 self._post([_SETTLE, call_id, _RAISED, result.value])
 
-        def unsent(failure: Failure) -> None:
+        def report_unencodable(failure: Failure) -> None:
             self._post([_SETTLE, call_id, _RAISED, failure.value])
 
-        # `reply` is empty once this method has returned, which tells `ended` that it is too late to
-        # change the first reply. `unsent` reports a result that could not be encoded.
+        # Once this method has returned, the list is empty: it is too late to change the first
+        # reply.
         reply: list[tuple[int, object]] = [(_PENDING, None)]
-        self._working[call_id] = work
-        _ = work.addBoth(ended).addErrback(unsent)
+        self._work_awaited_there[call_id] = work
+        _ = work.addBoth(ended).addErrback(report_unencodable)
         return reply.pop()
 
     def _answer(self, kind: int, call_id: int, outcome: int, value: Any) -> bytes | None:
@@ -251,7 +250,7 @@ class Bridge:
         proxy = self._proxies.get(number)
         if proxy is None:
             proxy = self._proxies[number] = (Proxy if self._exchange else Remote)(self, number)
-        proxy._times += 1
+        proxy._times_received += 1
         return proxy
 
 
@@ -271,10 +270,10 @@ class Remote:
     def __init__(self, bridge: Bridge, number: int) -> None:
         self._bridge = bridge
         self._number = number
-        self._times = 0
+        self._times_received = 0
 
     def __del__(self) -> None:
-        self._bridge.released.append([self._number, self._times])
+        self._bridge.released.append([self._number, self._times_received])
 
     def __call__(self, *args: object, **kwargs: object) -> Any:
         self._bridge.tell(self, "__call__", *args, **kwargs)

@@ -1,9 +1,9 @@
 """`ChildProcess`: a plugin's own process and the sockets to it, as the daemon holds them.
 
-That process is the *child*. The socket `up` carries its messages and the replies that it waits for,
-`down` what the daemon sends unasked, and `ports` the sockets that the daemon binds for it. A pipe
-brings its Python stack at a crash, and is its *lifeline*: the kernel kills the child when the
-daemon's end of that pipe closes.
+The socket `up` carries the child's messages and the replies that it waits for, `down` what the
+daemon sends unasked, and `ports` the sockets that the daemon binds for it. A pipe brings its Python
+stack at a crash, and is its lifeline: the kernel kills the child when the daemon's end of that pipe
+closes.
 """
 
 import fcntl
@@ -65,15 +65,15 @@ class ChildProcess:
         """Start the process, which can use `root`. Raises OSError."""
         self._reactor = reactor
         self._ended: Ended | None = ended
-        self._why = ""
+        self._why_killed = ""
         self._thread = get_ident()
         with ExitStack() as ours, ExitStack() as theirs:
             pairs = [socket.socketpair() for _ in range(3)]
             up, down, self._ports = (ours.enter_context(pair[0]) for pair in pairs)
-            self._stack, lifeline = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
-            ours.callback(os.close, self._stack)
+            self._stack_pipe, lifeline = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
+            ours.callback(os.close, self._stack_pipe)
             theirs.callback(os.close, lifeline)
-            for descriptor in (self._stack, *(end.fileno() for pair in pairs for end in pair)):
+            for descriptor in (self._stack_pipe, *(end.fileno() for pair in pairs for end in pair)):
                 keep_from_forks(descriptor)
             passed = [*(theirs.enter_context(pair[1]).fileno() for pair in pairs), lifeline]
             flags = ["-I"] if sys.flags.isolated else []
@@ -94,7 +94,6 @@ class ChildProcess:
             self._files = ours.pop_all()
         self._ports.settimeout(0)
         self._up, self._down = (_Channel(reactor, end, self) for end in (up, down))
-        # The bridge carries out the child's calls on `root`, and encodes the daemon's messages.
         self.bridge = Bridge(root, self._send)
         self._messages = self.bridge.codec.unpacker()
         reactor.addReader(self._up)
@@ -123,8 +122,8 @@ class ChildProcess:
 
     def kill(self, why: str) -> None:
         """End the process soon, after it has written its stack."""
-        if not self._why:
-            self._why = f"was killed because it {why}"
+        if not self._why_killed:
+            self._why_killed = f"was killed because it {why}"
             self._process.send_signal(STACK_SIGNAL)
             self._reactor.callLater(STACK_TIME, self.end)
 
@@ -135,7 +134,7 @@ class ChildProcess:
             return
         stack = b""
         with suppress(OSError):
-            stack = os.read(self._stack, 1 << 16)
+            stack = os.read(self._stack_pipe, 1 << 16)
         with suppress(OSError):
             os.killpg(self.pid, signal.SIGKILL)
         self._up.stop()
@@ -144,7 +143,10 @@ class ChildProcess:
         with suppress(subprocess.TimeoutExpired):
             self._process.wait(0.05)
         self._reap()
-        ended(self._why or _status_text(self._process.returncode), stack.decode(errors="replace"))
+        ended(
+            self._why_killed or _status_text(self._process.returncode),
+            stack.decode(errors="replace"),
+        )
 
     def received(self, data: bytes) -> None:
         """Carry out what the child has sent."""
@@ -156,7 +158,7 @@ class ChildProcess:
                 if reply := self.bridge.receive(message):
                     self._up.write(reply)
         except Exception as error:  # noqa: BLE001 - a child must not take the daemon down
-            self._why = f"was killed: it sent an invalid message ({type(error).__name__})"
+            self._why_killed = f"was killed: it sent an invalid message ({type(error).__name__})"
             self.end()
 
     def _send(self, message: bytes) -> None:

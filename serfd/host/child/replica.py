@@ -1,8 +1,8 @@
-"""A copy of the member list in a *child*, the process of a plugin with `own_process`.
+"""A copy of the member list in a child.
 
 The daemon's `MemberFeed` tells the child that something has changed, and the child's `Replica`
-fetches an `Update` at its next read. *Trust*, which says whether the list may be acted on, comes in
-the same update, so the two always agree. A `Watch` calls a function when members change.
+fetches an `Update` at its next read. The node's trust comes in the same update, so the two always
+agree.
 """
 
 from collections.abc import Callable, Iterable
@@ -96,8 +96,7 @@ class Replica:
         self._notify = self._changed
         self._lock = RLock()
         self._members: dict[str, Member] = {}
-        self._untaken: dict[str, None] = {}
-        """The names of the changed members that `take_changed` has yet to return."""
+        self._untaken_changed_names: dict[str, None] = {}
         self._last: Update
         self._reloads = 0
         self._watches: Watches | None = None
@@ -127,7 +126,7 @@ class Replica:
                     else:
                         self._members[name] = member
                     if self._watches is not None:
-                        self._untaken[name] = None
+                        self._untaken_changed_names[name] = None
             return self._last
 
     def members(self) -> list[Member]:
@@ -142,10 +141,10 @@ class Replica:
 
     def take_changed(self, notify: Callable[[], None]) -> Iterable[str]:
         """Return the names changed since the last call, for `Watches`."""
-        # `notify` is not needed, because `_changed` updates the watches itself.
+        # `_changed` updates the watches itself, so nobody needs to be notified.
         with self._lock:
             self.current()
-            names, self._untaken = self._untaken, {}
+            names, self._untaken_changed_names = self._untaken_changed_names, {}
         return names
 
     def _changed(self) -> None:

@@ -58,9 +58,7 @@ class Feeder:
 
     def feed_from_handler(self, step: Step, took: float) -> None:
         """Feed once, if plugin code that has blocked for `took` seconds is within its limit."""
-        # `fed_for` is for how many seconds of blocking this run of plugin code has the watchdog
-        # fed.
-        if took < step.fed_for:
+        if took < step.feeding_time_max:
             self._feed()
 
     def _will_recover(self) -> bool:
@@ -68,11 +66,9 @@ class Feeder:
         now = self._seconds()
         step, iteration_began = self._activity()
         if step is not None:
-            return now - step.began < step.fed_for
+            return now - step.began < step.feeding_time_max
         if iteration_began is None:
             return False
         # A plugin's callback may be waiting in C, where the signal's handler could not find it.
         calls = self._authors.on_stack(sys._current_frames().get(self._reactor_thread))
-        # Each call is a frame with its plugin, and the last is the outermost. `time_max` is for how
-        # many seconds that plugin's code may block.
         return bool(calls) and now - iteration_began < calls[-1][1].time_max

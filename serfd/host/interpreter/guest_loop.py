@@ -3,9 +3,7 @@
 Twisted's asyncio reactor is the reverse, and would make every packet of the node pass through
 asyncio. A guest costs nothing while no plugin uses it, and also runs on a simulated clock.
 
-Plugins' coroutines run on it. A callback that can be traced to a plugin has an `Owner`, the plugin
-and hook call for which it works, which times it and gets its errors. *Stock* means asyncio's own,
-unmodified loop or task.
+Plugins' coroutines run on it. A callback's `Owner` times it and gets its errors.
 """
 
 import asyncio
@@ -46,23 +44,20 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
         self._reactor = reactor
         self.authors = Authors()
         """The plugins that use this loop."""
-        self._owner: Owner | None = None
-        """The owner of the callback that is running."""
+        self._running_owner: Owner | None = None
         self._due: list[_Callback] = []
         self._next_run: IDelayedCall | None = None
         # The reactor's call for each of asyncio's timer handles, by the handle's `id`.
         self._timers: dict[int, IDelayedCall] = {}
-        self._afterwards: list[Callable[[], object]] = []
-        """The functions that `after_step` has been given during the running callback."""
-        # The stock loop behind `run_until_complete`, once that has been used.
-        self._blocking: asyncio.AbstractEventLoop | None = None
-        self._is_eager = False
-        """Whether `at_once` is collecting callbacks, so that they need no timer of the reactor."""
-        self._is_stock = True
-        """Whether code of the stock loop runs that expects a loop at rest."""
+        self._due_after_step: list[Callable[[], object]] = []
+        self._stock_loop: asyncio.AbstractEventLoop | None = None
+        self._is_in_at_once = False
+        """Callbacks that `at_once` collects need no timer of the reactor."""
+        self._must_seem_at_rest = True
+        """The stock `__init__` and `close` expect a loop that is not running."""
         self._sockets = _Sockets(self._watch_sockets, self._read_sockets)
         super().__init__(self._sockets)
-        self._is_stock = False
+        self._must_seem_at_rest = False
         self.set_exception_handler(_log_error)
         self.set_default_executor(Executors())
 
@@ -71,20 +66,20 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
 
         So, as in Twisted, a coroutine resumes without waiting for the next iteration.
         """
-        outer = self._due, self._is_eager
+        outer = self._due, self._is_in_at_once
         self._due = []
-        self._is_eager = True
+        self._is_in_at_once = True
         try:
             return act()
         finally:
             due = self._due
-            (self._due, self._is_eager) = outer
+            (self._due, self._is_in_at_once) = outer
             for callback in due:
                 self._run(callback)
 
     def after_step(self, function: Callable[[], object]) -> None:
         """Call a function outside of the current task, as soon as its step has ended."""
-        self._afterwards.append(function)
+        self._due_after_step.append(function)
 
     def owned(self, context: Context | None) -> Context:
         """Return the context for a new task or callback, with an `OWNER` if one can be found.
@@ -108,7 +103,7 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
         # `nested_loops` uses this and `withdraw` to move such tasks to a hook's own loop.
         unstarted: list[asyncio.Task[Any]] = []
         for callback in self._due:
-            if callback.context.get(OWNER) is not self._owner:
+            if callback.context.get(OWNER) is not self._running_owner:
                 continue
             task = getattr(callback.function, "__self__", None)
             if isinstance(task, StockTask):
@@ -133,7 +128,7 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
         return float(self._reactor.seconds())
 
     def is_running(self) -> bool:
-        return super().is_running() or not (self._is_stock or self.is_closed())
+        return super().is_running() or not (self._must_seem_at_rest or self.is_closed())
 
     def call_soon(  # type: ignore[override]
         self, callback: Any, *args: Any, context: Context | None = None
@@ -175,15 +170,15 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
     @property
     def run_until_complete(self) -> Callable[..., Any]:
         """That of a stock loop, for blocking code that got this one from `get_event_loop`."""
-        self._blocking = self._blocking or asyncio.new_event_loop()
-        return self._blocking.run_until_complete
+        self._stock_loop = self._stock_loop or asyncio.new_event_loop()
+        return self._stock_loop.run_until_complete
 
     def close(self) -> None:
-        if self._blocking is not None:
-            self._blocking.close()
-            self._blocking = None
+        if self._stock_loop is not None:
+            self._stock_loop.close()
+            self._stock_loop = None
         if asyncio._get_running_loop() is not self:  # a hook must not end the loop of all plugins
-            self._is_stock = True
+            self._must_seem_at_rest = True
             super().close()
 
     def __del__(self, *_: object) -> None:
@@ -219,15 +214,15 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
 
     def _find_owner(self) -> Owner | None:
         """Return the running callback's owner, or else one for the nearest plugin on the stack."""
-        if self._owner is not None and asyncio._get_running_loop() is self:
-            return self._owner
+        if self._running_owner is not None and asyncio._get_running_loop() is self:
+            return self._running_owner
         for frame, author in self.authors.on_stack(sys._getframe(1)):
             return author.owner(call_of(frame))
         return None
 
     def _schedule(self, callback: _Callback) -> None:
         self._due.append(callback)
-        if self._next_run is None and not self._is_eager and not self.is_closed():
+        if self._next_run is None and not self._is_in_at_once and not self.is_closed():
             self._next_run = self._reactor.callLater(0, self._run_due)
 
     def _run_due(self) -> None:
@@ -253,20 +248,20 @@ class GuestLoop(asyncio.SelectorEventLoop, Guest):
             return
         running = switch_to(self)
         hooks = sys.get_asyncgen_hooks()
-        outer, self._afterwards = self._afterwards, []
+        outer, self._due_after_step = self._due_after_step, []
         sys.set_asyncgen_hooks(None, self._close_generator)
         step = partial(callback.context.run, callback.function, *callback.args)
-        outer_owner, self._owner = self._owner, callback.context.get(OWNER)
+        outer_owner, self._running_owner = self._running_owner, callback.context.get(OWNER)
         try:
-            if self._owner is None:
+            if self._running_owner is None:
                 step()
             else:
-                self._owner.tasks.run(self._owner.call, step)
+                self._running_owner.tasks.run(self._running_owner.call, step)
         except (Exception, SystemExit, Interrupted, asyncio.CancelledError):
             log.exception("A callback failed")
         finally:
-            self._owner = outer_owner
-            afterwards, self._afterwards = self._afterwards, outer
+            self._running_owner = outer_owner
+            afterwards, self._due_after_step = self._due_after_step, outer
             sys.set_asyncgen_hooks(*hooks)
             switch_to(*running)
         for function in afterwards:

@@ -67,7 +67,7 @@ class LeftTimers:
         self._called: frozenset[_Callee] = frozenset()
         """The callees of the timers that fired last, and of those that led to them. Nothing records
         who has started a new timer, so it is assumed that one of these has."""
-        self._restarts: list[float] = []
+        self._restart_deadlines: list[float] = []
         """For each timer that has fired, until when to look for a new one that it has started."""
         for timer, callee in self._timers():
             if not isinstance(timer, LoopingCall):
@@ -82,18 +82,20 @@ class LeftTimers:
         now = self._reactor.seconds()
         if fired := [timer for timer in self._pending if not _is_pending(timer)]:
             self._called = frozenset().union(*map(self._pending.pop, fired))
-            self._restarts += [now + RESTART_TIME_MAX] * len(fired)
+            self._restart_deadlines += [now + RESTART_TIME_MAX] * len(fired)
         plugins = sorted(set(self._end_new_repeats()))
         for plugin in plugins:
             log.warning("plugin %s: %s", plugin, CANCELLED)
-        self._restarts = [deadline for deadline in self._restarts if deadline > now]
-        if self._pending or self._restarts:
+        self._restart_deadlines = [
+            deadline for deadline in self._restart_deadlines if deadline > now
+        ]
+        if self._pending or self._restart_deadlines:
             self._reactor.callLater(LOOK_INTERVAL, self._look)
         return plugins
 
     def _look(self) -> None:
         # The search examines all of the daemon's timers, so it waits until one of ours has fired.
-        if self._restarts or not all(map(_is_pending, self._pending)):
+        if self._restart_deadlines or not all(map(_is_pending, self._pending)):
             self.end_repeats()
         else:
             self._reactor.callLater(LOOK_INTERVAL, self._look)
@@ -109,7 +111,7 @@ class LeftTimers:
                 continue
             # A new timer is taken for the successor of the one that fired first. If it would run
             # code that has led to it, it is a repeat.
-            del self._restarts[:1]
+            del self._restart_deadlines[:1]
             if callee in self._called:
                 timer.cancel()
                 yield callee.plugin
@@ -152,13 +154,15 @@ class LeftTimers:
             match target:
                 case FunctionType():
                     places.append(target.__code__)
-                    plugin = self._owner(getattr(inspect.unwrap(target), "__globals__", {}))
+                    plugin = self._stopped_plugin_of(
+                        getattr(inspect.unwrap(target), "__globals__", {})
+                    )
                 case (
                     CoroutineType(cr_frame=FrameType() as at)
                     | GeneratorType(gi_frame=FrameType() as at)
                 ):
                     places.append((at.f_code, at.f_lasti))
-                    plugin = self._owner(at.f_globals)
+                    plugin = self._stopped_plugin_of(at.f_globals)
                 case _:
                     if isinstance(target, _WRAPPERS):
                         reached += gc.get_referents(target)[: _REFERENCES_MAX - len(reached)]
@@ -166,7 +170,7 @@ class LeftTimers:
                 return _Callee(plugin, tuple(places))
         return None
 
-    def _owner(self, namespace: Mapping[str, object]) -> str:
+    def _stopped_plugin_of(self, namespace: Mapping[str, object]) -> str:
         """Return the stopped plugin whose module has these globals; "" if there is none."""
         module = str(namespace.get("__name__"))
         # A file that was removed and put back is imported under the same name again.

@@ -3,9 +3,7 @@
 `LeftTimers` ends the timers that keep calling a stopped plugin's own code. A thread cannot be ended
 from outside, and a library may share its timers between plugins, so those are only reported.
 
-An *origin* stands for one import of a plugin's file, or for one instance of a plugin. The module
-`origins` records which one has started each thread and `LoopingCall`. What an origin has started
-is a leftover once that origin is no longer in use.
+What an origin has started is a leftover once that origin is no longer in use.
 """
 
 import logging
@@ -54,11 +52,9 @@ class Leftovers:
     def __init__(self, reactor: Any, report: Report) -> None:
         self._reactor = reactor
         self._problems = ProblemSet(report)
-        self._live: set[Origin | None] = set()
-        """The imports and instances of plugins that are in use. None stands for no plugin's
-        code."""
-        self._stopped: set[str] = set()
-        """The names of the users' plugins that this reload has stopped."""
+        self._live_origins: set[Origin | None] = set()
+        """None stands for no plugin's code."""
+        self._stopped_plugins: set[str] = set()
         self._timers: LeftTimers
         """The timers of those plugins, from `take_stock` until `clear`."""
         self._found: dict[FrameType | LoopingCall, _Leftover] = {}
@@ -79,10 +75,9 @@ class Leftovers:
             running: for each plugin that remains, the origins of its import and of its instance.
         """
         self._next_look.cancel()
-        self._live = {None, *(origin for both in running.values() for origin in both)}
-        self._stopped = set(instances)
-        # `forget_imports_but` returns the modules that are no longer in use, each with its plugin.
-        self._timers = LeftTimers(self._reactor, instances, forget_imports_but(self._live))
+        self._live_origins = {None, *(origin for both in running.values() for origin in both)}
+        self._stopped_plugins = set(instances)
+        self._timers = LeftTimers(self._reactor, instances, forget_imports_but(self._live_origins))
         # What a hook starts from a plugin's thread pool belongs to the instance that runs now.
         origins.of_pools = {pool_of(name): built for name, (_, built) in running.items() if built}
         for thread in threading.enumerate():
@@ -95,7 +90,7 @@ class Leftovers:
                 self._found[work] = _Leftover(plugin, what, partial(_is_working, thread, work))
         for loop in origins.looping_calls:
             origin = origin_of(loop)
-            if origin and origin not in self._live:
+            if origin and origin not in self._live_origins:
                 what = f"a LoopingCall of {getattr(loop.f, '__qualname__', 'a function')}"
                 self._found[loop] = _Leftover(origin.plugin, what, partial(_is_looping, loop))
 
@@ -104,7 +99,7 @@ class Leftovers:
 
         Returns each warning with the name of its plugin.
         """
-        deadline = self._reactor.seconds() + (CLEANUP_TIME if self._stopped else 0)
+        deadline = self._reactor.seconds() + (CLEANUP_TIME if self._stopped_plugins else 0)
         while self._reactor.seconds() < deadline and (self._remaining() or self._timers.exist()):
             await deferLater(self._reactor, _WAIT_STEP)
         cancelled = self._timers.end_repeats()
@@ -163,9 +158,9 @@ class Leftovers:
         # next version inherits the pool. `pool_of` makes a pool's name from a plugin's. Python
         # appends `_N` to it for a thread, and Twisted makes `PoolThread-NAME-N` of it.
         if pool := re.fullmatch(rf"(?:PoolThread-)?{pool_of('(.+)')}[_-]\d+", thread.name):
-            return pool[1] if pool[1] in self._stopped else ""
+            return pool[1] if pool[1] in self._stopped_plugins else ""
         origin = origin_of(thread)
-        return origin.plugin if origin and origin not in self._live else ""
+        return origin.plugin if origin and origin not in self._live_origins else ""
 
 
 def _stack_of(thread: threading.Thread) -> list[FrameType]:

@@ -3,9 +3,6 @@
 A thread's own stack does not tell: that of an MQTT client runs only the library's code. So the two
 `start` methods are wrapped as soon as a user's plugin is loaded, and look at who calls them.
 
-An *origin* stands for one import of a plugin's file, or for one instance of a plugin. After a
-reload, it shows which threads and timers a stopped version has left behind.
-
 The same wrapper sends a thread's traceback to the log, which hides secrets, and logs the error
 that ends a `LoopingCall`.
 """
@@ -92,7 +89,6 @@ def _current() -> Origin | None:
         if module.partition(".")[0] == "serfd":
             return None
         code = plugin_code.of_module(module)
-        # Either field shows that the frame's package has the code of a user's plugin.
         if code.users_modules or code.imported:
             running = _LOADING.get() or of_pools.get(CURRENT_POOL.get())
             return running or inherited or code.imported

@@ -87,8 +87,7 @@ class _Warnings:
         logger = _logger_of(filename)
         if logger is not None:
             logger.warning("%s:%d: %s: %s", filename, lineno, category.__name__, message)
-        # `propagate` is true unless a daemon has set up its log.
-        if logger is None or _SERFD.propagate:  # the tests of a plugin may expect the warning
+        if logger is None or _SERFD.propagate:  # a plugin's tests may expect the warning
             self._show(message, category, filename, lineno, file, line)
 
 

@@ -50,15 +50,13 @@ class PluginTasks:
         self.pool = pool
         self.run = run
         self._failed = failed
-        self._created: dict[AnyTask, None] = {}
-        """The unfinished tasks that the plugin itself has created."""
+        self._unfinished_own_tasks: dict[AnyTask, None] = {}
         # Set by `HookCaller` when the plugin stops for good; the loop then drops its timers.
         self.has_stopped = False
 
     def start(self, awaitable: Awaitable[T], call: HookCall) -> "Deferred[T]":
         """Like `Deferred.fromCoroutine`, but the coroutine may also use asyncio."""
         context = copy_context()
-        # Whatever the coroutine creates or schedules then belongs to this plugin and this call.
         self.owner(call).take_over(context)
         return _StartedTask(awaitable, self._loop, context).result
 
@@ -69,8 +67,8 @@ class PluginTasks:
     def adopt(self, task: AnyTask, call: HookCall) -> None:
         """Keep a task that the plugin has created during a call."""
         creator = asyncio.current_task(task.get_loop())
-        self._created[task] = None
-        task.add_done_callback(self._created.pop)
+        self._unfinished_own_tasks[task] = None
+        task.add_done_callback(self._unfinished_own_tasks.pop)
         task.add_done_callback(partial(self._task_ended, call, creator))
 
     def cancel(self, limit: float) -> "Deferred[None]":
@@ -79,7 +77,7 @@ class PluginTasks:
         Fires when they have ended, or after `limit` seconds, but at most `CLEANUP_TIME`.
         """
         # A task that now runs on a loop of a hook's own is left alone: that loop must end it.
-        own = [task for task in self._created if task.get_loop() is self._loop]
+        own = [task for task in self._unfinished_own_tasks if task.get_loop() is self._loop]
         tasks = [task for task in own if task.cancel()]
         if not tasks:
             return succeed(None)
@@ -123,7 +121,7 @@ class _StartedTask:
         self.result = self._receiver
         self._steps = Steps(self._run(awaitable), loop)
         """Lets the task await Deferreds; its `wait` stands for the one that is awaited now."""
-        # `StockTask` is asyncio's own class. With `at_once`, the task's first step runs right here.
+        # The task's first step runs right here.
         self._task = loop.at_once(partial(StockTask, self._steps, loop=loop, context=context))
 
     async def _run(self, awaitable: Awaitable[Any]) -> None:

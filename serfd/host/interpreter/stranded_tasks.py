@@ -39,8 +39,6 @@ def note(task: "asyncio.Task[Any]") -> None:
     defaults = getattr(getattr(asyncio.events, "_event_loop_policy", None), "_local", None)
     if task.get_loop() is getattr(defaults, "_loop", None):
         for frame in callers(inspect.currentframe()):
-            # Find the innermost caller in a user's plugin; `users_modules` is empty for all other
-            # code.
             if of_module(module_of(frame)).users_modules:
                 _noted.append((ref(task), f"{frame.f_code.co_filename}:{frame.f_lineno}"))
                 return

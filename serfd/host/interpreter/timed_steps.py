@@ -1,8 +1,7 @@
-"""`Step`: the watchdog's record of one run of a plugin's code, and of the time that it has taken.
+"""`Step`: the watchdog's record of one step, and of the time that it has taken.
 
-A step is the time for which the code holds the reactor: a plain hook, a callback, or a coroutine
-from one `await` to the next. Not all of that time is the plugin's fault, because a busy machine may
-keep the process waiting for a CPU. `Step.own_time` leaves that waiting out.
+Not all of a step's time is the plugin's fault, because a busy machine may keep the process waiting
+for a CPU. `Step.own_time` leaves that waiting out.
 """
 
 import logging
@@ -17,17 +16,13 @@ class Step:
     """One run of a plugin's code, during which the reactor does nothing else."""
 
     place = ""
-    """The stack, as text, when this plugin code was first found to block too long; else empty."""
-    last_place = ""
-    """The stack, as text, when the watchdog interrupted this plugin code; empty if it did not."""
+    """The stack, as text, when the step was first found to stall; empty until then."""
+    stack_at_interruption = ""
+    """Empty unless the watchdog has interrupted the step."""
     _reading: Reading | None = None
-    """The thread's scheduling counters when this plugin code began, or when `_excused` last grew.
-    They show how long the code has waited for a CPU since."""
-    _excused = 0.0
-    """Seconds that this plugin code had waited for a CPU before `_reading` was taken. They do not
-    count as blocking."""
-    _own_before = 0.0
-    """The seconds before `_reading` that do count as blocking."""
+    """The thread's scheduling counters at the step's start, or at its last `excuse`."""
+    _cpu_wait_before_reading = 0.0
+    _own_time_before_reading = 0.0
     next_report = 0.0
     """The seconds of blocking after which the log next says that this plugin code still blocks."""
     report_level = logging.ERROR
@@ -42,9 +37,8 @@ class Step:
         self.call = call
         self.time_max = time_max
         """Seconds after which this plugin code is interrupted."""
-        self.fed_for = time_max
-        """Seconds for which serfd keeps feeding systemd's watchdog while this plugin code
-        blocks."""
+        self.feeding_time_max = time_max
+        """Seconds for which serfd keeps feeding systemd's watchdog while the step blocks."""
         self.began = began
         self._off_cpu = off_cpu
 
@@ -54,25 +48,25 @@ class Step:
             self._reading = reading = self._off_cpu.reading(now)
             # The process may have been held up just before the reading, which then misses that.
             if reading.at > now:
-                self._excused += reading.at - now
+                self._cpu_wait_before_reading += reading.at - now
 
     def own_time(self, took: float) -> float:
         """Return the `took` seconds since this code began, less the time it waited for a CPU."""
         if self._off_cpu is None or self._reading is None:
             return took
-        # `seconds_since` is how long the thread was kept from running since the reading. It may
-        # include waits just before or after the run, which are not in `took`, so `own` can be too
-        # low. The CPU time that the thread has used, `computed_since`, gives a lower bound.
-        whole = took - self._excused
+        # The time off the CPU may include waits just before or after the step, which are not in
+        # `took`, so `own` can be too low. The CPU time that the thread has used gives a lower
+        # bound.
+        whole = took - self._cpu_wait_before_reading
         own = whole - self._off_cpu.seconds_since(self._reading)
-        at_least = self._own_before + self._off_cpu.computed_since(self._reading)
+        at_least = self._own_time_before_reading + self._off_cpu.computed_since(self._reading)
         return max(0.0, own, min(whole, at_least))
 
     def excuse(self, now: float, *, own: float) -> None:
         """Settle that only `own` seconds of the time until `now` count as blocking."""
         # The watchdog calls this when a step looks too slow, but only for lack of a CPU.
-        self._excused = now - self.began - own
-        self._own_before = own
+        self._cpu_wait_before_reading = now - self.began - own
+        self._own_time_before_reading = own
         self.take_reading(now)
 
 

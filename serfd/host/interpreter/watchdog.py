@@ -1,7 +1,6 @@
 """`Watchdog`: measures how long code of a plugin blocks the process, and acts if it is too long.
 
-A step is one run of a plugin's code, and a stall is a step that blocks the reactor for more than
-`BLOCKING_MAX`. Time for which the machine has kept the process off the CPU makes no step a stall.
+Time for which the machine has kept the process off the CPU makes no step a stall.
 
 serfd announces most steps with `begin` and `end`. But a plugin can also give a function to Twisted,
 which calls it unannounced. To find those, the watchdog looks at the stack whenever an iteration of
@@ -80,7 +79,7 @@ class Interrupted(BaseException):
 
 
 class Watchdog:
-    """Measures how long each run of plugin code (a step) blocks the reactor, and interrupts it.
+    """Measures how long each step blocks the reactor, and interrupts it.
 
     If one step runs inside another, the time limit of the outer one applies.
     """
@@ -103,12 +102,12 @@ class Watchdog:
         self._seconds = seconds
         self._blocking_max = blocking_max
         self._stuck_after = stuck_after
-        self._step: Step | None = None
-        """The outermost run of plugin code that `begin` has announced and that has not ended."""
+        self._announced: Step | None = None
+        """Of nested steps, this is the outermost."""
         self._unannounced: UnannouncedStep | None = None
         """The run of plugin code that the latest look at the stack has found."""
-        self._to_report: list[UnannouncedStep] = []
-        """The unannounced stalls of this iteration, which are reported at its end."""
+        self._unannounced_stalls: list[UnannouncedStep] = []
+        """They are reported at the end of the reactor's iteration."""
         self._iteration_began: float | None = None
         """When the reactor's iteration began; None while it waits, or if it reports no
         iterations."""
@@ -146,25 +145,24 @@ class Watchdog:
     def begin(self, plugin: str, call: HookCall, time_max: float) -> Step:
         """Begin to time a run of plugin code, which is interrupted after `time_max` seconds."""
         step = Step(plugin, call, time_max, self._seconds(), self._off_cpu)
-        # Read the scheduler's counters, so that `own_time` can later deduct the wait for a CPU.
         step.take_reading(step.began)
-        if self._step is None:
-            self._step = step
+        if self._announced is None:
+            self._announced = step
             self._timer.set_within(self._blocking_max)
         return step
 
     def end(self, step: Step) -> float:
         """Stop timing a run of plugin code; return the seconds for which it held up the daemon."""
         took = self._seconds() - step.began
-        if self._step is step:
-            self._step = None
+        if self._announced is step:
+            self._announced = None
             self._set_idle_timer()
             if took > self._blocking_max / 10:  # `OffCpu` cannot judge a shorter time
                 self._blocked_time += step.own_time(took)
-        elif self._step is not None:
+        elif self._announced is not None:
             # Only the outermost step is looked at, so an inner one reports the stack noted there.
-            step.place = self._step.place
-        return took if took <= self._blocking_max else self._charged(step, took)
+            step.place = self._announced.place
+        return took if took <= self._blocking_max else self._seconds_to_blame(step, took)
 
     @contextmanager
     def loading(
@@ -179,11 +177,11 @@ class Watchdog:
         step.report_level = logging.WARNING  # a slow start is no failure
         step.advice = LOAD_ADVICE
         # Without a limit, only the service manager can end a daemon whose reload hangs.
-        step.fed_for = load_time(self._load_timeout, hook_timeout)
+        step.feeding_time_max = load_time(self._load_timeout, hook_timeout)
         try:
             yield
         except Interrupted as error:
-            place = " ".join(step.last_place.split()[-40:])
+            place = " ".join(step.stack_at_interruption.split()[-40:])
             raise UnavailableError(f"plugin {plugin!r}: {what} {error}; at {place}") from None
         finally:
             self.end(step)
@@ -211,12 +209,14 @@ class Watchdog:
         if will_wait:
             self._set_idle_timer()
         self._end_unannounced()
-        while self._to_report:
-            step = self._to_report.pop(0)
-            took = self._charged(step, step.took)
-            step.author.blocked(step.call, took, step.place, was_interrupted=bool(step.last_place))
+        while self._unannounced_stalls:
+            step = self._unannounced_stalls.pop(0)
+            took = self._seconds_to_blame(step, step.took)
+            step.author.blocked(
+                step.call, took, step.place, was_interrupted=bool(step.stack_at_interruption)
+            )
 
-    def _charged(self, step: Step, took: float) -> float:
+    def _seconds_to_blame(self, step: Step, took: float) -> float:
         """Return how many of the `took` seconds of a run of plugin code to blame on the plugin.
 
         Time spent waiting for a CPU is left out, unless the code was too slow even without it.
@@ -233,7 +233,7 @@ class Watchdog:
 
     def _activity(self) -> tuple[Step | None, float | None]:
         """Return the step that is under way, and when the reactor's iteration began."""
-        return self._step or self._unannounced, self._iteration_began
+        return self._announced or self._unannounced, self._iteration_began
 
     def _set_idle_timer(self) -> None:
         """Set the timer for the next inspection of the stack, or off if the reactor is idle."""
@@ -242,22 +242,22 @@ class Watchdog:
         else:
             self._timer.set_within(LOOK_INTERVAL)
 
-    # In the signal's handler. `frame` is the code that the signal has interrupted.
+    # In the signal's handler.
 
     def _look(self, frame: FrameType | None) -> None:
         """Note plugin code that blocks, interrupt it if its time is up, and set the timer again."""
         now = self._seconds()
-        if self._step is None and self._iteration_began is not None:
+        if self._announced is None and self._iteration_began is not None:
             self._look_for_unannounced(frame, now)
-        step = self._step or self._unannounced
+        step = self._announced or self._unannounced
         if step is None:
             self._set_idle_timer()
             return
         took = now - step.began
         if took < self._blocking_max:
             wait = self._blocking_max - took
-        # `place` is empty until the step has been found to stall. So far this one is slow only for
-        # lack of a CPU, so look again when its own time could have reached the threshold.
+        # So far this step is slow only for lack of a CPU, so look again when its own time could
+        # have reached the threshold.
         elif not step.place and (own := step.own_time(took)) < self._blocking_max:
             step.excuse(now, own=own)
             wait = self._blocking_max - own
@@ -277,7 +277,7 @@ class Watchdog:
         if not step.place:
             step.place = place_of(frame)
             step.next_report = self._stuck_after
-        if step is self._step:
+        if step is self._announced:
             self._feeder.feed_from_handler(step, took)
         if took >= step.next_report:
             step.next_report = 2 * took
@@ -295,13 +295,12 @@ class Watchdog:
         catcher = safe_catcher(frame, self._authors)
         if catcher is None:
             return
-        # `catcher` is the code that has called the plugin. Only serfd's PREPARED modules and
-        # Twisted cope with `Interrupted`; others expect an `Exception`. A callback of Twisted first
-        # gets the milder TimeoutError, and `Interrupted` if it has swallowed that. `last_place` is
-        # set once the step has been interrupted.
-        is_repeated = catcher is Catcher.TWISTED and bool(step.last_place)
+        # Only serfd's prepared modules and Twisted cope with `Interrupted`; others expect an
+        # `Exception`. A callback of Twisted first gets the milder TimeoutError, and `Interrupted`
+        # if it has swallowed that.
+        is_repeated = catcher is Catcher.TWISTED and bool(step.stack_at_interruption)
         error = Interrupted if catcher is Catcher.PREPARED or is_repeated else TimeoutError
-        step.last_place = place_of(frame)
+        step.stack_at_interruption = place_of(frame)
         self._timer.set(_CLEANUP_TIME)
         raise error(f"blocked the daemon for {took:.1f} s; {step.advice}")
 
@@ -319,7 +318,6 @@ class Watchdog:
 
     def _end_unannounced(self) -> None:
         step, self._unannounced = self._unannounced, None
-        # Only a step that has stalled has a `place`.
         if step is not None and step.place:
-            self._to_report.append(step)
+            self._unannounced_stalls.append(step)
             self._blocked_time += step.own_time(step.took)

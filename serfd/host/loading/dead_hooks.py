@@ -1,7 +1,6 @@
 """Finds functions that look like hooks, but that serfd never calls.
 
-The results are warnings for the plugin's author. A function is *marked* if it has `@hookimpl`. A
-plugin's *definition* is its class `Plugin`, or else its module.
+The results are warnings for the plugin's author.
 """
 
 import ast

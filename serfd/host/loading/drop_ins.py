@@ -1,7 +1,6 @@
 """The files of `drop_in_dir`, which are plugins without being named in the configuration.
 
-Such a plugin is a *drop-in*. Other plugins need a *table*, a section `[plugins.NAME]`; a drop-in
-may have one for its settings. A drop-in that cannot be loaded yields a `Refusal`.
+A drop-in that cannot be loaded yields a `Refusal`.
 """
 
 import os

@@ -38,7 +38,7 @@ class _Search:
     def __init__(self, folder: Path) -> None:
         """`folder` contains the plugin. It must not be open to others, even if it is sticky."""
         # In a container, the owner of `/` may have another number than 0.
-        self._trusted = {0, os.geteuid(), os.stat("/").st_uid}
+        self._trusted_users = {0, os.geteuid(), os.stat("/").st_uid}
         self._folder = folder
         self._passed: set[Path] = set()
         self._shared_groups: dict[int, bool] = {}
@@ -80,7 +80,7 @@ class _Search:
 
     def _writers(self, path: str, status: os.stat_result, *, may_be_sticky: bool) -> str:
         """Judge a file by its owner and mode, and if those admit others, also by its mount."""
-        why = self._by_mode(path, status, may_be_sticky=may_be_sticky)
+        why = self._writers_by_mode(path, status, may_be_sticky=may_be_sticky)
         # systemd sets INVOCATION_ID for its services. There, ProtectSystem= makes mounts read-only
         # for the service alone, so a read-only mount says nothing about other users.
         if not why or "INVOCATION_ID" in os.environ:
@@ -98,7 +98,7 @@ class _Search:
         # path. That counts unless a directory above that path keeps other users out.
         for other in self._mounts.writable_paths(Path(path), mount):
             if not any(map(self._keeps_others_out, reversed(other.parents))):
-                return self._by_mode(str(other), status, may_be_sticky=may_be_sticky)
+                return self._writers_by_mode(str(other), status, may_be_sticky=may_be_sticky)
         return ""
 
     @cached_property
@@ -112,13 +112,13 @@ class _Search:
         except OSError:  # it may be closed to this process, yet open to others
             return False
         mode = status.st_mode
-        if status.st_uid not in self._trusted or mode & stat.S_IXOTH:
+        if status.st_uid not in self._trusted_users or mode & stat.S_IXOTH:
             return False
         return not (mode & stat.S_IXGRP and self._is_shared(str(directory), status.st_gid))
 
-    def _by_mode(self, path: str, status: os.stat_result, *, may_be_sticky: bool) -> str:
+    def _writers_by_mode(self, path: str, status: os.stat_result, *, may_be_sticky: bool) -> str:
         mode = status.st_mode
-        if status.st_uid not in self._trusted:
+        if status.st_uid not in self._trusted_users:
             owner = _user_name(status.st_uid)
             return f"{path} belongs to {owner}; run chown -h root {shlex.quote(path)}"
         if stat.S_ISLNK(mode) or (may_be_sticky and mode & stat.S_ISVTX):
@@ -138,7 +138,7 @@ class _Search:
         if group not in self._shared_groups:
             members = _members_of(group)
             # A group without known members may get them from a directory service.
-            self._shared_groups[group] = not members or not members <= self._trusted
+            self._shared_groups[group] = not members or not members <= self._trusted_users
         return self._shared_groups[group]
 
 

@@ -1,7 +1,7 @@
 """Finds the files in a plugin's folder, and tells whether a user has changed them.
 
-A reload imports a plugin again if the *version* of its folder has changed. That number is a hash
-of the `Stamp`s of its modules and of its *data files*, which are the other files.
+A reload imports a plugin again if the version of its folder has changed. That number is a hash of
+the `Stamp`s of its modules and of its other files, the data files.
 """
 
 import logging
