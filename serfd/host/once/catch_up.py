@@ -1,8 +1,5 @@
 """`CatchUp`: asks what has become of this member's failed user events while it was away.
 
-With a plugin's option `once`, one member handles each event for all, and a *receipt* records that.
-The `Logbook` lists the events that have failed here, and the `Ledger` has the receipts.
-
 The deploy v1 fails on all members, and n2 goes down. Then a retry of v1 succeeds on n1, or v2 does.
 n2 misses that news, and without asking would list v1 as failed for ever.
 """
@@ -42,8 +39,7 @@ class CatchUp:
         self._poller = poller
         self._learned = learned
         self._timer = Timer(agent.reactor, self._begin_round)
-        self._unasked: set[str] = set()
-        """The members that have joined, and have not answered since."""
+        self._joined_unanswered: set[str] = set()
         self._rounds = 0
         self._is_asking = False
         self._has_stopped = False
@@ -51,7 +47,7 @@ class CatchUp:
     def met(self, members: Iterable[str]) -> None:
         """Ask these members soon, since they may know more than this one."""
         if not self._has_stopped and any(self._book.failed_user_events()):
-            self._unasked.update(members)
+            self._joined_unanswered.update(members)
             self._rounds = 0
             if not self._is_asking:
                 self._timer.set_within(PAUSE)
@@ -61,7 +57,7 @@ class CatchUp:
         self._has_stopped = True
         self._timer.cancel()
 
-    def _is_in_doubt(self) -> bool:
+    def _may_yet_be_superseded(self) -> bool:
         """Return whether a failed user event is not known to be superseded."""
         return any(
             isinstance(event, UserEvent) and failure.outdated != SUPERSEDED
@@ -74,21 +70,20 @@ class CatchUp:
 
     async def _ask(self) -> None:
         """Ask the members that have joined and a few random ones; repeat while doubts remain."""
-        # `peers.known` has the living members that are known to run this plugin with `once`.
         known = sorted(self._ledger.peers.known)
-        members = self._unasked.union(self._agent.random.sample(known, min(len(known), TOLD_MAX)))
-        self._unasked = set()
+        members = self._joined_unanswered.union(
+            self._agent.random.sample(known, min(len(known), TOLD_MAX))
+        )
+        self._joined_unanswered = set()
         self._rounds += 1
-        # This also gives the ledger the receipts in the answers. It returns the members that were
-        # silent, and the events that a newer one has superseded, which the logbook then marks.
         found = await self._poller.inquire(self._book.failed_user_events(), members)
         self._is_asking = False
         if self._has_stopped:
             return
-        self._unasked |= found.silent
+        self._joined_unanswered |= found.silent
         self._book.outdate(found.superseded, SUPERSEDED)
         self._learned()
-        if (self._unasked or self._is_in_doubt()) and self._rounds < ROUNDS_MAX:
+        if (self._joined_unanswered or self._may_yet_be_superseded()) and self._rounds < ROUNDS_MAX:
             self._timer.set(PAUSE * 2**self._rounds)
         else:
-            self._unasked.clear()
+            self._joined_unanswered.clear()

@@ -1,7 +1,6 @@
 """`Outlook`: what this node sees of the members for `once`, and whether it may believe that.
 
-With a plugin's option `once`, one member calls the hook for each event, after asking the others.
-The plugin's `Gate` learns here whom to ask. `Sightings` keeps each change of a member as an `Item`.
+The plugin's `Gate` learns here whom to ask.
 
 The cable of n1 is pulled, and n1 sees n2 and n3 fail. It has nobody left to ask, so it would report
 two healthy members as failed. It therefore waits while it is in doubt. But it may really be the
@@ -46,7 +45,6 @@ class Outlook:
                 self._sightings.add(event.kind, member, now - age)
         for member in self._agent.members():
             if member.status in _LIVING:
-                # `found` records the member's state without making it an event to handle.
                 self._sightings.found(member, now)
 
     def others(self) -> set[str]:
@@ -93,10 +91,8 @@ class Outlook:
         if self._stored and (has_lasted or self.others() or not any(map(claims, self._stored))):
             self._stored = []
         # A node that has left could never take back a false report, so time does not end its doubt.
-        # `open_items` are those that the poll, a round of questions, has not found handled. One is
-        # doubtful if it is a failure that this node saw while it may have been cut off.
         if self._agent.trust is Trust.LEFT:
-            return any(item.is_doubtful for item in poll.open_items)
+            return any(item.may_be_false_failure for item in poll.open_items)
         if has_lasted:
             return False
         doubt = may_act.doubt_about_outages(self._agent.outages.situation())

@@ -3,8 +3,7 @@
 Before n1 handles an event, it asks n2 whether that has handled it. If n2 is silent, packets may be
 lost, so n1 repeats the question. If n2 stays silent, its hook may be blocking it with this very
 event, so n1 waits, and passes it over only after `SILENCES_MAX` questions. When n1 stops, it leaves
-its waiting events to its *heirs*: the members that have the plugin, and have not declined. A *poll*
-is one round of such questions to the other members.
+its waiting events to its heirs.
 """
 
 from collections import Counter
@@ -25,14 +24,15 @@ class Peers:
         """The living members that have turned out to have the plugin with `once`."""
         self._declining: set[str] = set()
         """Those of them that were last heard to stop, or to lack the event that this node has."""
-        # By member, the questions that it has left unanswered since its last answer.
-        self._silences: Counter[str] = Counter()
+        self._silences_in_a_row: Counter[str] = Counter()
         self._may_be_cut_off = False
         """Whether a question has gone unanswered, and no member has answered one since."""
 
     def keep_only(self, living: Set[str]) -> None:
         """Forget all but these members."""
-        self._silences = Counter({name: n for name, n in self._silences.items() if name in living})
+        self._silences_in_a_row = Counter(
+            {name: n for name, n in self._silences_in_a_row.items() if name in living}
+        )
         self.known &= living
         self._declining &= living
 
@@ -42,30 +42,30 @@ class Peers:
 
     def answered(self, member: str, *, has_plugin: bool) -> None:
         """Note that a member has answered a question."""
-        del self._silences[member]
+        del self._silences_in_a_row[member]
         self._may_be_cut_off = False
         if has_plugin:
             self.known.add(member)
         else:
             self.known.discard(member)
 
-    def note_will(self, member: str, *, declines: bool) -> None:
+    def note_declining(self, member: str, *, declines: bool) -> None:
         """Note whether a member `declines` to take over this node's next event."""
         if declines and member in self.known:
             self._declining.add(member)
         else:
             self._declining.discard(member)
 
-    def is_asked_again(self, member: str) -> bool:
+    def spend_repeat(self, member: str) -> bool:
         """Return whether the poll should repeat its question to a silent member at once."""
         # After False, the caller goes on to `is_awaited`, which counts this silence instead.
-        if self._silences[member] >= REPEATS_MAX:
+        if self._silences_in_a_row[member] >= REPEATS_MAX:
             return False
-        self._silences[member] += 1
+        self._silences_in_a_row[member] += 1
         return True
 
     def is_awaited(self, member: str) -> bool:
         """Count a silence, and return whether this node still waits for the member."""
         self._may_be_cut_off = True
-        self._silences[member] += 1
-        return self._silences[member] < SILENCES_MAX
+        self._silences_in_a_row[member] += 1
+        return self._silences_in_a_row[member] < SILENCES_MAX

@@ -1,8 +1,5 @@
 """`ReceiptsFile`: keeps the receipts of user events across a restart.
 
-With a plugin's option `once`, only one member of the cluster calls the hook for an event. A
-*receipt* records that some member has done so, and the `Ledger` holds the receipts in memory.
-
 Why they must be stored: suppose that the event "deploy v2" has superseded "deploy v1", and then the
 members restart one by one. A member that was down throughout returns with v1 still to handle.
 Without this file, nobody could tell it that v2 has run and that v1 must not.
@@ -59,7 +56,7 @@ class ReceiptsFile:
         """Give the ledger what an earlier daemon has stored."""
         self._ledger = ledger
         intake = agent.event_intake
-        self._has_receipts = intake.outlasts_restart  # whether the node has a snapshot
+        self._stores_receipts = intake.outlasts_restart
         path = None if state_dir is None else state_dir / FOLDER / f"{plugin}.json"
         self._file = StateFile(path, self._stored, agent.in_thread, agent.reactor)
         self._file.problem.connect(agent.report_problem)
@@ -81,17 +78,17 @@ class ReceiptsFile:
                 name=row.name,
             )
             for row in stored.receipts
-            if self._has_receipts and row.ltime is not None and row.ltime < intake.next_ltime
+            if self._stores_receipts and row.ltime is not None and row.ltime < intake.next_ltime
         )
 
     def save_soon(self) -> None:
         """Write the receipts within `PAUSE` seconds."""
-        if self._has_receipts:
+        if self._stores_receipts:
             self._timer.set_within(PAUSE)
 
     def save_in_time(self) -> Deferred[str]:
         """Write the receipts now; fires with "" on success, or else with the error message."""
-        return self._file.save_in_time() if self._has_receipts else succeed("")
+        return self._file.save_in_time() if self._stores_receipts else succeed("")
 
     def stop(self, *, is_complete: bool) -> Deferred[str]:
         """Write the file a last time, with this `Stored.is_complete`; fires when that is done."""
@@ -106,7 +103,7 @@ class ReceiptsFile:
         return failure
 
     def _stored(self) -> Stored:
-        receipts = self._ledger.replacements.receipts() if self._has_receipts else ()
+        receipts = self._ledger.replacements.receipts() if self._stores_receipts else ()
         rows = [
             Row(receipt.digest, receipt.ltime, receipt.name, receipt.call, receipt.caller)
             for receipt in receipts

@@ -3,10 +3,10 @@
 Nobody has seen those fail, so no event says so. The members get `MEETING_TIME` to return. Those
 that are still absent then are reported in a made-up `member-failed` event.
 
-With a plugin's option `once`, one member handles each event for all. The `Gate` of such a plugin
-begins a roll call if this node's last daemon has ended abruptly. But perhaps only this node has
-crashed, and the others have handled those failures meanwhile. So it asks a few members about that.
-It does so as soon as it has met them, since they too may be gone when `MEETING_TIME` is over.
+The `Gate` begins a roll call if this node's last daemon has ended abruptly. But perhaps only this
+node has crashed, and the others have handled those failures meanwhile. So it asks a few members
+about that. It does so as soon as it has met them, since they too may be gone when `MEETING_TIME` is
+over.
 """
 
 from collections.abc import Callable
@@ -32,8 +32,7 @@ class RollCall:
         self._timer = Timer(agent.reactor, self._look)
         self._due_at = agent.reactor.seconds() + MEETING_TIME
         self._has_asked = False
-        self._reported: set[str] = set()
-        """The absent members whose failures another member has handled."""
+        self._reported_elsewhere: set[str] = set()
 
     def begin(self) -> None:
         """Report the absent members after `MEETING_TIME`, or when this node can tell after that."""
@@ -47,7 +46,7 @@ class RollCall:
 
     def _absent(self) -> tuple[Member, ...]:
         absentees = self._agent.outages.absentees()
-        return tuple(member for member in absentees if member.name not in self._reported)
+        return tuple(member for member in absentees if member.name not in self._reported_elsewhere)
 
     def _look(self) -> None:
         """Report the absent members if that is due; until then, look again after `PAUSE`."""
@@ -55,7 +54,6 @@ class RollCall:
         if not absent:
             return
         event = MemberEvent(MemberEventKind.FAILED, absent)
-        # `doubt` says why this node cannot tell what is down, as while it joins; empty if it can.
         can_tell = not self._agent.outages.doubt
         if can_tell and self._agent.reactor.seconds() > self._due_at:
             self._report(event)
@@ -66,6 +64,6 @@ class RollCall:
             _ = Deferred.fromCoroutine(self._poller.check_briefly(event)).addCallback(self._asked)
 
     def _asked(self, poll: Poll) -> None:
-        # The poll has an item for each absent member. Its `call` numbers the call of a hook that
-        # has handled the failure, and is None or 0 if nobody knows of one.
-        self._reported = {item.member.name for item in poll.items if item.member and item.call}
+        self._reported_elsewhere = {
+            item.member.name for item in poll.items if item.member and item.call
+        }

@@ -1,8 +1,5 @@
 """`CallerStanding`: what follows for this member from the failures of its own hook. It has no I/O.
 
-With a plugin's option `once`, the members compete for each event with *claims*, and the winner
-calls its hook. A hook *postpones* its event by raising `RetryLater`.
-
 The hook of n1 hangs until its timeout, while that of n2 works. If n1 kept winning the claims, each
 event would wait for that timeout. So after a failure, n1 lets the others go first. If n2 keeps
 succeeding with the events that have failed on n1, the fault is on n1, whose status then says so.
@@ -25,12 +22,11 @@ class CallerStanding:
     """Times are in seconds on the reactor's clock, and an event is known by a digest."""
 
     def __init__(self) -> None:
-        self._yields = 0
-        """For how many more events this member lets the others go first."""
-        self._failed: BoundedMap[bytes, set[bytes]] = BoundedMap(MAILBOX_SIZE)
+        self._events_to_yield = 0
+        self._failed_here: BoundedMap[bytes, set[bytes]] = BoundedMap(MAILBOX_SIZE)
         """The events that have failed here, each with the other members on which it has too."""
-        self._outdone = 0
-        """How many events in a row have failed here, and then succeeded at once on another."""
+        self._outdone_in_a_row = 0
+        """Events in a row that have failed here, and then succeeded at once on another member."""
         self.is_quick = False
         """Whether the last call has succeeded within `PAUSE`."""
         self._postponed_at = inf
@@ -39,17 +35,17 @@ class CallerStanding:
     @property
     def yields(self) -> bool:
         """Whether this member lets the others go first."""
-        return self._yields > 0
+        return self._events_to_yield > 0
 
     @property
     def keeps_failing(self) -> bool:
         """Whether the fault is on this member. An outage of all members' hooks does not count."""
-        return self._outdone >= FAILURES_MAX
+        return self._outdone_in_a_row >= FAILURES_MAX
 
     @property
     def is_troubled(self) -> bool:
         """Whether this member's hook has postponed its oldest event, or has failed of late."""
-        return self._postponed_at < inf or bool(self._failed)
+        return self._postponed_at < inf or bool(self._failed_here)
 
     def keeps_turn(self, now: float) -> bool:
         """Return whether the others still wait for this member. A hook may postpone for ever."""
@@ -62,8 +58,8 @@ class CallerStanding:
             self.forgive()
         # A hook that only postpones its event has not failed.
         elif result.retry_in is None:
-            self._failed.setdefault(digest, set())
-            self._yields = YIELDS_MAX if now > began_at + PAUSE else 1
+            self._failed_here.setdefault(digest, set())
+            self._events_to_yield = YIELDS_MAX if now > began_at + PAUSE else 1
 
     def postponed(self, now: float) -> None:
         """Note that the event at the head of the mailbox waits for another call."""
@@ -71,20 +67,20 @@ class CallerStanding:
 
     def failed_elsewhere(self, digest: bytes, member: bytes) -> None:
         """Note that an event has failed on another member too."""
-        if digest in self._failed:
-            self._failed[digest].add(member)
+        if digest in self._failed_here:
+            self._failed_here[digest].add(member)
 
     def handled_elsewhere(self, digest: bytes, member: bytes) -> None:
         """Note that another member has handled an event."""
-        if digest in self._failed:
+        if digest in self._failed_here:
             # If it had failed on that member too, the fault was probably not on this one.
-            if member not in self._failed.pop(digest):
-                self._outdone += 1
-        elif self._yields:
+            if member not in self._failed_here.pop(digest):
+                self._outdone_in_a_row += 1
+        elif self._events_to_yield:
             # This member has let the event go, so it shows nothing about this member's hook.
-            self._yields -= 1
+            self._events_to_yield -= 1
         elif not self.keeps_failing:  # or brief outages that are months apart would add up
-            self._outdone = 0
+            self._outdone_in_a_row = 0
 
     def moved_on(self) -> None:
         """Note that the event at the head of the mailbox has left it for good."""
@@ -92,5 +88,5 @@ class CallerStanding:
 
     def forgive(self) -> None:
         """Forget all failures, because the hook has worked or the operator has reloaded."""
-        self._yields = self._outdone = 0
-        self._failed.clear()
+        self._events_to_yield = self._outdone_in_a_row = 0
+        self._failed_here.clear()

@@ -1,8 +1,5 @@
 """Puts the user events of all members into the order of their Lamport times.
 
-With a plugin's option `once`, one member handles each event. It first *claims* the event by asking
-the others, whose answers use these functions. A *receipt* records that an event was handled.
-
 Say n1 and n2 have the events 4, 5 and 6 waiting, and n3 joins and gets only 7. It claims 7. The
 answers of n1 and n2 name their older events, so n3 waits. It need not wait if it has the receipts
 of those events: then they were handled, and n1 and n2 just do not know that yet.
@@ -12,9 +9,8 @@ the claimed one. It does not name older events behind that, since it cannot hand
 nobody holds up the oldest of all members' next events, and queues in different orders cannot
 deadlock.
 
-An `Item` is an event as this member tracks it, and an `ItemQuestion` is one in another member's
-claim. Their `ltime` is None for a change of a member, and in a claim from serfd 0.12.0; such an
-event is not ordered.
+A change of a member has no Lamport time, nor has a claim from serfd 0.12.0; such an event is not
+ordered.
 """
 
 from collections.abc import Container, Iterable, Iterator

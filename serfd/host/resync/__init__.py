@@ -1,13 +1,28 @@
 """`resync_members`: a plugin ends up with the live members, as they are now.
 
-A *state* of a member is its address and, for a plugin with `member_update`, its tags and services.
 For each such plugin, a `ResyncRecord` has every state that the plugin may hold:
 
 1. A state enters the record before a join or an update with it is delivered.
-2. It leaves only when a call that takes it away has succeeded: an *end* (`member_leave` or
-   `member_failed`) with that state, or an update with that state as `before`.
+2. It leaves only when a call that takes it away has succeeded: an end with that state, or an
+   update with that state as `before`.
 3. A failure, a crash and a join remove nothing.
 
 When the plugin is idle, its `Resync` compares the record with the live members, and makes up the
 calls that take away every state that is no longer true.
+
+Terms:
+
+- A *state* of a member is its address and, for a plugin with `member_update`, its tags and
+  services. A *place* is a member's name with one address.
+- The plugin *may hold* a state from the first call that has it until a call takes it away.
+- An *end* is a `member_leave` or `member_failed`. A place is *owed* one if the plugin has yet to
+  drop it.
+- A *real* event comes from the mailbox; all others are *made up* here. The kinds of events that are
+  made up for are *followed*, under a *key*: the member's name for an update, and otherwise its
+  place.
+- A member is *in question* while the plugin may be wrong about it, and otherwise *settled*.
+- A *refusal* is a failure that blames the event's content, and not an outage.
+- A *stopgap* puts a member back on the plugin's list while its real update keeps failing: an update
+  from its present state to itself, and then a join.
+- A *pager* is a plugin with a hook for ends but none for joins, so it keeps no list.
 """

@@ -1,7 +1,7 @@
 """`Call`: one delivery of a change of members, with the scripts that it has queued.
 
-With the option `resync_members`, a plugin's `Resync` repeats the member events that have failed, so
-it must know when each call has ended, and for which members it has failed.
+`Resync` repeats the member events that have failed, so it must know when each call has ended, and
+for which members it has failed.
 
 The hook of the plugin `script` queues two scripts for the join of n2, and returns at once. Later,
 one of them fails. If the call had ended with the hook, the join would count as handled, and would
@@ -24,8 +24,8 @@ class Call:
         self.keys = keys
         """The key under which `Resync` follows each of the event's members, in the same order."""
         self._ended = ended
-        self._open = 1
-        """How many parts of the call have yet to end: the hook, and each script."""
+        self._open_parts = 1
+        """The hook is one part of the call, and each script another."""
         self.failed: set[str] = set()
         """The names of the members for which the hook or a script has failed."""
         self.result = DONE
@@ -43,11 +43,11 @@ class Call:
 
     def extend(self) -> None:
         """Let the call last until one more `end`."""
-        self._open += 1
+        self._open_parts += 1
 
     def end(self, failed: Iterable[str]) -> None:
         """Note that the hook or a script has ended, and for which members it has failed."""
         self.failed.update(failed)
-        self._open -= 1
-        if not self._open:
+        self._open_parts -= 1
+        if not self._open_parts:
             self._ended(self)

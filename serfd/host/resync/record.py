@@ -1,9 +1,5 @@
 """`ResyncRecord`: every state of the members that one plugin may hold, in a file if possible.
 
-It serves the option `resync_members`. A *state* is a member's address with its tags and services,
-and the plugin *may hold* it from the first call that has it until a call takes it away. That is an
-update, or an *end*: `member_leave` or `member_failed`. `Resync` makes up those calls.
-
 A plugin on n1 adds n2 to a load balancer. Then n1 is down for an hour, and n2 leaves meanwhile. No
 event will ever tell n1 of that. But its record still has n2, so the plugin gets an end for it.
 Without the file, n2 would stay in the load balancer for ever.
@@ -117,8 +113,7 @@ class ResyncRecord:
         self._by_address: dict[Address, tuple[Place, ...]] = {}
         self._forgotten: dict[Place, Row] = {}
         """The rows that stay in the file only until the next delayed write."""
-        self._unwritten: set[Place] = set()
-        """The new places that the file lacks."""
+        self._places_not_in_file: set[Place] = set()
         for row in (self._file.read(Stored) or Stored()).members:
             member = _member_in(row)
             if self.find(member) is None:
@@ -167,7 +162,7 @@ class ResyncRecord:
             states = self._list_at(place)
             # A place that was forgotten only just now is still in the file, and needs no write.
             if not states and self._forgotten.pop(place, None) is None:
-                self._unwritten.add(place)
+                self._places_not_in_file.add(place)
             if state := next((known for known in states if known.fits(member)), None):
                 if state is not states[-1]:  # the file has the order of the states too
                     self._write_later()
@@ -183,7 +178,7 @@ class ResyncRecord:
             elif len(states) >= STATES_MAX:
                 del states[STATES_MAX // 2]
             states.append(state)
-            is_lacking |= place in self._unwritten
+            is_lacking |= place in self._places_not_in_file
         return is_lacking
 
     def remove(self, state: HeldState) -> bool:
@@ -218,7 +213,7 @@ class ResyncRecord:
 
     def write(self) -> Deferred[str]:
         """Write the file now; fires when that is done, has failed, or has taken 5 s."""
-        self._unwritten.clear()
+        self._places_not_in_file.clear()
         return self._file.save_in_time()
 
     def stop(self) -> Deferred[str]:
@@ -243,7 +238,7 @@ class ResyncRecord:
 
     def _write_changes(self) -> None:
         self._forgotten.clear()
-        self._unwritten.clear()
+        self._places_not_in_file.clear()
         self._file.save_soon()
 
     def _stored(self) -> Stored:

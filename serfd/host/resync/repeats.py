@@ -4,7 +4,7 @@ A join of n2, n3, n4 and n5 fails, because the hook cannot cope with n5. The nex
 two members, and then about one. If the same call were repeated, n5 would keep the other three off
 the plugin's list for ever.
 
-`Resync` uses it for the option `resync_members`. A pure class; times are monotonic seconds.
+A pure class; times are monotonic seconds.
 """
 
 from collections.abc import Hashable, Mapping, Sequence
