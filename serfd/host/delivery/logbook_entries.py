@@ -1,6 +1,6 @@
 """The entries of a `Logbook`, which records what has become of one plugin's events.
 
-Times are in seconds since 1970. A `key` numbers an event in the plugin's queue, its *mailbox*.
+Times are in seconds since 1970.
 
 After an upgrade, a daemon of 0.14.0 that still runs may import today's `host/triage/` and
 `host/once/` beside its own logbook, which holds plain tuples with the same fields. So those folders
@@ -92,7 +92,7 @@ class MailboxArrival(NamedTuple):
 
 def arrival_time(arrivals: Sequence[tuple[int, float]], key: int) -> float | None:
     """Return when the event with this key arrived; None if that was before a restart."""
-    # `arrivals` has `MailboxArrival`s in order. The last one up to this key gives the second.
+    # The last arrival up to this key gives the second.
     place = bisect_right(arrivals, (key, inf))
     if place == 0:
         return None
