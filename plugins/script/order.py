@@ -1,7 +1,7 @@
 """`MemberOrder`: says which runs must wait for earlier runs about the same member.
 
-A *run* is one script for one event. Each handler has its own queue of runs, and the queues work
-side by side. Suppose that `add.sh` runs for joins and `remove.sh` for leaves:
+Each handler has its own queue of runs, and the queues work side by side. Suppose that `add.sh` runs
+for joins and `remove.sh` for leaves:
 
 1. n2 leaves, and a slow `remove.sh` begins for it. `MemberOrder.add` notes that run.
 2. n2 and n3 join in one event. If `add.sh` began for both now, it would end first, and `remove.sh`
@@ -52,8 +52,7 @@ class MemberOrder:
         `queues` are those of all the event's runs.
         """
         key = run.queue, run.event
-        # `run.after` lists the runs of earlier events that must end first. `run.before` is the
-        # previous script of the same event, whose list this run inherits.
+        # A run inherits the waits of the previous script of the same event.
         earlier = dict.fromkeys(run.before.after if isinstance(run.before, Run) else ())
         for name in dict.fromkeys(names):
             earlier |= dict.fromkeys(self._awaited(name, run, queues))

@@ -1,8 +1,4 @@
-"""`ScriptQueues`: queues of scripts that show their backlog in `serfctl plugins` and `status`.
-
-The base class starts the runs within the limits. The *host* is the part of serfd that calls the
-plugin's hooks, and the *mailbox* is its queue of events for this plugin.
-"""
+"""`ScriptQueues`: queues of scripts that show their backlog in `serfctl plugins` and `status`."""
 
 import logging
 from collections.abc import Callable, Coroutine
@@ -37,10 +33,8 @@ class ScriptQueues(RunQueues[Run]):
         self._problems = ProblemSet(agent.report_problem)
         self._overdue: list[Run] = []
         """The running scripts that have outlasted both `hook_timeout` and their time limit."""
-        self._counted = 0
-        """The number of waiting runs that the host knows of."""
-        # Whether `holds_up_event` has made an event wait for a script that still runs. That happens
-        # only with `wait` or `once`, where the plugin handles one event at a time.
+        self._reported_waiting = 0
+        # That happens only with `wait` or `once`, where the plugin handles one event at a time.
         self._has_postponed_event = False
 
     def holds_up_event(self) -> bool:
@@ -56,7 +50,6 @@ class ScriptQueues(RunQueues[Run]):
             self._overdue.append(run)
             self._review_backlog(dropped=0)
 
-        # A `limit` of 0 means that the script has none.
         limit = self._invoker.time_limit(run)
         patience = max(self._agent.hook_timeout, limit + KILL_TIME if limit else 0)
         cancel = self._agent.later(patience, note_overdue)
@@ -67,16 +60,16 @@ class ScriptQueues(RunQueues[Run]):
 
     def _ended(self, run: Run) -> None:
         super()._ended(run)
-        # `run.ended` is the Deferred that a hook waits for, if any does. It fires only now that the
-        # run has left its queue; otherwise the next event would find it there, and wait.
+        # The hook resumes only now that the run has left its queue; otherwise the next event would
+        # find it there, and wait.
         if run.ended is not None and not run.ended.called:  # it is cancelled with its hook
             run.ended.callback(None)
 
     def _review_backlog(self, *, dropped: int) -> None:
         """Tell the host of waiting and dropped runs, and list the scripts that block others."""
-        added = self.waiting - self._counted
+        added = self.waiting - self._reported_waiting
         if added or dropped:
-            self._counted += added
+            self._reported_waiting += added
             script_link_of(self._agent).count_runs(added=added, dropped=dropped)
         self._has_postponed_event &= bool(self.running)
         self._overdue = [run for run in self._overdue if not run.is_over]
@@ -86,8 +79,7 @@ class ScriptQueues(RunQueues[Run]):
         """Whether a waiting run or a postponed event is blocked by this overdue run."""
         in_queue = sum(overdue.queue == run.queue for overdue in self._overdue)
         # A waiting run is blocked if overdue runs take all slots, or all those of its queue, or if
-        # it must follow this run: `before` is the previous script for the same event, and `after`
-        # has the runs for earlier changes of the same members.
+        # it must follow this run.
         return self._has_postponed_event or any(
             len(self._overdue) >= self.limits.running
             or (other.queue == run.queue and in_queue >= self.limits.running_per_queue)

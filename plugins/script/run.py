@@ -24,8 +24,6 @@ class FailedOutput(NamedTuple):
     text: str
 
 
-# `QueuedRun` adds `queue`, `is_over`, and `before`, the run of the same event that must end first.
-# The queues use `is_ready` and `_may_be_passed` to choose the next run, and call `_end`.
 @dataclass(eq=False, slots=True, kw_only=True)
 class Run(QueuedRun):
     """A script to run for an event. Its queue is the handler, or a directory in `handlers_dir`."""
@@ -78,8 +76,6 @@ class Run(QueuedRun):
     @property
     def parts(self) -> list[bytes]:
         """The input's line for each member or instance; a payload is a single part."""
-        # A hook that waits for its scripts records for which parts each has succeeded. When the
-        # event is repeated, it drops those with `keep_parts`.
         is_payload = isinstance(self.what, UserEvent | Query)
         return [self.input] if is_payload else self.input.split(b"\n")[:-1]
 

@@ -1,7 +1,7 @@
 """`Waiter`: with `wait`, lets an event's hook last as long as its scripts, and fail with them.
 
-serfd delivers the event of a failed hook again. So a `Progress` notes for which *parts* of the
-event (members, instances or a payload) each script has succeeded, and `Receipts` keeps it on disk.
+serfd delivers the event of a failed hook again. So a `Progress` notes for which parts of the event
+each script has succeeded, and `Receipts` keeps it on disk.
 """
 
 import hashlib
@@ -46,10 +46,9 @@ class Waiter:
             is_left_running = self._pid_file and self._agent.running_for(self._pid_file) is not None
             if self._queues.holds_up_event() or is_left_running:
                 raise RetryLater(LOOK_AGAIN)
-            # `event` is the event's number in the plugin's queue, the mailbox. `is_repeated` says
-            # that an attempt at it may have begun before, even before a restart.
-            event, is_repeated = script_link_of(self._agent).begin_attempt()
-            keys = {run: _keys(event, run, runs[:index]) for index, run in enumerate(runs)}
+            # An attempt at the event may have begun before, even before a restart.
+            mailbox_key, is_repeated = script_link_of(self._agent).begin_attempt()
+            keys = {run: _keys(mailbox_key, run, runs[:index]) for index, run in enumerate(runs)}
             progress = (self._progress or await self._receipts.load()) if is_repeated else None
             # Progress that shares no key with these runs is that of another event.
             if not progress or all(map(progress.begun.keys().isdisjoint, keys.values())):
@@ -70,12 +69,11 @@ class Waiter:
 
     async def _complete(self, run: Run, keys: list[str], progress: Progress) -> None:
         """Run a script for the parts of the event for which it has not succeeded yet."""
-        # This tells the code that runs the script that a failure of it fails the hook.
         run.is_awaited = True
         run.keep_parts([key not in progress.succeeded for key in keys])
         keys = [key for key in keys if key not in progress.succeeded]
         retries = options_of(self._agent).event_retries
-        # `why_given_up` is empty for a part that may run again, so `max` finds any reason not to.
+        # A part that may run again has an empty reason, so `max` finds any reason not to.
         if why := max((progress.why_given_up(key, retries) for key in keys), default=""):
             self._invoker.failed(run, why)
             script_link_of(self._agent).forgo_retries()
@@ -94,7 +92,6 @@ class Waiter:
         progress.begin(keys)
         await self._receipts.store(progress)
         run.pid_file = self._pid_file
-        # With this path, the script's success is noted on disk even if serfd has ended by then.
         run.receipts = self._receipts.path
         run.ended = Deferred()
         run.when_over.append(note_outcome)
@@ -105,12 +102,12 @@ class Waiter:
         self._is_stopping = True
 
 
-def _keys(event: int, run: Run, earlier: Sequence[Run]) -> list[str]:
-    """Return a key for each part of a run's input; `event` is the number in the mailbox.
+def _keys(mailbox_key: int, run: Run, earlier: Sequence[Run]) -> list[str]:
+    """Return a key for each part of a run's input.
 
     Parts count singly, because the mailbox adds members to an event that waits for its retry, and
     `once` removes those that another member has handled.
     """
     occurrence = sum(earlier_run.script == run.script for earlier_run in earlier)
-    common = ascii((event, run.script, occurrence, run.event, run.variables)).encode()
+    common = ascii((mailbox_key, run.script, occurrence, run.event, run.variables)).encode()
     return [hashlib.sha256(common + part).hexdigest()[:32] for part in run.parts]
