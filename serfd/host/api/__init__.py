@@ -5,7 +5,6 @@ methods. Plugins import all of it from `serfd.hooks`.
 
 Terms:
 
-- A *subscription* is a timer, watch or listener that lasts while its plugin runs.
 - A *question* goes straight to one member, and is repeated until its answer comes. Its *topic*
   names its kind, and has the encodings.
 - A *drain* puts service instances into maintenance, and waits until every *reader*, such as a
