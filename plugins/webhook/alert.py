@@ -1,8 +1,4 @@
-"""`Alert`: one thing that is wrong, as a receiver is told of it.
-
-The *receiver* is the web address to which the plugin posts. The code also calls an alert a
-*notice*. A notice is *open* from its beginning until its end is recorded.
-"""
+"""`Alert`: one thing that is wrong, as a receiver is told of it."""
 
 from hashlib import sha256
 

@@ -31,7 +31,6 @@ class Peers:
     """Ranks the members that may post, and asks them. Create it in the plugin's `start`."""
 
     def __init__(self, agent: Agent, poster: Poster, tags: Mapping[str, str]) -> None:
-        """`tags` select the members that may post."""
         self._agent = agent
         self.ranking = Rendezvous(agent, tags)
         self.questions = Questions(agent)

@@ -1,7 +1,6 @@
 """`Questions`: members ask each other whether they have posted something, or are going to.
 
-With the setting `once`, this is how only one member comes to post each event. A question names each
-thing by a *digest*, a short hash: an event, or the task of posting the cluster's problems.
+With the setting `once`, this is how only one member comes to post each event.
 """
 
 from collections.abc import Callable, Sequence
@@ -83,8 +82,7 @@ class Questions:
         self._agent = agent
         self._sources: list[Callable[[bytes], PostAnswer | None]] = []
         self._askers: BoundedMap[bytes, str] = BoundedMap(ASKERS_MAX)
-        """For each event that this node did not know, by digest: the first member to ask about
-        it."""
+        """By digest, the first member to ask about each event that this node did not know."""
         self.is_closed = False
         self._end_answers = agent.answer(_TOPIC, self._answers)
         self._open: set[Deferred[None]] = set()

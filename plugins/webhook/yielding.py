@@ -1,7 +1,5 @@
 """`Yielding`: lets a reporter that cannot reach the receiver find a member that can.
 
-The *reporter* is the member that posts for all, and the *receiver* is the webhook's address.
-
 The reporter itself asks, between two attempts, and stops posting only if a member says yes. So
 while the receiver is down for all members, the reporter stays the same, and nothing is posted
 twice when the receiver returns. A receiver may also refuse only one member, for example by its
@@ -55,5 +53,4 @@ class Yielding:
         return can_connect
 
     async def _gets_through(self) -> bool:
-        # `is_refused`: the receiver has lately kept failing this node's posts of problems.
-        return not self._poster.is_refused and await self._poster.can_connect()
+        return not self._poster.keeps_failing_rounds and await self._poster.can_connect()

@@ -1,8 +1,5 @@
 """`FalseAlarms`: holds back the failures that a node has seen only because it was cut off.
 
-The *receiver* is the server to which the webhook posts. Each failure is an `Entry`, which has the
-member's name in `about`, and the time at which this node saw it fail in `arrived`.
-
 n5 loses its network, and sees n1 to n4 fail. It cannot tell that from their real end, so it tries
 to post the failures. Its network returns, and with it the receiver, a moment before n5 has met the
 others again. So once the receiver can be reached, n5 gives them that moment. A member that returns
@@ -32,10 +29,10 @@ class FalseAlarms:
         """For each member that is being asked, since when it has run; None until it answers."""
         self._answers = Wakeup(agent.reactor)
 
-    def backlog_answered(self, member: str, intact: float) -> None:
-        """Note the answer that a member has been running for at least `intact` seconds."""
+    def backlog_answered(self, member: str, intact_for: float) -> None:
+        """Note the answer that a member has been running for at least `intact_for` seconds."""
         if member in self._running_since:
-            self._running_since[member] = self._agent.reactor.seconds() - intact
+            self._running_since[member] = self._agent.reactor.seconds() - intact_for
             self._answers.wake()
 
     async def among(self, failures: Sequence[Entry]) -> list[Entry]:
@@ -44,14 +41,14 @@ class FalseAlarms:
         Call this when the receiver has just been reached, which shows that the network works.
         """
         agent = self._agent
-        # Its member list is not trusted yet, so this node may be about to meet the others again.
+        # This node may be about to meet the others again.
         if not agent.trust:
             # The wait is no longer than the post was delayed: if the receiver was reached at once,
             # the network was not the cause.
             age = agent.reactor.seconds() - failures[0].arrived
             await agent.sleep(min(RETURN_TIME, age, agent.hook_timeout / 4))
-        returned = [failure for failure in failures if self._is_alive(failure.about)]
-        self._running_since = since = dict.fromkeys(failure.about for failure in returned)
+        returned = [failure for failure in failures if self._is_alive(failure.subject_name)]
+        self._running_since = since = dict.fromkeys(failure.subject_name for failure in returned)
         for _ in range(ASKED_MAX):
             if silent := [name for name, time in since.items() if time is None]:
                 self._backlog.ask(silent)
@@ -60,7 +57,7 @@ class FalseAlarms:
         self._running_since = {}
         false_alarms = []
         for failure in returned:
-            running_since = since[failure.about]
+            running_since = since[failure.subject_name]
             if running_since is not None and running_since < failure.arrived:
                 false_alarms.append(failure)
         return false_alarms

@@ -1,8 +1,8 @@
 """`OlderReleases`: guesses the answers of members that cannot be asked about an event.
 
-With the setting `once`, this node asks the *reporter*, the member that should post an event,
-whether it has done so. A member with serfd 0.3.0 can only say whether its plugin is idle, and for
-how long it has lost no event. One with 0.2.0 says nothing at all.
+With the setting `once`, this node asks an event's reporter whether it has posted the event. A
+member with serfd 0.3.0 can only say whether its plugin is idle, and for how long it has lost no
+event. One with 0.2.0 says nothing at all.
 """
 
 import math
@@ -26,23 +26,23 @@ class OlderReleases:
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
-        self._joined: dict[str, float] = {}
+        self._joined_at: dict[str, float] = {}
         """When this node saw each living member join; without those that it met at its start."""
         agent.follow(self._happened)
 
-    def guess(self, entry: Entry, reporter: str, *, intact: float, is_idle: bool) -> PostAnswer:
-        """Return the likely answer of a reporter that has lost no event for `intact` seconds.
+    def guess(self, entry: Entry, reporter: str, *, intact_for: float, is_idle: bool) -> PostAnswer:
+        """Return the likely answer of a reporter that has lost no event for `intact_for` seconds.
 
-        `intact` is infinite for a member with 0.2.0. `is_idle` says that it has nothing to post.
+        `intact_for` is infinite for a member with 0.2.0. With `is_idle`, it has nothing to post.
         """
         now = self._agent.reactor.seconds()
-        age = now - entry.arrived  # seconds since the event reached this node
+        age = now - entry.arrived
         # Of 0.2.0, one only knows that it has posted or given up after `hook_timeout`.
-        busy_for = SPREAD if math.isfinite(intact) else min(self._agent.hook_timeout, TAKEOVER)
+        busy_for = SPREAD if math.isfinite(intact_for) else min(self._agent.hook_timeout, TAKEOVER)
         # The reporter cannot have seen the events from before its join either.
-        intact = min(intact, now - self._joined.get(reporter, -math.inf))
+        intact_for = min(intact_for, now - self._joined_at.get(reporter, -math.inf))
         is_end = entry.event in ("member-failed", "member-leave")
-        if intact < age + (TAKEOVER if is_end else SETTLED):
+        if intact_for < age + (TAKEOVER if is_end else SETTLED):
             return PostAnswer(PostState.UNKNOWN)
         if not is_idle or age < busy_for:
             return PostAnswer(PostState.POSTING)
@@ -52,7 +52,7 @@ class OlderReleases:
     def _happened(self, event: object) -> None:
         if isinstance(event, MemberEvent) and event.name != "member-update":
             for member in event.members:
-                self._joined.pop(member.name, None)
-                # `since` is None for a member that was there before this node met the cluster.
-                if event.name == "member-join" and member.since is not None:
-                    self._joined[member.name] = self._agent.reactor.seconds()
+                self._joined_at.pop(member.name, None)
+                was_there_first = member.since is None
+                if event.name == "member-join" and not was_there_first:
+                    self._joined_at[member.name] = self._agent.reactor.seconds()

@@ -1,13 +1,8 @@
 """`Alerts`: events and notices as alerts in Prometheus's Alertmanager.
 
-A *notice* is this plugin's record of one problem. A `Report` is an event that is to be posted.
-
 Alertmanager knows an alert by its labels. The member that reports a return may be another than the
 one that reported the failure, and the tags may have changed in between. So the labels are only the
 member's name and those of the settings, and the rest is in annotations.
-
-An alert's start, and its end once it is resolved, are moved `BACKDATING` seconds into the past:
-Alertmanager's clock may be behind, and it does not resolve an alert whose end lies in its future.
 """
 
 import re
@@ -90,8 +85,6 @@ class Alerts(Format):
 
     def _lifetime(self, notice: Alert) -> float:
         """Return the seconds after which Alertmanager ends an alert that is not posted again."""
-        # A *direct* notice is told without delay, as for the event `service-changed`; the others
-        # come from `problems`. `MEMBER` is the name of the alert about a failed member.
         if not notice.is_direct:
             return PROBLEM_LIFETIME
         return self._timeout if notice.name == MEMBER else LIFETIME

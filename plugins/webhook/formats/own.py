@@ -1,7 +1,4 @@
-"""`Format`: builds the body of a post as serfd's own JSON; the other formats are its subclasses.
-
-A `Report` is what one post tells: an event, or *notices*, which are problems that began or ended.
-"""
+"""`Format`: builds the body of a post as serfd's own JSON; the other formats are its subclasses."""
 
 import json
 from base64 import b64encode

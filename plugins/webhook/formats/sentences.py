@@ -1,7 +1,4 @@
-"""Turns events and problems into the sentences that chat messages and alerts show.
-
-A `Report` is what one post tells: an event, or *notices*, which are problems that began or ended.
-"""
+"""Turns events and problems into the sentences that chat messages and alerts show."""
 
 import re
 import sys
@@ -106,7 +103,6 @@ def names_of(names: Sequence[str], most: int = PLACES_MAX) -> str:
 
 def _all_lines(report: Report, quote: Quote) -> list[str]:
     """Return a line for each member, problem or kind of change, or one for a user event."""
-    # `what` is the user event, or else the members concerned. `changes` are those of instances.
     if isinstance(report.what, UserEvent):
         text = text_of(report.what)
         line = f"User event {quote(report.what.name)}"

@@ -19,9 +19,7 @@ class Slack(Format):
     chats, such as Mattermost, show only `text`, and read it as Markdown whatever `mrkdwn` says.
     """
 
-    # A person reads the posts, and so is spared the problems that follow from another.
     is_for_people = True
-    # The receiver gets no keys of problems, and so does not wait for each problem to end.
     has_keys = False
 
     def body(self, report: Report) -> bytes:

@@ -2,10 +2,6 @@
 
 A JSON template is parsed first, and its variables are replaced within the parsed strings. So no
 value can end a string, whatever the template looks like.
-
-A `Report` is the subject of one post: a user event, members, changes of instances, or problems. The
-plugin posts `body` first. It tries `shorter_body` if the receiver may have found that too long, and
-`bare_body` if the receiver refuses its text. Both return None if they have nothing else to offer.
 """
 
 import json
@@ -74,9 +70,6 @@ class Template(Format):
         self._variables: set[str] = set()
         _with_strings(self._parsed, self._check)
         variables = self._variables
-        # The variables tell the plugin how to post. With those of a single member or problem, each
-        # gets a post of its own. A person, who reads sentences, is spared the problems that follow
-        # from another. A receiver that gets the key of a problem expects an end with that key.
         self.is_per_member = not variables.isdisjoint((*OF_ONE_MEMBER, *OF_ONE_CHANGE))
         self.is_per_problem = self.is_per_member or not variables.isdisjoint(OF_ONE_PROBLEM)
         self.is_for_people = not variables.isdisjoint(_IN_WORDS) and "problems" not in variables

@@ -2,16 +2,6 @@
 
 The list has two parts: the outages that every member derives from its view, and the problems that
 members report about themselves.
-
-An `Alert` is also called a *notice*, and a `PendingAlert` a *finding*. The argument `told` has, by
-key, the notices that have begun and not ended. A *muted* notice is tracked but never posted. A
-*resource* is something that one member at a time should run; its problems have the kind `owner`, or
-`quorum` if votes are missing. An *outage* is a member, service or instance that is down; a member's
-own problem can count as one too (`is_outage`), and is otherwise a warning. A notice's key is a hash
-of its labels, so other labels make it another notice. A member `is_withdrawn` while it is in
-maintenance.
-
-`Rounds` calls these rules each time that it looks at what is wrong.
 """
 
 import math
@@ -82,8 +72,8 @@ class ProblemSnapshot(NamedTuple):
     """By the keys of their notices."""
     is_unknown: Callable[[Alert], bool]
     """Says whether this node cannot tell if a notice has ended."""
-    next_due: float
-    """Seconds until a lesser problem has lasted long enough; infinite if none waits."""
+    seconds_to_next_due: float
+    """Until a lesser problem has lasted long enough; infinite if none waits."""
 
 
 class AlertRules:
@@ -92,7 +82,7 @@ class AlertRules:
     def __init__(
         self, agent: Agent, events: Collection[str], labels: Mapping[str, str], *, as_alerts: bool
     ) -> None:
-        """`events` and `labels` are the settings. `as_alerts`: the receiver is Alertmanager."""
+        """`events` and `labels` are the settings. `as_alerts` is for Alertmanager."""
         self._agent = agent
         self._labels = labels
         self._as_alerts = as_alerts
@@ -145,10 +135,8 @@ class AlertRules:
         for member in filter(is_withdrawn, missing):
             listed = self._agent.member(member.name)
             if listed is None or listed.status is Status.FAILED:
-                # `listed` is None if this node knows the member only from before its own restart.
-                # `unattended` is set if the maintenance should end by itself, as for a reboot.
-                is_sure = listed is not None or not member.unattended
-                found.append(self._of_member(member)._replace(is_due=is_sure))
+                may_have_left_to_reboot = listed is None and member.unattended
+                found.append(self._of_member(member)._replace(is_due=not may_have_left_to_reboot))
         return found
 
     def of_missing_members(self) -> list[PendingAlert]:
@@ -214,24 +202,21 @@ class AlertRules:
         self, problems: Sequence[MemberProblem], told: Mapping[str, Alert]
     ) -> list[PendingAlert]:
         """Return the findings about members' own problems; several members may share a finding."""
-        # Both group the reports, and have them by member: `unheld` those about a resource that runs
-        # nowhere, by plugin and resource, and `alike` the others.
-        alike: dict[tuple[str, str, bool], dict[str, MemberProblem]] = defaultdict(dict)
-        unheld: dict[tuple[str, str], dict[str, NodeProblem]] = defaultdict(dict)
+        by_problem: dict[tuple[str, str, bool], dict[str, MemberProblem]] = defaultdict(dict)
+        by_unheld_resource: dict[tuple[str, str], dict[str, NodeProblem]] = defaultdict(dict)
         for listed in problems:
             problem = listed.problem
             if resource := unheld_resource(problem):
-                unheld[resource][listed.member] = problem
+                by_unheld_resource[resource][listed.member] = problem
             elif not self._is_covered(listed):
-                alike[problem.kind, problem.subject, problem.is_outage][listed.member] = listed
+                by_problem[problem.kind, problem.subject, problem.is_outage][listed.member] = listed
         found = []
-        for (plugin, name), reports in unheld.items():
+        for (plugin, name), reports in by_unheld_resource.items():
             # A member that has just restarted, or runs an older release, does not know the cause.
             best = max(reports.values(), key=lambda report: bool(report.due_to))
             found.append(self.of_resource(plugin, name, best, reports))
-        for (kind, subject, is_outage), members in alike.items():
-            # `may_pass` says that a problem can end by itself. A resource's warning lacks it only
-            # if the resource fails on several members, which is called spreading here.
+        for (kind, subject, is_outage), members in by_problem.items():
+            # A resource's warning cannot pass by itself once the resource fails on several members.
             has_spread = kind == "owner" and not all(
                 listed.problem.may_pass for listed in members.values()
             )
@@ -281,14 +266,11 @@ class AlertRules:
             [outage.member] if outage.member else [],
             {label: value for label, value in labels.items() if value},
         )
-        # `missing` is the outage's member if that is down. `due_to` names the problem from which
-        # this one follows.
         if outage.kind == "instance" and missing is not None:
             notice.due_to = due_to_any([readable(missing.name)])
         if self._as_alerts:
             notice.details = _annotations(outage, missing)
-            # `is_pending`: it is too early to alert, as for a new instance that has yet to pass its
-            # checks. An alert that is open already goes on.
+            # An alert that is open already goes on, even while its outage is pending.
             return PendingAlert(notice, not outage.is_pending)
         now = self._agent.reactor.seconds()
         age = now - (self._seen_at or {}).get(_spell_of(outage), now)
@@ -349,22 +331,21 @@ class AlertRules:
         singles = {
             name: self._of_problem([listed], member=name) for name, listed in members.items()
         }
-        # `alone` are the members whose own notice is open. `group` is the open shared notice, if
-        # any: it has no label `member`, so its key is the same whichever members it lists.
-        alone = [name for name, single in singles.items() if single.notice.key in told]
-        group = told.get(self._of_problem(list(members.values())).notice.key)
-        known = {*alone, *(group.members if group else ())}
+        # The shared notice has no label `member`, so its key stays whichever members it lists.
+        with_own_notice = [name for name, single in singles.items() if single.notice.key in told]
+        shared_notice = told.get(self._of_problem(list(members.values())).notice.key)
+        known = {*with_own_notice, *(shared_notice.members if shared_notice else ())}
         new = [name for name in members if readable(name) not in known and name not in known]
         # New members are a crowd, and so share the notice, if it began less than `PASSING_TIME`
         # ago, or if there is none yet and several come at once.
-        if group is None:
+        if shared_notice is None:
             is_crowd = len(new) > 1
         else:
-            is_crowd = self._agent.wall_clock() < group.began + PASSING_TIME
-        if not is_crowd and len(alone) + len(new) <= PLACES_MAX:
-            alone += new
-        yield from (singles[name] for name in alone)
-        if others := [listed for name, listed in members.items() if name not in alone]:
+            is_crowd = self._agent.wall_clock() < shared_notice.began + PASSING_TIME
+        if not is_crowd and len(with_own_notice) + len(new) <= PLACES_MAX:
+            with_own_notice += new
+        yield from (singles[name] for name in with_own_notice)
+        if others := [listed for name, listed in members.items() if name not in with_own_notice]:
             yield self._of_problem(others)
 
     def _of_problem(self, found: Sequence[MemberProblem], **labels: str) -> PendingAlert:
@@ -398,10 +379,9 @@ class AlertRules:
         """Build the alert with this name for a problem, adding the configured labels to these."""
         is_direct = self._subscriptions[name].is_direct
         own = {"alertname": name, **{label: readable(value) for label, value in labels.items()}}
-        # A direct alert is one that `member-failed` or `service-changed` selects for Alertmanager.
-        # It gets no label `severity`, so that its labels are the same with and without the event
-        # `problems`. A configured `severity` replaces only that of outages; a warning stays a
-        # warning.
+        # A direct alert gets no label `severity`, so that its labels are the same with and without
+        # the event `problems`. A configured `severity` replaces only that of outages; a warning
+        # stays a warning.
         if not is_direct and not (problem.is_outage and "severity" in self._labels):
             own["severity"] = severity_of(is_outage=problem.is_outage)
         problem = replace(problem, subject=readable(problem.subject), cause=readable(problem.cause))

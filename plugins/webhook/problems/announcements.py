@@ -23,12 +23,12 @@ class Announcements:
     """Collects what this node's posts of events have told, until a round records it."""
 
     def __init__(
-        self, agent: Agent, rules: AlertRules, told: NotificationLog, duty: SenderChoice
+        self, agent: Agent, rules: AlertRules, told: NotificationLog, sender_choice: SenderChoice
     ) -> None:
         self._agent = agent
         self._rules = rules
         self._told = told
-        self._duty = duty
+        self._sender_choice = sender_choice
         self._waiting: dict[str, Alert | None] = {}
         """By key, the notice whose beginning an event has told; None if it has told its end."""
 
@@ -41,11 +41,11 @@ class Announcements:
     async def presumed(self, found: Sequence[PendingAlert]) -> list[PendingAlert]:
         """Return the findings; those whose event falls to an older release count as announced."""
         posters = {
-            notice.key: self._duty.poster_of_event(notice)
+            notice.key: self._sender_choice.poster_of_event(notice)
             for notice, _, has_event in found
             if has_event and notice.key not in self._told.open
         }
-        older = await self._duty.older_among(posters.values())
+        older = await self._sender_choice.older_among(posters.values())
         return [
             PendingAlert(self._rules.as_announced(pending.notice))
             if posters.get(pending.notice.key) in older
@@ -57,8 +57,10 @@ class Announcements:
         """Bring the log up to date, and pass it to the reporter, which may be another member."""
         if not self._waiting:
             return
-        reporter = await self._duty.reporter()
-        others = self._duty.standbys() if reporter in ("", self._agent.name) else [reporter]
+        reporter = await self._sender_choice.reporter()
+        others = (
+            self._sender_choice.standbys() if reporter in ("", self._agent.name) else [reporter]
+        )
         # A notice that was posted as a problem must stay as it is, so that its end is posted too.
         await self._told.exchange(others)
         waiting, self._waiting = self._waiting, {}

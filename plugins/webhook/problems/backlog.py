@@ -1,7 +1,5 @@
 """`Backlog`: decides which news goes into the next post, so that a refused text blocks no other.
 
-A *notice* describes one problem. The *news* are the notices whose beginning or end is to be posted.
-
 A receiver may refuse a text for good, for example because of a word in it. That notice is never
 dropped, but those that were refused less often go first. Notices that keep being refused together
 are split in halves, until the one at fault is alone.
@@ -42,11 +40,9 @@ class Backlog:
         }
         fewest = min((self.refusals(notice).number for notice in news), default=0)
         least_refused = [notice for notice in news if self.refusals(notice).number == fewest]
-        # Such a format needs a post for each problem.
         if self._format.is_per_problem:
             return least_refused[:1]
         # Only messages for people are split. A program gets all the news in each post.
-        # `rank` puts beginnings before ends, and outages before lesser problems.
         if not self._format.is_for_people:
             return sorted(news, key=lambda notice: notice.rank)
         least_refused.sort(key=lambda notice: notice.rank)

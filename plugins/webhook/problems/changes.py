@@ -1,12 +1,4 @@
-"""Compares the problems that a webhook's receiver knows of with those that exist now.
-
-A *notice* describes one problem. `told` has the notices that have begun and not ended, and `found`
-those whose problems exist now; both by key. An end waits for `END_DELAY`, in case the problem
-returns, unless the notice is *direct*, which means that it is told without delay. A *muted* notice
-is never posted, and of an *announced* one only the end is, because other posts cover the rest. A
-*held* notice is muted only while the receiver has an open alert about another instance of its
-service.
-"""
+"""Compares the problems that a webhook's receiver knows of with those that exist now."""
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -27,8 +19,8 @@ class Changes(NamedTuple):
     """Those that have begun or ended, and that the receiver must be told of."""
     quiet: list[Alert]
     """Those that have begun, changed or ended without need of a post."""
-    next_end: float
-    """Seconds until the next end is due; infinite if none waits."""
+    seconds_to_next_end: float
+    """Infinite if no end waits."""
 
 
 def changes_of(
@@ -39,6 +31,7 @@ def changes_of(
 ) -> Changes:
     """Return which notices begin, change and end at the time `now`, in seconds since 1970.
 
+    An end waits for `END_DELAY`, in case the problem returns, unless the notice is direct.
     `is_unknown` picks the notices that must not end, although they were not found.
     """
     # A problem that is found but not `is_due` is not told yet, though it keeps a told notice open.
@@ -47,7 +40,6 @@ def changes_of(
         for key, pending in found.items()
         if pending.is_due and key not in told
     ]
-    # At most `ALERTS_MAX` notices are open. `rank` puts outages before lesser problems.
     begun = sorted(begun, key=lambda notice: notice.rank)[: max(0, ALERTS_MAX - len(told))]
     quiet = []
     gone = []
@@ -58,7 +50,6 @@ def changes_of(
                 quiet.append(updated)
         elif not is_unknown(notice):
             gone.append(notice)
-    # `gone_since` is when a problem was first found to be gone; None if that is only now.
     waits = [
         now - notice.gone_since
         for notice in gone
@@ -67,13 +58,13 @@ def changes_of(
     # Once one end is due, those that have waited half as long go with it, in one message.
     end_delay = END_DELAY / 2 if max(waits, default=0.0) >= END_DELAY else END_DELAY
     ended = []
-    next_end = float("inf")
+    seconds_to_next_end = float("inf")
     for notice in gone:
         since = now if notice.gone_since is None else notice.gone_since
         if notice.is_direct or now - since >= end_delay:
             ended.append(replace(notice, ended=now))
         else:
-            next_end = min(next_end, since + END_DELAY - now)
+            seconds_to_next_end = min(seconds_to_next_end, since + END_DELAY - now)
             if notice.gone_since is None:
                 quiet.append(replace(notice, gone_since=now))
     begun += (replace(notice, began=now) for notice in _released(told, found, ended))
@@ -81,7 +72,7 @@ def changes_of(
     quiet += [notice for notice in begun if notice.is_muted or notice.is_announced]
     news += [notice for notice in ended if not notice.is_muted]
     quiet += [notice for notice in ended if notice.is_muted]
-    return Changes(sorted(news, key=lambda notice: notice.rank), quiet, next_end)
+    return Changes(sorted(news, key=lambda notice: notice.rank), quiet, seconds_to_next_end)
 
 
 def _released(

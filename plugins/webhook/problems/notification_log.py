@@ -1,7 +1,5 @@
 """`NotificationLog`: the alerts that the receiver has been sent, by whichever member.
 
-A *notice* is the alert about one problem. The *reporter* is the member that posts the notices now.
-
 Each entry has the time of the last post about it, and of two versions the later one counts, as it
 does for the receiver. A change that is not posted adds only a millisecond. Otherwise n5, while it
 is cut off, could reword a notice that n1 has ended meanwhile, and on its return make all members

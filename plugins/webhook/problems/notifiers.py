@@ -1,10 +1,4 @@
-"""Tells the receiver the news of a round: as messages, or as alerts that must be repeated.
-
-In each *round*, the *reporter* (the member that posts) compares the problems that exist now,
-`look`, with the log of what the receiver knows, `told`. A *notice* describes one problem; it *goes
-on* until that ends. The *news* are the notices that have begun or ended. Muted ones are never
-posted. `look.found` has the problems that exist, and `told.open` the notices that go on, by key.
-"""
+"""Tells the receiver the news of a round: as messages, or as alerts that must be repeated."""
 
 from collections.abc import Callable, Collection, Mapping
 from typing import Protocol
@@ -24,10 +18,10 @@ from .notification_log import NotificationLog
 class Notifier(Protocol):
     """Posts notices in the way that one kind of receiver needs, and records them as told."""
 
-    def must_repeat(self, look: ProblemSnapshot) -> bool:
+    def must_repeat(self, snapshot: ProblemSnapshot) -> bool:
         """Whether a post is due even if there is no news."""
 
-    async def tell(self, news: list[Alert], look: ProblemSnapshot) -> bool:
+    async def tell(self, news: list[Alert], snapshot: ProblemSnapshot) -> bool:
         """Post what is new or due again, if anything; return False if the post has failed."""
 
 
@@ -41,24 +35,27 @@ class MessageNotifier:
     """
 
     def __init__(
-        self, agent: Agent, poster: Poster, told: NotificationLog, go_on: Callable[[], object]
+        self,
+        agent: Agent,
+        poster: Poster,
+        told: NotificationLog,
+        plan_another_round: Callable[[], object],
     ) -> None:
-        """`go_on` is called if news is left for another round."""
         self._agent = agent
         self._poster = poster
         self._told = told
-        self._go_on = go_on
+        self._plan_another_round = plan_another_round
         self._backlog = Backlog(poster.format)
         self._in_doubt: set[str] = set()
         """The keys of the notices that another side of a partition may have ended."""
         self._ran_until = told.last_change()
         """A time until which this node has run before its restart, in seconds since 1970."""
 
-    def must_repeat(self, look: ProblemSnapshot) -> bool:
+    def must_repeat(self, snapshot: ProblemSnapshot) -> bool:
         """Whether a notice that goes on is in doubt."""
-        return bool(self._repetitions(look))
+        return bool(self._repetitions(snapshot))
 
-    async def tell(self, news: list[Alert], look: ProblemSnapshot) -> bool:
+    async def tell(self, news: list[Alert], snapshot: ProblemSnapshot) -> bool:
         """Post the news, or as much of it as the backlog allows in one post."""
         # A warning that turns critical gets a new key. A receiver that tracks keys needs the end of
         # the old one; a person would read that as the end of the problem.
@@ -68,8 +65,8 @@ class MessageNotifier:
             news = [notice for notice in news if notice not in replaced]
         if any(map(self._refutes_own_failure, news)):
             self._in_doubt = set(self._told.open)
-        self._in_doubt &= look.found.keys()
-        news = [*news, *self._repetitions(look)]
+        self._in_doubt &= snapshot.found.keys()
+        news = [*news, *self._repetitions(snapshot)]
         batch = self._backlog.next_post(news)
         if batch and not await self._post(batch):
             return False
@@ -78,7 +75,7 @@ class MessageNotifier:
             self._told.insist(repeated)
             self._in_doubt -= {notice.key for notice in repeated}
         if len(batch) < len(news):
-            self._go_on()
+            self._plan_another_round()
         return True
 
     def _refutes_own_failure(self, notice: Alert) -> bool:
@@ -92,9 +89,9 @@ class MessageNotifier:
             return False
         return self._ran_until >= notice.began or agent.uptime > notice.ended - notice.began
 
-    def _repetitions(self, look: ProblemSnapshot) -> list[Alert]:
+    def _repetitions(self, snapshot: ProblemSnapshot) -> list[Alert]:
         """Return the open notices to post again, because another side may have ended them."""
-        going_on = (notice for key, notice in self._told.open.items() if key in look.found)
+        going_on = (notice for key, notice in self._told.open.items() if key in snapshot.found)
         return [
             notice for notice in going_on if notice.key in self._in_doubt and not notice.is_muted
         ]
@@ -137,16 +134,18 @@ class AlertmanagerNotifier:
         self._repeat_at: dict[str, float] = {}
         """By key, when each alert that this node has posted is due again."""
 
-    def must_repeat(self, look: ProblemSnapshot) -> bool:
+    def must_repeat(self, snapshot: ProblemSnapshot) -> bool:
         """Whether an alert that goes on is due again."""
         now = self._agent.reactor.seconds()
-        return any(self._repeat_at.get(notice.key, now) <= now for notice in self._going_on(look))
+        return any(
+            self._repeat_at.get(notice.key, now) <= now for notice in self._going_on(snapshot)
+        )
 
-    async def tell(self, news: list[Alert], look: ProblemSnapshot) -> bool:
+    async def tell(self, news: list[Alert], snapshot: ProblemSnapshot) -> bool:
         """Post the news together with all alerts that go on."""
-        if not (news or self.must_repeat(look)):
+        if not (news or self.must_repeat(snapshot)):
             return True
-        notices = [*news, *self._going_on(look)]
+        notices = [*news, *self._going_on(snapshot)]
         body = self._alerts.of_notices(notices, with_remedies=self._with_remedies)
         if not await self._poster.post_alerts(body, has_news=bool(news)):
             return False
@@ -158,18 +157,16 @@ class AlertmanagerNotifier:
             self._told.record(changed)
         return True
 
-    def _going_on(self, look: ProblemSnapshot) -> list[Alert]:
-        # A notice also goes on if this node cannot tell whether it has ended (`is_unknown`).
+    def _going_on(self, snapshot: ProblemSnapshot) -> list[Alert]:
         return [
             notice
             for key, notice in self._told.open.items()
-            if not notice.is_muted and (key in look.found or look.is_unknown(notice))
+            if not notice.is_muted and (key in snapshot.found or snapshot.is_unknown(notice))
         ]
 
 
 def _repeat_after(notice: Alert) -> float:
     """Return the seconds after which a round repeats an alert, since the next might be too late."""
-    # A *direct* alert is one that is told without delay, as for `service-changed`.
     return (REPEAT_INTERVAL if notice.is_direct else PROBLEM_REPEAT_INTERVAL) - ROUND_INTERVAL
 
 

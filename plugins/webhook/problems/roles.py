@@ -1,9 +1,4 @@
-"""`ReporterRole`: what this node does in a round.
-
-In each *round*, one member, the *reporter*, compares what is wrong with what the webhook's receiver
-has been *told*, and posts the difference. A *notice* describes one problem. An *unheld resource* is
-something that one member at a time should run, and that none does.
-"""
+"""`ReporterRole`: what this node does in a round."""
 
 from enum import Enum, auto
 from typing import NamedTuple

@@ -5,14 +5,11 @@ difference. So a lost post, a restart or another reporter needs no rule of its o
 makes up for it. Alertmanager keeps alerts only in memory, so they are also repeated, each with a
 short life. While nothing is wrong and nothing is left to end, there are no rounds.
 
-The *reporter* is the member that posts, and *standbys* are those next in line. A *notice* describes
-one problem. A *survey* asks all members for resources (such as floating IPs) that nobody holds.
-
 A round takes these steps:
 
-1. `SenderChoice` (`duty`) finds the reporter, and `role_in` says what that means for this node.
-2. `AlertRules` (`findings`) turns what is wrong into notices.
-3. `changes_of` compares those with the `NotificationLog` (`told`).
+1. `SenderChoice` finds the reporter, and `role_in` says what that means for this node.
+2. `AlertRules` turns what is wrong into notices.
+3. `changes_of` compares those with the `NotificationLog`.
 4. A `Notifier` gives the news to the `Poster`, which has a format build the body.
 """
 
@@ -61,8 +58,8 @@ class Rounds:
         self,
         agent: Agent,
         poster: Poster,
-        findings: AlertRules,
-        duty: SenderChoice,
+        rules: AlertRules,
+        sender_choice: SenderChoice,
         *,
         surveys_resources: bool,
         kept: object,
@@ -70,9 +67,9 @@ class Rounds:
         """`kept` is what `told.kept` has returned before a reload, or None."""
         self._agent = agent
         self._poster = poster
-        self._findings = findings
-        self._duty = duty
-        self._resources = UnheldResources(agent, findings) if surveys_resources else None
+        self._rules = rules
+        self._sender_choice = sender_choice
+        self._resources = UnheldResources(agent, rules) if surveys_resources else None
         self._unheld: list[PendingAlert] | None = None
         """The result of the last survey of resources; None if this reporter has made none."""
         self._survey_at = (
@@ -80,12 +77,12 @@ class Rounds:
         )
         self.told = NotificationLog(agent, self.changed, kept)
         self._timer = Timer.in_plugin(agent, self._round)
-        self._announcements = Announcements(agent, findings, self.told, duty)
+        self._announcements = Announcements(agent, rules, self.told, sender_choice)
         poster.on_accepted = self._event_accepted
         self._notifier: Notifier
         if isinstance(poster.format, Alerts):
             self._notifier = AlertmanagerNotifier(
-                agent, poster, self.told, poster.format, with_remedies=findings.wants_problems
+                agent, poster, self.told, poster.format, with_remedies=rules.wants_problems
             )
         else:
             self._notifier = MessageNotifier(
@@ -99,22 +96,22 @@ class Rounds:
         well. That holds even if the members near this node give it trust in its view."""
         self._settled_at = -math.inf
         """After a pause of this process, when its own problems have had the time to end."""
-        self._gathered: dict[str, float] = {}
+        self._first_found_at: dict[str, float] = {}
         """By key, when each notice that waits to be posted was first found."""
         # This node has told a reporter that it reaches the receiver, and may be asked to take over.
-        duty.on_offer(partial(self._timer.set_within, GATHER_TIME))
+        sender_choice.on_offer(partial(self._timer.set_within, GATHER_TIME))
         agent.follow_outages(self.changed)
         agent.on_trust_change(lambda _: self.changed())
-        if findings.wants_problems:
+        if rules.wants_problems:
             agent.follow_problems(self.changed)
             # A node that distrusts its view may have no outage list, so any event starts a round.
             agent.follow(lambda _: None if agent.trust else self.changed())
-        if findings.wants_drained_members:  # their failures do not change the list of outages
+        if rules.wants_drained_members:  # their failures do not change the list of outages
             agent.follow(lambda event: self.changed() if isinstance(event, MemberEvent) else None)
 
     def changed(self) -> None:
         """Plan a round, because something may have changed; later on members that rank lower."""
-        self._timer.set_within(REACTION_TIME + self._duty.delay)
+        self._timer.set_within(REACTION_TIME + self._sender_choice.reaction_delay)
 
     def _event_accepted(self, report: Report) -> None:
         if self._announcements.accepted(report):
@@ -136,27 +133,26 @@ class Rounds:
     async def _take_turn(self) -> float:
         """Do this node's part, as reporter or not; return the seconds until the next round."""
         agent = self._agent
-        duty = self._duty
+        sender_choice = self._sender_choice
         now = self._agent.reactor.seconds()
         # Any early return leaves this node a BYSTANDER. If it reports again later, it is then a
         # SUCCESSOR, which first fetches what others have posted meanwhile.
         before, self._role = self._role, ReporterRole.BYSTANDER
-        if self._findings.wants_problems and situation_of(agent).is_catching_up:
+        if self._rules.wants_problems and situation_of(agent).is_catching_up:
             # This process was suspended, which may have given it problems that are about to end.
             self._settled_at = now + RETURN_TIME
-        if now < self._settled_at or not self._may_look():
+        if now < self._settled_at or not self._has_current_view():
             return RETRY_INTERVAL
         is_troubled = self._is_troubled()
         is_survey_due = now >= self._survey_at
         if is_survey_due:
-            # `spacing` is extra seconds that keep a large cluster from flooding one member.
-            self._survey_at = now + ROUND_INTERVAL + duty.spacing
+            self._survey_at = now + ROUND_INTERVAL + sender_choice.extra_interval
         # This is infinite without surveys, so that only `changed` brings the next idle round.
         until_survey: float = self._survey_at - now
         if not (is_troubled or is_survey_due):
-            self._gathered = {}
+            self._first_found_at = {}
             return until_survey
-        reporter = await duty.reporter()
+        reporter = await sender_choice.reporter()
         role = role_in(
             ReporterSearch(
                 agent.name,
@@ -164,18 +160,18 @@ class Rounds:
                 before,
                 is_troubled=is_troubled,
                 has_open_notices=bool(self.told.open),
-                is_near_front=duty.is_near_front,
+                is_near_front=sender_choice.is_near_front,
             )
         )
         if role is ReporterRole.STANDBY:
             await self.told.exchange([reporter])
         elif role is ReporterRole.SUCCESSOR:
-            await self.told.exchange(duty.standbys())
+            await self.told.exchange(sender_choice.standbys())
         if not role.reports:
             # What this node has surveyed and gathered would be outdated when it next reports.
             self._unheld = None
-            self._gathered = {}
-            return min(until_survey, ROUND_INTERVAL + duty.spacing)
+            self._first_found_at = {}
+            return min(until_survey, ROUND_INTERVAL + sender_choice.extra_interval)
         if is_survey_due:
             await self._survey()
         self._role = role
@@ -186,14 +182,13 @@ class Rounds:
         agent = self._agent
         outages = agent.outages()
         if outages is not None:
-            self._findings.note(outages)
-        if outages or self.told.open or self._unheld or self._findings.of_drained_members():
+            self._rules.note(outages)
+        if outages or self.told.open or self._unheld or self._rules.of_drained_members():
             return True
-        # `outages` is None while this node cannot tell what is down, as when it is isolated. It may
-        # then still have to post which members it misses.
-        return self._findings.wants_problems and (outages is None or agent.has_member_problems())
+        # A node that cannot tell what is down may still have to post which members it misses.
+        return self._rules.wants_problems and (outages is None or agent.has_member_problems())
 
-    def _may_look(self) -> bool:
+    def _has_current_view(self) -> bool:
         """Whether this node's view of the cluster is current enough to raise alerts from it."""
         return may_act.may_report(situation_of(self._agent), uptime=self._agent.uptime)
 
@@ -205,31 +200,32 @@ class Rounds:
 
     async def _report(self) -> float:
         """Post what is new or due again; return the seconds until the next round."""
-        look, changes = await self._compare()
-        if wait := self._time_to_gather(changes):
+        snapshot, changes = await self._compare()
+        if wait := self._gathering_delay(changes):
             return wait
-        # `news` must be posted; `quiet` are changes that only go into the log.
         has_changes = bool(changes.news or changes.quiet)
-        if has_changes or self._notifier.must_repeat(look):
-            wait = await self._test_contact()
+        if has_changes or self._notifier.must_repeat(snapshot):
+            wait = await self._delay_if_cut_off()
             if wait:
                 return wait
         if not has_changes:
             # At most a repetition is due. That needs no claim, since it tells nothing new.
-            return await self._plan_next(look, changes, is_accepted=await self._tell(look, changes))
+            return await self._plan_next(
+                snapshot, changes, is_accepted=await self._tell(snapshot, changes)
+            )
         # The claim keeps other members from posting. One may have posted just before it, so fetch
         # the log and compare again. Afterwards share the log, in case this node fails.
-        async with self._duty.claim() as is_claimed:
+        async with self._sender_choice.claim() as is_claimed:
             if not is_claimed:
                 self._role = ReporterRole.BYSTANDER
                 return INTERVAL
-            await self.told.exchange(self._duty.standbys())
-            look, changes = await self._compare()
-            is_accepted = await self._tell(look, changes)
-            await self.told.exchange(self._duty.standbys())
-        return await self._plan_next(look, changes, is_accepted=is_accepted)
+            await self.told.exchange(self._sender_choice.standbys())
+            snapshot, changes = await self._compare()
+            is_accepted = await self._tell(snapshot, changes)
+            await self.told.exchange(self._sender_choice.standbys())
+        return await self._plan_next(snapshot, changes, is_accepted=is_accepted)
 
-    async def _test_contact(self) -> float:
+    async def _delay_if_cut_off(self) -> float:
         """Return the seconds to wait if this node may be the one that is cut off; 0 to post now.
 
         n5 loses its network, alone or with its rack, and sees the others fail. When the network
@@ -241,7 +237,7 @@ class Rounds:
         if not await self._poster.can_connect():
             if agent.trust:
                 self._poster.report_unreachable()
-                await self._duty.yield_if_cut_off()
+                await self._sender_choice.yield_if_cut_off()
             return RETRY_INTERVAL
         # The receiver is reachable, so end the problem "does not accept posts" rather than post it.
         await self._poster.review_problem(is_standing_by=False)
@@ -250,52 +246,55 @@ class Rounds:
         # The changes were found before the wait, so begin a new round if this node trusts its view
         # now, or may not judge at all. Otherwise it is still alone although its network works, and
         # posts what it has found.
-        if agent.trust or not self._may_look():
+        if agent.trust or not self._has_current_view():
             self._role = ReporterRole.BYSTANDER
             return REACTION_TIME
         return 0.0
 
     async def _plan_next(
-        self, look: ProblemSnapshot, changes: Changes, *, is_accepted: bool
+        self, snapshot: ProblemSnapshot, changes: Changes, *, is_accepted: bool
     ) -> float:
         """Return the seconds until the next round; after a failed post, another may take over."""
         if not is_accepted:
-            self._may_be_cut_off = self._findings.wants_problems and self._poster.is_unanswered
-            await self._duty.yield_if_cut_off()
+            self._may_be_cut_off = self._rules.wants_problems and self._poster.is_unanswered
+            await self._sender_choice.yield_if_cut_off()
             return RETRY_INTERVAL
-        return max(REACTION_TIME, min(ROUND_INTERVAL, look.next_due, changes.next_end))
+        return max(
+            REACTION_TIME,
+            min(ROUND_INTERVAL, snapshot.seconds_to_next_due, changes.seconds_to_next_end),
+        )
 
     async def _compare(self) -> tuple[ProblemSnapshot, Changes]:
-        if unmuted := self._findings.unmuted(self.told.open):
+        if unmuted := self._rules.unmuted(self.told.open):
             self.told.amend(unmuted)
-        look = await self._look()
+        snapshot = await self._take_snapshot()
         now = self._agent.wall_clock()
-        return look, changes_of(self.told.open, look.found, look.is_unknown, now)
+        return snapshot, changes_of(self.told.open, snapshot.found, snapshot.is_unknown, now)
 
-    async def _look(self) -> ProblemSnapshot:
+    async def _take_snapshot(self) -> ProblemSnapshot:
         """Return what is wrong now, and a test for the notices that this node cannot judge."""
         agent = self._agent
-        findings = self._findings
-        answers = await agent.member_problems() if findings.wants_problems else None
+        rules = self._rules
+        answers = await agent.member_problems() if rules.wants_problems else None
         problems, silent = (answers.problems, set(answers.silent)) if answers else ([], set())
         outages = agent.outages()
         told = self.told.open
         if outages is None:
             # This node cannot tell what is down in the cluster. It speaks only of the members that
             # it misses, and of its own problems.
-            listed = findings.of_missing_members() if self._may_look() else []
+            listed = rules.of_missing_members() if self._has_current_view() else []
             problems = [reported for reported in problems if reported.member == agent.name]
         else:
-            listed = [*(self._unheld or ()), *findings.of_outages(outages, told)]
+            listed = [*(self._unheld or ()), *rules.of_outages(outages, told)]
             listed = await self._announcements.presumed(listed)
         found: dict[str, PendingAlert] = {}
-        for pending in (*listed, *findings.of_problems(problems, told)):
+        for pending in (*listed, *rules.of_problems(problems, told)):
             key = pending.notice.key
             # Two sources may yield one notice, such as a survey and a member's report of an unheld
             # resource. The first finding that is due counts.
             if key not in found or not found[key].is_due:
                 found[key] = pending
-        findings.mute_flapping(found, told)
+        rules.mute_flapping(found, told)
         if self._poster.format.is_for_people:
             found = without_consequences(found, told)
 
@@ -313,16 +312,15 @@ class Rounds:
         waiting = (reported.due_in for reported in problems if reported.due_in)
         return ProblemSnapshot(found, is_unknown, min(waiting, default=math.inf))
 
-    def _time_to_gather(self, changes: Changes) -> float:
+    def _gathering_delay(self, changes: Changes) -> float:
         """Return for how many seconds new problems wait for more, so that they are one post."""
         now = self._agent.reactor.seconds()
         news = changes.news
         begun = [notice.key for notice in news if notice.ended is None]
-        self._gathered = {key: self._gathered.get(key, now) for key in begun}
-        # A notice that `is_direct` is of a kind that must be told without delay.
+        self._first_found_at = {key: self._first_found_at.get(key, now) for key in begun}
         if not begun or any(notice.is_direct for notice in news):
             return 0.0
-        times = self._gathered.values()
+        times = self._first_found_at.values()
         pause = ROUND_INTERVAL if self._awaits_instances(changes) else GATHER_TIME
         # Wait for `pause` after the newest problem, but at most `ROUND_INTERVAL` after the oldest.
         wait = min(max(times) + pause, min(times) + ROUND_INTERVAL) - now
@@ -339,22 +337,22 @@ class Rounds:
             return False
         return all(notice.name == INSTANCE and notice.ended is None for notice in changes.news)
 
-    async def _tell(self, look: ProblemSnapshot, changes: Changes) -> bool:
+    async def _tell(self, snapshot: ProblemSnapshot, changes: Changes) -> bool:
         """Post the news, and record what has changed; return False if a post has failed."""
         if changes.quiet:
             self.told.amend(changes.quiet)
         news = self._without_own_failure(changes.news)
-        await self._findings.explain([notice for notice in news if notice.ended is None])
+        await self._rules.explain([notice for notice in news if notice.ended is None])
         # The process may have been suspended during the waits, and the news be outdated. Posting
         # nothing is no failure of the receiver, and a later round looks again.
         if may_act.is_stale(situation_of(self._agent)):
             return True
-        return await self._notifier.tell(news, look)
+        return await self._notifier.tell(news, snapshot)
 
     def _without_own_failure(self, news: list[Alert]) -> list[Alert]:
         """Leave out that the receiver accepts no posts, if other news would refute that."""
-        # This is the problem that `Poster` reports; `ended` is None for its beginning. If it is the
-        # only news, it is posted all the same.
+        # This is the beginning of the problem that `Poster` reports. If it is the only news, it is
+        # posted all the same.
         own = "webhook", self._agent.plugin, [self._agent.name], None
         others = [
             notice

@@ -1,8 +1,5 @@
 """`SenderChoice`: whether this node is the one that posts in a round.
 
-In each *round*, the *reporter* posts the cluster's problems to the webhook's receiver. That task is
-called the *duty*. A reporter that cannot reach the receiver *yields* the duty to a member that can.
-
 With `once`, all members put each other in one order, say n1, n2, n3. The reporter is the first that
 is able to report: n3 asks n1, and then n2. n1 may return while n2 is posting. So before a post, the
 reporter also asks the next few in the order whether one of them is posting.
@@ -39,14 +36,14 @@ class SenderChoice:
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
-        self.delay = 0.0
+        self.reaction_delay = 0.0
         """Seconds by which this node looks at a change later than the first in the order."""
         self.is_near_front = False
         """Whether this node is among the first in the order, which keep a copy of what was
         posted."""
 
     @property
-    def spacing(self) -> float:
+    def extra_interval(self) -> float:
         """Seconds to add to the interval of rounds, so that many members do not flood one."""
         return len(self._agent.members()) / 10
 
@@ -112,10 +109,10 @@ class SharedSenderChoice(SenderChoice):
         agent.answer(_ANNOUNCES, lambda *_: True)
 
     @property
-    def spacing(self) -> float:
+    def extra_interval(self) -> float:
         """Seconds to add to the interval of rounds: a tenth for each member before this one."""
-        # `delay * QUESTIONS_RATE` is this node's place in the order: see `reporter`.
-        return self.delay * QUESTIONS_RATE / 10
+        # `reaction_delay * QUESTIONS_RATE` is this node's place in the order: see `reporter`.
+        return self.reaction_delay * QUESTIONS_RATE / 10
 
     def on_offer(self, function: Callable[[], object]) -> None:
         """Call the function when this node has told a reporter that it reaches the receiver."""
@@ -127,11 +124,10 @@ class SharedSenderChoice(SenderChoice):
         The result is empty if this node may not report, has yielded, or is stopping.
         """
         me = self._agent.name
-        # `problem_followers` are the living members on which this plugin follows the problems.
         among = {me, *self._agent.problem_followers()} if self._follows_problems else None
         self._order = self._ranked(among)
         place = self._order.index(me) if me in self._order else len(self._order)
-        self.delay = place / QUESTIONS_RATE
+        self.reaction_delay = place / QUESTIONS_RATE
         self.is_near_front = place <= UNAWARE_MAX
         if me not in self._order:
             return ""
@@ -177,7 +173,6 @@ class SharedSenderChoice(SenderChoice):
         # This is set before asking, so that a member that asks meanwhile hears of the claim.
         self._is_posting = True
         try:
-            # These are the living ones of the next members, and after a partition some failed ones.
             rivals = self._peers.rivals(order[place + 1 :][:NEXT_MAX])
             yield not (await search.is_any_posting(rivals) or self._peers.questions.is_closed)
         finally:
@@ -186,8 +181,6 @@ class SharedSenderChoice(SenderChoice):
     async def yield_if_cut_off(self) -> None:
         """Yield if only another member gets through. Each later round then checks that again."""
         was_yielding = self._has_yielded
-        # `successor` is the first standby that reaches the receiver. It is empty if none does, or
-        # if this node reaches the receiver itself.
         self._has_yielded = bool(await self._peers.yielding.successor(self.standbys()))
         if was_yielding and not self._has_yielded:
             await self._poster.review_problem(is_standing_by=False)

@@ -1,4 +1,4 @@
-"""What the setting `events` means for each kind of *notice*, which is the alert about a problem.
+"""What the setting `events` means for each kind of notice.
 
 `problems` selects all notices. For Alertmanager, `service-changed` and `member-failed` select their
 parts of the same list, with the labels and the timing that they have without `problems`. For other
@@ -16,11 +16,7 @@ DRAINED_MEMBER = "drained member"
 
 
 class Subscription(NamedTuple):
-    """How a receiver gets one kind of notice.
-
-    `is_direct`: its beginning and end are posted without delay. `is_announced`: the post of an
-    event tells its beginning, so only its end is posted. `is_muted`: events tell both.
-    """
+    """How a receiver gets one kind of notice."""
 
     is_wanted: bool
     is_direct: bool = False

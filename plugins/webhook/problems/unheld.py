@@ -1,8 +1,5 @@
 """`UnheldResources`: alerts Alertmanager when no member holds a resource, such as a virtual IP.
 
-A *resource* should run on one member at a time, its *holder*. Its *candidates* are the members that
-may hold it: those that vote on its lease, except *witnesses*, which only vote.
-
 n1 and n2 can hold an address, and n3 posts `service-changed` to Alertmanager. n3 asks all members
 for their resources, and remembers these two candidates. When both fail, no answer names the address
 any more, so n3 raises the alert from what it remembers.
@@ -35,10 +32,7 @@ class UnheldResources:
         """By plugin and name, the members that could hold each resource at the last survey."""
 
     async def survey(self, told: Mapping[str, Alert]) -> list[PendingAlert]:
-        """Ask the members, and return an alert for each resource that has no holder.
-
-        `told` has the alerts (*notices*) that have been raised and not ended, by key.
-        """
+        """Ask the members, and return an alert for each resource that has no holder."""
         survey = await self._agent.resources.survey()
         before, self._candidates = self._candidates, {}
         for notice in told.values():  # another reporter, or this one before a restart, knew them
@@ -50,7 +44,7 @@ class UnheldResources:
             key = resource.plugin, resource.name
             candidates = {*resource.voters, resource.holder}.difference(resource.witnesses, [""])
             self._candidates.setdefault(key, set()).update(candidates or before.get(key, ()))
-            # `problem` is empty for as long as a failover may take.
+            # An unheld resource has no problem for as long as a failover may take.
             if resource.state == "unheld" and resource.problem:
                 causes[key] = resource.problem
         # No answer names these resources any more. One is down if a candidate has failed, and is

@@ -185,5 +185,5 @@ def test_an_event_that_an_older_release_posts_is_not_repeated(
 def act_as_0_15_0(plugin):
     """That release takes each event as told, and tells nobody that its own post was accepted."""
     plugin._poster.on_accepted = lambda _: None
-    plugin._rounds._findings._awaits_event = lambda *_: True
+    plugin._rounds._rules._awaits_event = lambda *_: True
     plugin._agent._topics._ends["webhook announces"]()
