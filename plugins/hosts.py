@@ -55,7 +55,7 @@ class Block:
         self._domain = domain
         self._allow_empty = allow_empty
         self._log = log
-        self._logged: set[str] = set()
+        self._warned_of: set[str] = set()
 
     def __call__(self, members: Sequence[Member], me: Member, old: bytes | None) -> bytes:
         """Return the content of the file with the current block. Raises RenderError."""
@@ -93,7 +93,7 @@ class Block:
         lines: list[str] = []
         left_out: dict[str, str] = {}
         for member in members:
-            if len(member.addr) not in (4, 16) or not is_host_name(self._full(member.name)):
+            if len(member.addr) not in (4, 16) or not is_host_name(self._with_domain(member.name)):
                 left_out[member.name] = "is not a host name"
                 continue
             both = self._names(member.name)
@@ -107,16 +107,16 @@ class Block:
                 taken.update(name.lower() for name in names)
                 lines.append(f"{member.ip} {' '.join(names)}")
         for name, why in left_out.items():
-            if name not in self._logged:
+            if name not in self._warned_of:
                 self._log.warning("leaving out %r, which %s", name, why)
-        self._logged = set(left_out)
+        self._warned_of = set(left_out)
         return lines
 
     def _has_host_name(self, member: Member) -> bool:
-        is_valid = len(member.addr) in (4, 16) and is_host_name(self._full(member.name))
+        is_valid = len(member.addr) in (4, 16) and is_host_name(self._with_domain(member.name))
         return is_valid and bool(self._names(member.name))
 
-    def _full(self, name: str) -> str:
+    def _with_domain(self, name: str) -> str:
         is_inside = name.lower().endswith(f".{self._domain.lower()}")
         return f"{name}.{self._domain}" if self._domain and not is_inside else name
 
@@ -126,7 +126,7 @@ class Block:
         A name with a dot is only written if it is in the domain: otherwise a member could take over
         any name, such as `github.com`, on all nodes.
         """
-        full = self._full(name)
+        full = self._with_domain(name)
         short = full[: -len(self._domain) - 1] if self._domain else full
         return [*([full] if self._domain else []), *([short] if "." not in short else [])]
 

@@ -163,8 +163,7 @@ def _suffix(unit: str) -> str:
 def _family(name: str) -> Family:
     """Return the family for a name in `METRICS`, such as `memberlist.udp.sent`."""
     kind, unit, text = METRICS[name]
-    # A name may end in a placeholder, which becomes a label: `.NAME` for the name of an event or
-    # query, `.PLUGIN` for that of a plugin. `serf.events.NAME` is `serfd_events_by_name_total`.
+    # A placeholder at the end becomes a label: `serf.events.NAME` is `serfd_events_by_name_total`.
     stem = name.removeprefix("serf.").removesuffix(".PLUGIN").replace(".NAME", "_by_name")
     stem = stem.removesuffix("-ms").removesuffix("_ns")
     stem = re.sub("(?<=[a-z])(?=[A-Z])", "_", stem).lower()
@@ -184,12 +183,11 @@ def _family(name: str) -> Family:
 
 
 _OF_METRICS: Mapping[str, Family] = {name: _family(name) for name in METRICS}
-_PARENTS: Mapping[str, Family] = {
+_FAMILIES_BY_PREFIX: Mapping[str, Family] = {
     name.removesuffix("NAME"): family
     for name, family in _OF_METRICS.items()
     if name.endswith(".NAME")
 }
-"""The families of names that end with a variable part, by the fixed part: `serf.events.`"""
 
 _OWN = (
     Family(
@@ -311,13 +309,13 @@ class Figures(Collector):
     def collect(self) -> Iterator[Metric]:
         """Yield each family with its values, for prometheus_client."""
         found = Found()
-        self._find_own(found)
-        self._find_metrics(found)
-        self._find_plugins_own(found)
+        self._add_agent_state(found)
+        self._add_daemon_metrics(found)
+        self._add_plugin_metrics(found)
         yield from found.families()
         yield from ProcessCollector(registry=None).collect()
 
-    def _find_own(self, found: "Found") -> None:
+    def _add_agent_state(self, found: "Found") -> None:
         """Add the figures that come from the agent's state: members, problems, stats, plugins."""
         put = found.put
         put("serfd_build_info", (self._version, platform.python_version()), 1)
@@ -337,7 +335,7 @@ class Figures(Collector):
             put("serfd_plugin_merged_total", (plugin.name,), plugin.merged)
             put("serfd_plugin_busy_seconds_total", (plugin.name,), plugin.seconds)
 
-    def _find_metrics(self, found: "Found") -> None:
+    def _add_daemon_metrics(self, found: "Found") -> None:
         """Add the daemon's counters, gauges and samples that `METRICS` lists."""
         numbers = {**self._counters, **self._gauges}
         for name, family in _OF_METRICS.items():
@@ -354,25 +352,25 @@ class Figures(Collector):
                 # Start at 0: Prometheus would miss the increase from no value to the first one.
                 found.put(family.name, (), 0)
         for name, value in self._counters.items():
-            for parent, family in _PARENTS.items():
-                if name.startswith(parent):
-                    found.put(family.name, (name.removeprefix(parent),), value)
+            for prefix, family in _FAMILIES_BY_PREFIX.items():
+                if name.startswith(prefix):
+                    found.put(family.name, (name.removeprefix(prefix),), value)
 
-    def _find_plugins_own(self, found: "Found") -> None:
+    def _add_plugin_metrics(self, found: "Found") -> None:
         """Add the metrics that plugins have recorded under names of their own."""
         for name, value in self._counters.items():
             if name.startswith(_PLUGINS):
-                found.put("serfd_plugin_counted_total", _plugins_own(name), value)
+                found.put("serfd_plugin_counted_total", _plugin_and_metric(name), value)
         for name, value in self._gauges.items():
             if name.startswith(_PLUGINS):
-                found.put("serfd_plugin_value", _plugins_own(name), value)
+                found.put("serfd_plugin_value", _plugin_and_metric(name), value)
         for name, histogram in self._samples.items():
             if name.startswith(_PLUGINS):
                 family = f"serfd_plugin_sampled{_suffix(histogram.unit)}"
-                found.put_histogram(family, _plugins_own(name), histogram)
+                found.put_histogram(family, _plugin_and_metric(name), histogram)
 
 
-def _plugins_own(name: str) -> Labels:
+def _plugin_and_metric(name: str) -> Labels:
     """Split `plugins.webhook.posted` into `webhook` and `posted`."""
     plugin, _, own = name.removeprefix(_PLUGINS).partition(".")
     return plugin, own

@@ -58,7 +58,7 @@ class Targets:
         self._catalog = catalog
         self._settings = settings
         self._log = log
-        self._logged: set[str] = set()
+        self._warned_of: set[str] = set()
 
     def __call__(self, members: Sequence[Member], me: Member, old: bytes | None) -> bytes:
         """Return a group for each member or instance, as JSON. Raises RenderError."""
@@ -78,9 +78,9 @@ class Targets:
             except ValueError as error:
                 left_out[member.name] = str(error)
         for name, why in left_out.items():
-            if name not in self._logged:
+            if name not in self._warned_of:
                 self._log.warning("leaving out %r: %s", name, why)
-        self._logged = set(left_out)
+        self._warned_of = set(left_out)
         if not (groups or self._settings.allow_empty):
             raise RenderError("no member has a port")
         return msgspec.json.format(msgspec.json.encode(groups)) + b"\n"

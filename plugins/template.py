@@ -136,7 +136,7 @@ class Original:
     __slots__ = ("_fields", "has_siblings", "instance")
 
     def __init__(self, instance: Instance, weight: int, *, has_siblings: bool) -> None:
-        """`has_siblings`: whether its member has further instances of the service."""
+        """With `has_siblings`, its member has further instances of the service."""
         self.instance = instance
         self.has_siblings = has_siblings
         service = instance.service
@@ -221,7 +221,6 @@ class Services(Mapping[str, list[dict[str, object]]]):
         as_shown: Sequence[Shown],
         originals: Originals,
     ) -> None:
-        """`as_shown` has the same members in the same order."""
         self._catalog = catalog
         self._members = members
         self._originals = originals
@@ -229,8 +228,8 @@ class Services(Mapping[str, list[dict[str, object]]]):
             member.name: shown_member
             for member, shown_member in zip(members, as_shown, strict=True)
         }
-        self._asked: set[str] = set()
-        """The names that the template has looked up, in lower case."""
+        self._looked_up_names: set[str] = set()
+        """In lower case."""
 
     @cached_property
     def _by_name(self) -> dict[str, list[Instance]]:
@@ -241,7 +240,7 @@ class Services(Mapping[str, list[dict[str, object]]]):
 
     def __getitem__(self, name: str) -> list[dict[str, object]]:
         name = name.lower()
-        self._asked.add(name)
+        self._looked_up_names.add(name)
         instances = self._by_name.get(name)
         if instances is None:
             return []
@@ -249,7 +248,7 @@ class Services(Mapping[str, list[dict[str, object]]]):
 
     def __contains__(self, name: object) -> bool:
         lowered = str(name).lower()
-        self._asked.add(lowered)
+        self._looked_up_names.add(lowered)
         return lowered in self._by_name
 
     def __iter__(self) -> Iterator[str]:
@@ -277,13 +276,10 @@ class Plugin(FilePlugin):
     def __init__(self, agent: Agent, settings: Settings) -> None:
         super().__init__(agent, settings)
         self._awaits_lookups = True
-        self._lookups_end = math.inf
-        """The reactor time until which the first rendering waits for the name servers."""
+        self._awaits_lookups_until = math.inf
         self._problems = ProblemSet(agent.report_problem)
         self._disk = DiskDeadline(agent.reactor, self._report_hanging)
-        # After each rendering, warn of *unnamed* services: those that the template uses, but that
-        # the setting `service` does not list.
-        self.file.on_rendered = self._report_unnamed
+        self.file.on_rendered = self._warn_of_unlisted_services
         # With the template, the file can recognize a placeholder that has only its fixed lines.
         note_template(self.file, lambda: self._path)
         # For `serfd --check`, which renders nothing. No error: the file may be installed later.
@@ -300,7 +296,7 @@ class Plugin(FilePlugin):
     def renderer(self, settings: Settings) -> Callable[..., bytes]:
         # `FilePlugin` calls this in its constructor and at each reload of the settings.
         self._path = settings.template
-        self._seen = version(settings.template)
+        self._template_version = version(settings.template)
         self._template = Template(
             settings.template,
             self.agent.logger,
@@ -319,7 +315,7 @@ class Plugin(FilePlugin):
         lacks_answers = getattr(self._backends, "_lacks_answers", False)
         if old and lacks_answers and self._awaits_lookups:
             now = self.agent.reactor.seconds()
-            self._lookups_end = min(self._lookups_end, now + LOOKUP_WAIT_MAX)
+            self._awaits_lookups_until = min(self._awaits_lookups_until, now + LOOKUP_WAIT_MAX)
             raise RenderError(
                 f"no name server has answered for a backend; waiting up to {LOOKUP_WAIT_MAX:g} s"
             )
@@ -342,14 +338,13 @@ class Plugin(FilePlugin):
                 self.file.changed()
 
     async def _poll(self) -> None:
-        before = self._seen
+        before = self._template_version
         with suppress(TimeoutError):  # `_report_hanging` has been called
-            self._seen = await self._disk.run(self.agent.in_thread, version, self._path)
-        is_held = self._awaits_lookups and self._lookups_end < math.inf
-        if self.agent.reactor.seconds() + POLL_INTERVAL > self._lookups_end:
+            self._template_version = await self._disk.run(self.agent.in_thread, version, self._path)
+        is_held = self._awaits_lookups and self._awaits_lookups_until < math.inf
+        if self.agent.reactor.seconds() + POLL_INTERVAL > self._awaits_lookups_until:
             self._awaits_lookups = False
-        # `refresh` is true if a backend's host name now resolves to another address.
-        if self._backends.refresh() or self._seen != before or is_held:
+        if self._backends.refresh() or self._template_version != before or is_held:
             self.file.changed()
         problem = None
         if left_out := self._template.left_out:
@@ -362,7 +357,7 @@ class Plugin(FilePlugin):
         problem = NodeProblem("file", f"cannot read {self._path}: {why}", "check that disk")
         self._problems.set("hanging", problem if why else None)
 
-    def _report_unnamed(self) -> None:
+    def _warn_of_unlisted_services(self) -> None:
         self._problems.set("unnamed", self._template.unnamed)
 
 
@@ -371,14 +366,15 @@ class Loader(FileSystemLoader):
 
     def __init__(self, folder: str) -> None:
         super().__init__(folder, encoding="latin-1")  # accepts every byte
-        self._loaded: dict[str, tuple[int, ...]] = {}
-        """The version of each template that was read, by its path."""
+        self._versions_by_path: dict[str, tuple[int, ...]] = {}
 
     def take_changes(self) -> bool:
         """Return whether a template has changed since it was read, once for each change."""
-        changed = [path for path, seen in self._loaded.copy().items() if version(path) != seen]
+        changed = [
+            path for path, seen in self._versions_by_path.copy().items() if version(path) != seen
+        ]
         for path in changed:
-            self._loaded.pop(path, None)
+            self._versions_by_path.pop(path, None)
         return bool(changed)
 
     def get_source(
@@ -387,7 +383,7 @@ class Loader(FileSystemLoader):
         """Return a template's text, its path, and a function that says whether it is unchanged."""
         _, path, _ = super().get_source(environment, template)
         seen = version(path)  # Jinja2's own test compares only the date
-        self._loaded[path] = seen
+        self._versions_by_path[path] = seen
         try:
             return read_text(path, size_max=RENDERED_MAX), path, lambda: version(path) == seen
         except ValueError as error:
@@ -621,7 +617,7 @@ class Template:
         # `services.items()` looks up a service `items` too, which counts only if there is one.
         used = [
             name
-            for name in tuple(services._asked)
+            for name in tuple(services._looked_up_names)
             if not hasattr(Services, name) or name in services
         ]
         self.unnamed = self._warning_about(used)
