@@ -1,9 +1,7 @@
 """`Dispatcher`: begins the runs of requests and timers, one of each job at a time.
 
-A *job* is a configured program, and a *run* is one execution of it. If the job's setting `drain`
-names a service, the run is a rolling deploy of that service, and goes to `deploys/rolling.py`. Any
-other run goes to `programs.py`. It starts immediately, unless the job's `at_once` limits how many
-members may run it at the same time; then this member waits for its *turn*, in the order of names.
+A deploy goes to `deploys/rolling.py`, and any other run to `programs.py`: immediately, or in this
+member's turn if the job has `at_once`.
 """
 
 from collections.abc import Callable
@@ -43,7 +41,7 @@ class Dispatcher:
         self._slots = slots
         self._programs = programs
         self._deploys = deploys
-        self.job_changed: Callable[[str], None] = lambda name: None
+        self.on_job_changed: Callable[[str], None] = lambda name: None
         """Set it to a function that gets a job's name whenever a run of it begins or ends."""
 
     def begin(self, run: Run) -> None:
@@ -71,7 +69,7 @@ class Dispatcher:
 
     async def _carry_out(self, run: Run) -> None:
         try:
-            self.job_changed(run.name)
+            self.on_job_changed(run.name)
             if self._deploys and run.job.drain:
                 await self._deploys.take_part(run)
             elif run.job.at_once:
@@ -80,15 +78,12 @@ class Dispatcher:
                 run.answer(**await self._programs.carry_out(run))
         finally:
             self._runs.end(run)
-            self.job_changed(run.name)
+            self.on_job_changed(run.name)
 
     async def _in_turn(self, run: Run) -> None:
         """Run a job with `at_once` in this member's turn, and wait for the members after it."""
         agent = self._agent
         members = agent.members(status=Status.ALIVE, tags=run.job.tags)
-        # The slot is this member's place in the line. Its `verdict` fires with "" when the turn has
-        # come, or else with the reason not to run. `why_no_turns` gives a reason too if this member
-        # cannot trust its list of members.
         slot = self._slots.take(run.id, run.job, [member.name for member in members])
         try:
             if why := await slot.verdict or may_act.why_no_turns(situation_of(agent)):
@@ -101,9 +96,9 @@ class Dispatcher:
             # others give up too, and need no report.
             if not slot.is_overdue:
                 self.report_end(run, ok=outcome.get("exit") == 0)
-            # Renew the timeout, and keep the run open until the others have finished. A second run
-            # would otherwise begin here while they are at the first, and exceed `at_once`.
-            slot.advanced()
+            # Keep the run open until the others have finished. A second run would otherwise
+            # begin here while they are at the first, and exceed `at_once`.
+            slot.advance_and_renew_timeout()
             await slot.over
         finally:
             self._slots.forget(run.id)

@@ -13,21 +13,22 @@ class Refusals:
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
-        self._count = 0
-        """How many messages have been refused since the last log line about refusals."""
+        self._count_since_logged = 0
 
     def log(self, what: str, why: object) -> None:
         """Note that a message is refused; `what` is "request" or "report"."""
         self._agent.metrics.count("refused")
-        self._count += 1
-        if self._count == 1:
+        self._count_since_logged += 1
+        if self._count_since_logged == 1:
             self._agent.logger.warning("Refused a %s about a job: %s", what, why)
             self._agent.later(LOG_PAUSE, self._log_further)
 
     def _log_further(self) -> None:
-        if self._count > 1:
-            self._agent.logger.warning("Further refused messages about jobs: %d", self._count - 1)
-        self._count = 0
+        if self._count_since_logged > 1:
+            self._agent.logger.warning(
+                "Further refused messages about jobs: %d", self._count_since_logged - 1
+            )
+        self._count_since_logged = 0
 
 
 def watch(agent: Agent, work: Deferred[None], what: str) -> None:

@@ -36,10 +36,10 @@ class KeptRuns:
     """Writes and reads the records of runs in threads, and waits at most 5 s for the disk."""
 
     def __init__(
-        self, agent: Agent, directory: Path, listed: Callable[[Mapping[str, Path]], None]
+        self, agent: Agent, directory: Path, on_failures: Callable[[Mapping[str, Path]], None]
     ) -> None:
-        """`listed` gets the file of each job's latest failed run, whenever that may be new."""
-        self._listed = listed
+        """`on_failures` gets the file of each job's latest failed run, whenever that may be new."""
+        self._on_failures = on_failures
         self._agent = agent
         self._directory = directory
         self._files = History(directory)
@@ -55,15 +55,15 @@ class KeptRuns:
             failures = {
                 job: file for job, file in self._files.failures.items() if job != record.job
             }
-            self._listed(failures)
+            self._on_failures(failures)
         else:
-            self._listed(self._files.failures)
+            self._on_failures(self._files.failures)
 
     async def list_failures(self) -> None:
         """Look for the failed runs that were stored before the plugin's start."""
         with suppress(OSError):
             await self._disk.run(self._agent.in_thread, self._files.find_failures)
-            self._listed(self._files.failures)
+            self._on_failures(self._files.failures)
 
     async def read(self, run: str) -> bytes | None:
         """Return the JSON of a run's record, or None if there is none. Raises OSError."""

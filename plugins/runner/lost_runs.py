@@ -1,8 +1,5 @@
 """`LostRun`: finds out what has become of a run that was under way when the plugin last ended.
 
-A *run* is one execution of a job's program. `outcomes` stores which run of each job is under way,
-and `runs` stores the *record* of each ended run: its exit status and output.
-
 After a reload, the earlier plugin still stores the result when the program ends. After a restart
 of serfd or of the machine, nobody learns the exit status.
 """
@@ -27,23 +24,22 @@ class LostRun:
     def __init__(
         self,
         agent: Agent,
-        name: str,
+        job_name: str,
         outcomes: Outcomes,
-        runs: KeptRuns,
+        kept_runs: KeptRuns,
         *,
         is_running: Callable[[], bool],
         ended: Callable[[float, EndedRun | None], None],
     ) -> None:
         """`ended(date, record)` gets the run's date, and its record or None if that is lost."""
         self._agent = agent
-        self._name = name
+        self._job_name = job_name
         self._outcomes = outcomes
-        self._runs = runs
+        self._kept_runs = kept_runs
         self._is_running = is_running
         self._ended = ended
-        # `name` is the job's name, and `_run` the id of its run.
-        self._run = outcomes[name].running
-        self._date = outcomes[name].running_at
+        self._run_id = outcomes[job_name].running
+        self._date = outcomes[job_name].running_at
         # True at first, so that even a program that has just ended gets a whole interval in which
         # the earlier plugin can store its record.
         self._was_running = True
@@ -58,27 +54,27 @@ class LostRun:
         if was_running or self._was_running:
             return
         try:
-            stored = await self._runs.read(self._run)
+            stored = await self._kept_runs.read(self._run_id)
             record = msgspec.json.decode(stored, type=EndedRun) if stored else None
         except (OSError, msgspec.MsgspecError):
             record = None
         self._timer.cancel()
         if record is None:
-            self._agent.logger.warning("Job %r (%s): %s", self._name, self._run, LOST)
+            self._agent.logger.warning("Job %r (%s): %s", self._job_name, self._run_id, LOST)
         self._ended(self._date, record)
-        self._outcomes.ended(self._name, self._run)
+        self._outcomes.ended(self._job_name, self._run_id)
         if record is None:
             lost = EndedRun(
-                id=self._run,
-                job=self._name,
+                id=self._run_id,
+                job=self._job_name,
                 exit=None,
                 seconds=0.0,
                 stdout="",
                 stderr=f"serfd: {LOST}\n",
                 is_lost=True,
             )
-            await self._runs.keep(lost)
+            await self._kept_runs.keep(lost)
         else:
-            # The earlier plugin has stored the record, so `runs` does not know yet if it is a
+            # The earlier plugin has stored the record, so `kept_runs` does not know yet if it is a
             # failure.
-            await self._runs.list_failures()
+            await self._kept_runs.list_failures()

@@ -147,8 +147,7 @@ class MessageGate:
         self._clock = clock
         self._now = now
         self._ids: dict[str, int] = {}
-        """By id, when each accepted request was signed, in seconds since 1970; in order of
-        arrival."""
+        """By id, the date at which each accepted request was signed; in order of arrival."""
         self.file = StateFile(
             file, lambda: self._ids, in_thread, self._clock, encode=msgspec.json.encode
         )

@@ -3,9 +3,6 @@
 Nobody watches a scheduled job, and a deploy goes on after its terminal is lost. So each member
 stores how these jobs have last ended on it. The texts contain neither a job's arguments nor its
 output, because both can be secret.
-
-A *problem* is an entry in `serfctl status`. A job is a rolling *deploy* if its setting `drain`
-names a service. An *occurrence* is a time at which a scheduled job is due.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -55,11 +52,10 @@ class Outcomes:
         self._problems = ProblemSet(agent.report_problem)
         self._outcomes: dict[str, JobOutcome] = {}
         self._is_closed = False
-        self._failed_here: set[str] = set()
-        """The deploys that have failed in this member's own turn since the plugin's start."""
-        self._old_trouble: set[str] = set()
-        """The jobs whose problem has outlasted a restart, and so is not listed as one that may
-        pass."""
+        self._failed_in_own_turn: set[str] = set()
+        """Only failures since the plugin's start."""
+        self._troubled_before_restart: set[str] = set()
+        """These problems are not listed as ones that may pass."""
         self.changed: Callable[[], None] = lambda: None
         """Set it to a function that is to be called after each change of an outcome."""
         path = directory / "outcomes"
@@ -70,7 +66,7 @@ class Outcomes:
         for name, job in () if is_outdated(path, first_release=(0, 6)) else jobs.items():
             if name in stored and (job.runs_by_itself or job.drain):
                 self._outcomes[name] = stored[name]
-                self._old_trouble.add(name)
+                self._troubled_before_restart.add(name)
                 self._list_problem(name)
             elif earlier := stored.get(name):
                 # The job has no schedule or `drain` (any more), and so no problem. Only the note
@@ -117,7 +113,7 @@ class Outcomes:
         """Store the date of a job's next occurrence on this member; 0 if there is none."""
         self._update(name, due=due)
 
-    def clock_reads(self, now: float) -> None:
+    def correct_future_dates(self, now: float) -> None:
         """Move dates that lie after `now` back to it, because the clock has been set back."""
         for name, outcome in list(self._outcomes.items()):
             if outcome.troubled_at > now:
@@ -150,12 +146,12 @@ class Outcomes:
         """Note that a deploy has failed on this member, or has stopped before its turn.
 
         Without `is_problem`, the failure only enters the history, and ends an earlier problem.
-        `has_begun`: this member has had its turn, so its problem explains those of the others.
+        With `has_begun`, this member has had its turn, so its problem explains those of the others.
         """
         if has_begun:
-            self._failed_here.add(name)
+            self._failed_in_own_turn.add(name)
         else:
-            self._failed_here.discard(name)
+            self._failed_in_own_turn.discard(name)
         self._agent.record("deploy", cause)
         self._update(name, failure=cause if is_problem else "")
 
@@ -180,8 +176,8 @@ class Outcomes:
     def _list_problem(self, name: str) -> None:
         problem = self._problem(name)
         if problem is None:
-            self._old_trouble.discard(name)
-        elif name in self._old_trouble:
+            self._troubled_before_restart.discard(name)
+        elif name in self._troubled_before_restart:
             problem = replace(problem, may_pass=False)
         self._problems.set(name, problem)
 
@@ -198,7 +194,7 @@ class Outcomes:
                 remedy = "correct the cause; this ends when all have the last version that worked"
             # If the deploy has stopped before this member's turn, its problem is shown as a
             # consequence of the one on the member where the deploy has failed.
-            due_to = "" if name in self._failed_here else problem_id("deploy", name)
+            due_to = "" if name in self._failed_in_own_turn else problem_id("deploy", name)
             return NodeProblem(
                 "deploy", outcome.failure, remedy, subject=name, may_pass=False, due_to=due_to
             )

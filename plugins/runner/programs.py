@@ -1,10 +1,4 @@
-"""`Programs`: starts the program of a run, and keeps its result.
-
-A *job* is a configured program, and a *run* is one execution of it on this member. A job that
-`runs_by_itself` has a schedule. One with `drain` is a deploy, which takes that service out of
-rotation while it runs. `Outcomes` stores each job's last success, its failure and its run under
-way; `KeptRuns` stores the output of ended runs.
-"""
+"""`Programs`: starts the program of a run, and keeps its result."""
 
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
@@ -46,9 +40,7 @@ class Programs:
         self.kept = KeptRuns(agent, agent.state_dir / "runs", outcomes.set_outputs)
         if any(outcomes[name].failure for name in jobs):
             agent.later(0, self.kept.list_failures)
-        self.earlier_ended: Callable[[], None] = lambda: None
-        """Set it to a function that is to be called when a program from before this start of the
-        plugin has ended."""
+        self.on_earlier_program_ended: Callable[[], None] = lambda: None
         for name in jobs:
             # The result is not needed. The first call reads the pid file, which blocks, so it is
             # made now rather than when the job is due.
@@ -160,7 +152,7 @@ class Programs:
         """
         job = self._jobs[name]
         outcome = self._outcomes[name]
-        self.earlier_ended()
+        self.on_earlier_program_ended()
         # Only a scheduled run that is no deploy counts as the success or failure of its job, and
         # only if no later run has succeeded. Of any other, just a lost result is recorded.
         is_latest = outcome.succeeded_at <= date

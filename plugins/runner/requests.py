@@ -3,14 +3,6 @@
 A request may have to wait for four things, in this order: its id must be on disk, the member must
 trust its view, the members of a deploy with exceptions must say that they understand these, and the
 lease of a job with `once` must be here. `dispatcher.py` then gets the run.
-
-The *view* is the member's list of members. *Exceptions* are the members that `serfctl run -except`
-leaves out. The *lease* makes one member, the owner, the only one to run a job. The `gate` checks
-signatures, and stores ids so that no signed request can be replayed.
-
-A job's `drain` is the name of a service. If it is set, the run is a *deploy*: each member in turn
-takes its instances of that service out of use, runs the job, and puts them back. The *roster* lists
-the members that take part.
 """
 
 from collections.abc import Mapping, Sequence
@@ -56,7 +48,6 @@ class Requests:
         deploys: Deploys | None,
         once: Mapping[str, OnceJob],
     ) -> None:
-        """`once` has the lease of each job with `once`, by the job's name."""
         self._agent = agent
         self._jobs = jobs
         self._gate = gate
@@ -152,8 +143,7 @@ class Requests:
                 # announced even if the first member refuses.
                 self._view_wait.call(partial(self._deploys.announce, identity, job, excepted))
             argv = job.argv(start.args)
-            # `stored` fires with an empty string when the id is on disk, or else with an error.
-            stored = self._gate.admit(start) if is_signed else succeed("")
+            write_error = self._gate.admit(start) if is_signed else succeed("")
         except NotHere as error:
             reply({"skipped": str(error)})
             return None
@@ -164,7 +154,7 @@ class Requests:
         request = RunRequest(payload, start.args, author, excepted)
         run = Run(identity, start.job, job, argv, reply, request)
         self._runs.add(run)
-        watch(self._agent, stored.addCallback(self._id_stored, run), f"Job {run.name!r}")
+        watch(self._agent, write_error.addCallback(self._id_stored, run), f"Job {run.name!r}")
         return run
 
     def _checked(self, payload: bytes, excepted: Sequence[str]) -> tuple[Start, Job, bool]:
@@ -174,7 +164,6 @@ class Requests:
         """
         start, is_signed = self._gate.open(payload, Start)
         job = self._jobs.get(start.job)
-        # A job with `unsigned` may be started without a signature.
         if not is_signed and not (job and job.unsigned):
             raise Refused("it is not signed")
         if job is None:
@@ -193,8 +182,7 @@ class Requests:
         elif run.request.excepted:
             self._view_wait.call(partial(self._check_exceptions, run, deadline))
         elif run.job.drain or run.job.at_once:
-            # `at_once` limits how many members run the job at a time. Members take turns by their
-            # lists of members, so this one's must be complete first.
+            # Members take turns by their views, so this one's must be complete first.
             self._view_wait.call(partial(self._begin_if_here, run, deadline))
         else:
             self._begin_if_here(run, deadline)

@@ -34,7 +34,6 @@ class RunRequest:
     author: str = ""
     """The member that has sent the request, if that is known."""
     excepted: tuple[str, ...] = ()
-    """The members that the deploy leaves out, as `serfctl run -except` asks."""
 
 
 @dataclass(eq=False)

@@ -25,10 +25,7 @@ class Slot:
     def __init__(
         self, agent: Agent, job: Job, before: Collection[str], after: Iterable[str]
     ) -> None:
-        """Begin to wait for this member's turn to run the job.
-
-        `before` names the members that go before this one, and `after` those that follow it.
-        """
+        """Begin to wait for this member's turn, between the members `before` and `after` it."""
         self._job = job
         self.at_once = job.at_once
         self._is_timed = True  # until `drop_deadline`
@@ -53,7 +50,7 @@ class Slot:
         waiting."""
         self.changes = Wakeup(agent.reactor)
         """Wakes those who wait for a change of `unfinished` or `failure`."""
-        self.advanced()
+        self.advance_and_renew_timeout()
 
     def ended(self, node: str, *, ok: bool) -> None:
         """Note that a member has finished the job or is gone; `ok` says if it has succeeded."""
@@ -65,9 +62,9 @@ class Slot:
                     self.failure = f"it failed on {node}"
                     self.failed_on = node
                 self._decide(self.failure)
-            self.advanced()
+            self.advance_and_renew_timeout()
 
-    def advanced(self) -> None:
+    def advance_and_renew_timeout(self) -> None:
         """Let this member start the job if it is its turn, and renew the others' timeout."""
         if len(self._before & self.unfinished) < self.at_once:
             self._decide("")

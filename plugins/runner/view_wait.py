@@ -1,8 +1,7 @@
 """`ViewWait`: holds requests to run a job back until this member trusts its list of members.
 
-Members that take turns derive their order from that list, their *view*. One that has just started
-or returned hears requests a moment before it trusts its view, and its refusal would stop the run
-for all.
+Members that take turns derive their order from their views. One that has just started or returned
+hears requests a moment before it trusts its view, and its refusal would stop the run for all.
 """
 
 from collections.abc import Callable

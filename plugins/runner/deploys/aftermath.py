@@ -1,7 +1,5 @@
 """`Aftermath`: ends the problem of a failed deploy when `converge` has undone that deploy.
 
-With the job setting `converge`, a member installs the last successful deploy by itself.
-
 Version 2 fails, and all members go back to version 1 by themselves. n1 still lists the failure as a
 problem. It asks the others for their versions, and ends the problem once all living members have
 version 1. Otherwise the problem would stay until the next deploy, with nothing left to repair.
@@ -31,8 +29,7 @@ class Aftermath:
         """`catch_ups` has the `CatchUp` of each service, by its name in lower case."""
         self._agent = agent
         self._outcomes = outcomes
-        # This map is by the job's name. `job.drain` names the service that a job deploys.
-        self._catch_ups = {
+        self._catch_up_by_job = {
             name: catch_ups[job.drain.lower()] for name, job in jobs.items() if job.converge
         }
         self._timer = Timer.in_plugin(agent, self._look)
@@ -40,7 +37,7 @@ class Aftermath:
 
     def plan(self) -> None:
         """Look again after `AFTERMATH_INTERVAL`, if a deploy with `converge` is a problem here."""
-        if any(self._outcomes[name].failure for name in self._catch_ups):
+        if any(self._outcomes[name].failure for name in self._catch_up_by_job):
             self._timer.set_within(AFTERMATH_INTERVAL)
 
     async def _look(self) -> None:
@@ -48,7 +45,7 @@ class Aftermath:
         self.plan()
         if not may_act.may_take_turns(situation_of(self._agent)):
             return
-        for name, catch_up in self._catch_ups.items():
+        for name, catch_up in self._catch_up_by_job.items():
             outcome = self._outcomes[name]
             is_undone = outcome.failure and await catch_up.have_all_converged()
             if is_undone and self._outcomes[name] == outcome:  # no deploy has failed meanwhile

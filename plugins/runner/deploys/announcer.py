@@ -1,7 +1,5 @@
 """`Announcer`: turns the entries of a deploy's record into user events, and events into entries.
 
-A deploy's *record* has an *entry* for each member, which says how far that member's *part* is.
-
 `serfctl run` and members with an older serfd know a deploy only by these events, and by the status
 poll. So the events keep their released form, with fewer states than `Step` has.
 """
@@ -25,9 +23,8 @@ signature."""
 
 def entry_of(progress: Progress) -> Entry:
     """Return the entry that an event about one member stands for."""
-    # In an event, `at` is the `Step`, `state` its coarser form for older releases, and `step` the
-    # sequence number of the member's own entry. A numbered event without `at` comes from a release
-    # before 0.6.0, which keeps no records (`is_older`).
+    # In an event, `at` is the `Step`, and `step` the sequence number of the member's own entry. A
+    # numbered event without `at` comes from a release before 0.6.0, which keeps no records.
     step = step_of_event(progress.state, progress.at)
     is_older = bool(progress.step and not progress.at)
     return Entry(step=step, count=progress.step, text=progress.text, is_older=is_older)
@@ -53,7 +50,6 @@ class Announcer:
 
     def entry(self, run: str, member: str, entry: Entry, *, is_drained: bool) -> None:
         """Announce a member's own entry; a final one also lets the deploy go on, or stops it."""
-        # `is_drained` says that the member has its service out of use. See `entry_of` for the rest.
         progress = Progress(
             id=run,
             node=member,

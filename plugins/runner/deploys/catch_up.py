@@ -2,12 +2,6 @@
 
 It should have the last deploy that has succeeded. A difference is a problem. With `converge`, the
 member also runs that deploy's job by itself: once, or with `converge_retry` until it succeeds.
-That is called *catching up*, and a *repair* if the member serves nothing meanwhile. A failed
-attempt on another member is a *brake*, which may forbid this one to begin. Members tell each other
-their *standing*, which is how far they are with the wanted deploy, to take turns (`Peers`).
-
-A *withdrawal* keeps the service out of use here; a *hold* is one that is made at the start, in case
-a deploy was missed. A *round* is one pass of `RecordExchange`, which fetches records of deploys.
 
 n3 is down while n1 and n2 get version 2. When it is back, it fetches the record of that deploy, and
 finds that it still has version 1. Without this comparison, it would serve version 1 unnoticed.
@@ -81,7 +75,6 @@ class CatchUp:
         self._agent = agent
         self._service = service
         self._deployer = deployer
-        # `job.drain` names the service that a job deploys.
         self._jobs = {name: job for name, job in jobs.items() if job.drain.lower() == service}
         self._store = store
         self._exchange = exchange
@@ -89,15 +82,14 @@ class CatchUp:
         self._withdrawals = withdrawals
         self._problem = ProblemSlot(agent.report_problem)
         self._timer = Timer.in_plugin(agent, self._review)
-        self._patient_until = agent.reactor.seconds() + HOLD_TIME
-        """The reactor time until which a member that has just started keeps the service withdrawn
-        while it has not heard from the others."""
-        self._members: Watch | None = None
+        self._holds_until = agent.reactor.seconds() + HOLD_TIME
+        """On the reactor's clock."""
+        self._member_watch: Watch | None = None
         """Reports each change of a member while this member waits to catch up; otherwise None."""
         self._failed_in_round = -1
-        """The value of `RecordExchange.rounds` when an attempt last left the installed deploy as it
-        was; -1 if none has, or the catch-up is no longer pending. The next attempt waits for a
-        later round, so the service is not drained without a pause."""
+        """The round in which an attempt last left the installed deploy as it was; -1 if none has,
+        or the catch-up is no longer pending. The next attempt waits for a later round, so that the
+        service is not drained without a pause."""
         self._obstacle = ""
         """Why the last attempt to catch up has ended before the job could run."""
         self._is_attempting = False
@@ -105,15 +97,12 @@ class CatchUp:
         self._standing = DeployStanding.DIFFERS
         """What this member tells the others, unless the method `standing` knows better."""
         self._peers: Peers | None = None
-        self._asked_in_round = -1
-        """The value of `RecordExchange.rounds` when this member, held by a brake, last asked the
-        others."""
+        self._brakes_asked_in_round = -1
         self._patience = Patience(agent)
-        self._facts_then: Facts | None = None
-        """The facts of the last review."""
+        self._last_facts: Facts | None = None
         self._is_repairing = False
         """Whether this member, which served nothing, is going through the steps of a deploy."""
-        self._replaced = ""
+        self._replaced_deploy = ""
         """The id of the deploy that this member had before it last began to catch up."""
 
     def position(self, deploy: str) -> RepairPosition:
@@ -124,15 +113,13 @@ class CatchUp:
         if asked and wanted and asked.job != wanted.job and asked.order < wanted.order:
             deploy = wanted.id
         standing = self.standing(deploy)
-        # To claim is to tell the others "I am about to begin" while asking them. A member that
-        # serves shows its claim as the standing CLAIMING, and any other as `is_repairing`. A
-        # `ticket` is a rank in the queue for repairs.
+        # A member that serves shows its claim as CLAIMING, and any other as `is_repairing`.
         is_claiming = bool(self._peers and self._peers.is_claiming) and not self._serves()
         return RepairPosition(
             standing=standing,
             is_repairing=self._is_repairing or is_claiming,
             ticket=self._patience.ticket if self._awaits_repair(deploy, standing) else None,
-            replaced=self._replaced if standing is DeployStanding.CURRENT else "",
+            replaced=self._replaced_deploy if standing is DeployStanding.CURRENT else "",
         )
 
     def standing(self, deploy: str) -> DeployStanding:
@@ -166,7 +153,6 @@ class CatchUp:
         target = self._target()
         if not (target.record and target.job and self._peers):
             return False
-        # `unfinished` names the members whose part in a deploy has not ended.
         is_running = any(record.unfinished for record in self._store.of(self._service))
         if is_running or self.standing(target.record.id) is not DeployStanding.CURRENT:
             return False
@@ -185,9 +171,7 @@ class CatchUp:
         agent = self._agent
         store = self._store
         service = self._service
-        # These are all members that the service's deploys were meant for: `parts` has an entry for
-        # each that took part, and `left_out` names those that were down or excepted.
-        members = {
+        meant_for = {
             name for record in store.of(service) for name in (*record.parts, *record.left_out)
         }
         for name, job in self._jobs.items():
@@ -195,7 +179,7 @@ class CatchUp:
             # Each member of a deploy waits for both of these times, so no deploy is shorter.
             may_have_missed = store.seconds_stopped >= job.drain_delay + job.healthy_for
             is_concerned = job.converge and has_service and Selection(tags=job.tags)(agent.me)
-            if is_concerned and may_have_missed and members != {agent.name}:
+            if is_concerned and may_have_missed and meant_for != {agent.name}:
                 self._withdrawals.hold(name)
 
     def _awaits_repair(self, deploy: str, standing: DeployStanding) -> bool:
@@ -204,7 +188,7 @@ class CatchUp:
         It says so even while it still thinks that the failed deploy is under way. The asker may
         hear of the end first, and would otherwise stop serving ahead of this repair.
         """
-        facts = self._facts_then
+        facts = self._last_facts
         peers = self._peers
         if not (facts and facts.can_converge and facts.is_target) or self._serves():
             return False
@@ -233,10 +217,7 @@ class CatchUp:
             # Only `converge_retry` lets serfd end a failed run's maintenance without a new run.
             retrying = [name for name, job in self._jobs.items() if job.converge_retry]
             self._withdrawals.end_failed(service, retrying)
-        self._facts_then = facts
-        # The courses: NOTHING is to be done; TELL an operator, who alone can act; GIVE_UP after a
-        # failed attempt; STOP for a brake; WAIT; SERVE on, because `healthy_min` needs this member;
-        # BEGIN an attempt. The last three are *pending*: the member will run the job.
+        self._last_facts = facts
         self._course = decided = course(facts)
         if decided is Course.SERVE and target.job:
             self._obstacle = f"fewer than {target.job.healthy_min} other instances are healthy"
@@ -249,7 +230,7 @@ class CatchUp:
         # No event marks the end of the hold's time, of the pause after a failure, or of a critical
         # member's time to recover. So each of them needs the timer.
         if is_held and not facts.has_waited and not self._timer.is_set:
-            self._timer.set_at(self._patient_until)
+            self._timer.set_at(self._holds_until)
         if decided.is_pending:
             if pause := self._patience.pause_left:
                 self._timer.set_within(pause)
@@ -287,8 +268,8 @@ class CatchUp:
             repair = DeployStanding.FAILED if facts.has_tried else DeployStanding.REPAIRING
             self._standing = DeployStanding.WAITING if self._serves() else repair
             _ = self._agent.as_task(self._attempt(target.record, target.job, target.argv))
-        elif decided is Course.STOP and self._asked_in_round < self._exchange.rounds:
-            self._asked_in_round = self._exchange.rounds
+        elif decided is Course.STOP and self._brakes_asked_in_round < self._exchange.rounds_ended:
+            self._brakes_asked_in_round = self._exchange.rounds_ended
             # A critical member also looks for one that catching up has cured.
             is_critical = self._patience.is_critical
             asked = self._members_for(target.job) if is_critical else self._brakes(target)
@@ -311,8 +292,8 @@ class CatchUp:
         job = target.job
         installed = self._store.installed(self._service)
         is_same = target.record is not None and target.record.id == installed.id
-        # `installed` is written before the job starts, and gets `is_complete` once the instances
-        # have passed their checks. So `has_failed` is also true while an attempt runs the job.
+        # The installed deploy is stored before the job starts, and is complete only once the
+        # instances have passed their checks. So an attempt that still runs counts as failed too.
         has_tried = is_same and installed.is_catch_up
         has_failed = has_tried and not installed.is_complete
         self._patience.observe(is_critical=self._is_critical(), has_failed=has_failed)
@@ -323,7 +304,7 @@ class CatchUp:
             can_converge=target.argv is not None,
             is_target=self._is_target(target),
             is_informed=self._exchange.is_settled and may_act.may_take_turns(situation_of(agent)),
-            has_waited=agent.reactor.seconds() >= self._patient_until,
+            has_waited=agent.reactor.seconds() >= self._holds_until,
             has_tried=has_tried,
             is_attempting=self._is_attempting,
             others_serve=acting_job is not None and self._do_others_serve(acting_job),
@@ -338,13 +319,12 @@ class CatchUp:
         """Whether this member should have the wanted version."""
         job = target.job
         store = self._store
-        # `has_missed` means that this member has run neither that deploy nor a newer one.
         if job and job.stable_for and target.record and not store.has_missed(target.record):
             # The failed deploy that has changed this member may have left it without an instance.
             is_changed = store.installed(self._service).id not in ("", target.record.id)
             if is_changed and Selection(tags=job.tags)(self._agent.me):
                 return True
-        # `job` is None if no deploy has succeeded, or if this member's settings lack its job.
+        # There is no job if no deploy has succeeded, or if this member's settings lack its job.
         return any(map(self._deployer.is_target, [job] if job else self._jobs.values()))
 
     def _problem_of(self, target: _Target, decided: Course) -> NodeProblem | None:
@@ -352,7 +332,6 @@ class CatchUp:
         if not target.difference:
             return None
         remedy = target.remedy
-        # `may_pass` says that the problem can end by itself, so that no person is alerted at once.
         may_pass = decided.is_pending
         if may_pass and target.record and self.standing(target.record.id) is DeployStanding.FAILED:
             remedy = "catching up has failed, and is repeated until it succeeds: correct the cause"
@@ -380,13 +359,13 @@ class CatchUp:
 
     def _watch_members(self, *, is_waiting: bool) -> None:
         """Follow the other members only while their instances decide when this one may go on."""
-        if is_waiting and self._members is None:
-            self._members = self._agent.watch(
+        if is_waiting and self._member_watch is None:
+            self._member_watch = self._agent.watch(
                 lambda _: True, lambda _: self.review_soon(), trusted=False
             )
-        elif not is_waiting and self._members is not None:
-            self._members.close()
-            self._members = None
+        elif not is_waiting and self._member_watch is not None:
+            self._member_watch.close()
+            self._member_watch = None
 
     def _difference(self, wanted: StoredDeploy, *, converges: bool) -> str:
         """Return a sentence on how the installed deploy differs from the wanted one, or ""."""
@@ -464,16 +443,17 @@ class CatchUp:
             self._agent.name in record.unfinished for record in self._store.of(self._service)
         )
         is_busy = is_expected or self._deployer.is_busy(self._service)
-        is_pausing = self._patience.pause_left or self._exchange.rounds <= self._failed_in_round
+        is_pausing = (
+            self._patience.pause_left or self._exchange.rounds_ended <= self._failed_in_round
+        )
         return not (is_busy or is_pausing)
 
     def _has_something_to_lose(self, wanted: StoredDeploy) -> bool:
         """Whether this member serves, or would if it did not hold back a newer version."""
         store = self._store
         service = self._service
-        # `is_newer`: it has completed the wanted deploy or a newer one, so its version should work.
-        is_newer = store.installed(service).is_complete and not store.has_missed(wanted)
-        return self._serves() or (is_newer and self._withdrawals.is_held(service))
+        has_working_version = store.installed(service).is_complete and not store.has_missed(wanted)
+        return self._serves() or (has_working_version and self._withdrawals.is_held(service))
 
     def _brakes(self, target: _Target) -> list[str]:
         """Return the members whose failures forbid this one to catch up now."""
@@ -527,13 +507,13 @@ class CatchUp:
             self._is_repairing = True
         if before.id != wanted.id:
             # Not on a repeated attempt, when `before` is the wanted deploy already.
-            self._replaced = before.id
+            self._replaced_deploy = before.id
         self._obstacle = await self._deployer.run_alone(wanted, argv)
         self._standing = DeployStanding.DIFFERS
         self._patience.attempt_ended()
         # An unchanged entry means that the job did not start, or that a repeated attempt failed.
         if self._store.installed(self._service) == before:
-            self._failed_in_round = self._exchange.rounds
+            self._failed_in_round = self._exchange.rounds_ended
 
     async def _has_turn(self, wanted: StoredDeploy, job: Job) -> bool:
         """Ask the other members, and return whether this one may run the job now."""

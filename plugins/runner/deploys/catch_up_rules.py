@@ -1,11 +1,5 @@
 """Decides what a member does about the version that it has of a service. `catch_up.py` acts.
 
-To *catch up* is to run the job of the last successful deploy without being asked, which the job
-setting `converge` allows. A *withdrawn* service is kept out of use on this member.
-
-A member *serves* while it has a healthy instance of the service. The job's `healthy_min` is the
-number of healthy instances that must stay in use while a member installs.
-
 n3 starts with its service withdrawn, and learns that it has missed version 2. It keeps the service
 withdrawn while it catches up, provided that enough others serve. If they do not, it returns the
 service: otherwise the cluster might have no instance in use although n3's old one works.

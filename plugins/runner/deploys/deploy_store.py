@@ -1,12 +1,5 @@
 """`DeployStore`: the records of the last deploys, and which of them this member has installed.
 
-A *deploy* is a run of a job whose setting `drain` names a service: each member in turn takes its
-instances of that service out, runs the job, and returns them. With the setting `converge`, a member
-that differs from the last successful deploy runs the job later by itself, which is a *catch-up*.
-
-A *record* has an entry for each member's *part* in a deploy, and for each catch-up. A member is
-*excepted* if the request left it out (`serfctl run -except`). The store is kept in a file.
-
 Records are compared by `order`, which is their time and then their id. A new record is dated after
 all known ones of its service (`next_time`). Otherwise, if the clocks were set back between the
 deploys of versions 2 and 3, version 2 would still count as the one to have.
@@ -78,8 +71,6 @@ class DeployStore:
         self._stored: _Stored = self.file.read(_Stored) or _Stored()
         self.seconds_stopped = abs(now() - self._stored.stopped_at)
         """For how long the plugin was stopped before this start; very long after a crash."""
-        # The file is outdated if a release before 0.6, which ignores it, has run since it was
-        # written.
         if is_outdated(path, first_release=(0, 6)):
             self._forget_all()
         if self._stored.stopped_at:
@@ -124,10 +115,7 @@ class DeployStore:
         return names
 
     def should_run(self, service: str) -> bool:
-        """Whether a job with `everywhere` and `converge` has installed the service.
-
-        `everywhere` makes the job run even on members that have no instance of the service yet.
-        """
+        """Whether a job with `everywhere` and `converge` has installed the service."""
         wanted = self.wanted(service)
         job = self._jobs.get(wanted.job) if wanted else None
         return job is not None and job.everywhere and job.converge

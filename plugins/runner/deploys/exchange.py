@@ -78,16 +78,15 @@ class RecordExchange:
         self._offered: BoundedMap[bytes, bytes] = BoundedMap(2 * RECORDS_MAX * len(store.services))
         """The signed records that other members may fetch, by digest. Earlier versions are kept
         too, so that a member can finish fetching a record that has changed meanwhile."""
-        self._merged: BoundedMap[bytes, None] = BoundedMap(_COPIES_MAX)
+        self._merged_digests: BoundedMap[bytes, None] = BoundedMap(_COPIES_MAX)
         """The digests of the other members' records that are merged, and need no second fetch."""
         self._joined: BoundedMap[str, None] = BoundedMap(ASKED_MAX)
         """The members that have joined and have not answered since. They are asked first."""
-        self._stranger = ""
-        """The name of the last member whose records were refused, as for a wrong signature. It is
-        emptied when that member is gone, or its records are accepted."""
+        self._refused_member = ""
+        """The last member whose records were refused, as for a wrong signature; emptied when that
+        member is gone, or its records are accepted."""
         self._problem = ProblemSlot(agent.report_problem)
-        self.rounds = 0
-        """How many rounds of questions have ended since the plugin started."""
+        self.rounds_ended = 0
         self._is_asking = False
         self._is_urgent = True
         self._timer = Timer.in_plugin(agent, self._begin_round)
@@ -113,7 +112,7 @@ class RecordExchange:
             return index
         own = self._digests(service)
         for digest in index[:RECORDS_MAX]:
-            if digest in own or digest in self._merged:
+            if digest in own or digest in self._merged_digests:
                 continue
             content = await self._read(member, digest)
             if content is None:
@@ -123,10 +122,10 @@ class RecordExchange:
             except Refused as error:
                 self._refuse(member, error)
                 return NoAnswer.ABSENT
-            self._merged[digest] = None
+            self._merged_digests[digest] = None
             if record.service == service:
                 self._store.merge(record)
-        if member == self._stranger:
+        if member == self._refused_member:
             self._refuse("", None)
         return None
 
@@ -136,8 +135,8 @@ class RecordExchange:
 
     async def _round(self) -> None:
         # A routine round needs one member's answer for each service, or asks nobody. It still
-        # counts in `rounds`, by which `CatchUp` paces its attempts.
-        routine = 1 if self._keeps_asking or self._stranger else 0
+        # counts in `rounds_ended`, by which `CatchUp` paces its attempts.
+        routine = 1 if self._keeps_asking or self._refused_member else 0
         sources = SOURCES if self._is_urgent else routine
         self._is_asking = True
         self._is_urgent = False
@@ -147,7 +146,7 @@ class RecordExchange:
                 await self._ask_some(self._candidates(service, joined), service, sources)
         finally:
             self._is_asking = False
-            self.rounds += 1
+            self.rounds_ended += 1
             # `hurry` may have been called during this round, when `_begin_round` does nothing.
             self._timer.set(0 if self._is_urgent else EXCHANGE_INTERVAL)
         self._round_ended()
@@ -159,13 +158,13 @@ class RecordExchange:
                 self._agent.as_task(self.fetch(member, service)) for member in members[:sources]
             ]
             members = members[sources:]
-            # `fetch` returns None for a success, so each failure is made up by a further member.
-            sources -= [await answer for answer in asked].count(None)
+            succeeded = [await failure is None for failure in asked]
+            sources -= sum(succeeded)
 
     def _candidates(self, service: str, joined: Iterable[str]) -> list[str]:
         """Return the members to ask about a service; each round begins one member further on."""
         agent = self._agent
-        number = self.rounds
+        number = self.rounds_ended
         others = [
             member for member in agent.members(status=Status.ALIVE) if member.name != agent.name
         ]
@@ -174,7 +173,7 @@ class RecordExchange:
             member.name
             for member in sorted(others, key=lambda member: (member.name < agent.name, member.name))
         ]
-        if self._stranger not in names:
+        if self._refused_member not in names:
             # The member whose records were refused is gone, which ends that problem.
             self._refuse("", None)
         # The members of recorded deploys count too, since their instances may not be known yet.
@@ -191,7 +190,7 @@ class RecordExchange:
         in_turn = [
             group[(at + number) % len(group)] for group in groups for at in range(len(group))
         ]
-        first = {*joined, self._stranger}
+        first = {*joined, self._refused_member}
         return sorted(in_turn, key=lambda name: name not in first)[:ASKED_MAX]
 
     async def _read(self, member: str, digest: bytes) -> bytes | None:
@@ -208,7 +207,7 @@ class RecordExchange:
 
     def _refuse(self, member: str, why: Refused | None) -> None:
         """List the problem that a member's records are refused; clear it if `why` is None."""
-        self._stranger = member
+        self._refused_member = member
         cause = f"the record of a deploy from {member} is refused: {why}"
         remedy = "give both members the same job secret; until then, a missed deploy goes unnoticed"
         nodes = self._agent.name, member

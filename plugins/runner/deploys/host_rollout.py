@@ -1,10 +1,7 @@
 """`HostRollout`: the state machine of one member in one rolling deploy. `steps.py` has its table.
 
 The steps are WAITING, DRAINING, RUNNING, CHECKING and RETURNING; the end is DONE, SKIPPED or
-FAILED. A *withdrawal* keeps the service out of use here, and *draining* waits until all *readers*
-(whatever routes to instances) have applied it. The `slot` says when it is this member's turn, and
-the `reporter` records its steps. A *catch-up* is a rollout that a member does alone, to get the
-version of the last successful deploy.
+FAILED. The `slot` says when it is this member's turn, and the `reporter` records its steps.
 
 The service is withdrawn from the start of DRAINING to the start of RETURNING, even if its instances
 are replaced meanwhile. If the rollout fails after the job's program has started, the service stays
@@ -14,17 +11,6 @@ For example, n1 drains the service, runs the job, and returns the service when i
 Only then does it report that it is done, which lets n2 begin. If n1 reported at the end of the
 job's program, n2 would go on to install a version that may never pass its checks.
 """
-
-# The settings of the job that decide things here:
-# - `drain` is the name of the service that the job deploys.
-# - `everywhere`: the job also runs on members without an instance, to install the service.
-# - `converge`: a member that differs from the last successful deploy catches up by itself.
-# - `stable_for`: the deploy fails if a finished member's instance turns critical or vanishes before
-#   the last member has served for so many seconds.
-#
-# The slot's `roster` names the members of the deploy, `unfinished` the others that are not through
-# yet, and `failed_on` the member that has stopped it, if any. `slot.check()` raises `Stopped` if
-# the deploy must not go on. An *answer* is this member's result for whoever asked for the run.
 
 from collections.abc import Callable, Coroutine, Sequence
 from math import inf
@@ -85,8 +71,7 @@ class HostRollout:
         self._withdrawal = withdrawals.new(run.id, run.name)
         self._left_before: Sequence[Withdrawal] = withdrawals.of(self._service)
         """The withdrawals of the service that earlier deploys have left on this member."""
-        # On a member that serves nothing and needs the job, the rollout is a *repair*, and goes
-        # first. Otherwise, after a failure on n2, the deploy that brings the fix could never drain
+        # Without repairs, after a failure on n2, the deploy that brings the fix could never drain
         # n1, which has the only instance.
         own = agent.catalog.instances([agent.me], self._service)
         needs_job = bool(self._left_before) or job.everywhere
@@ -94,28 +79,21 @@ class HostRollout:
         self._is_repair = needs_job and self._served_nothing
         self._is_too_early = reporter.is_ahead_of_others
         """Whether the members that are still at the previous deploy will refuse this one."""
-        self._result: dict[str, Any] = {}
-        """The outcome of the job's program, such as its exit status; empty until the program has
-        ended."""
-        self._work: Deferred[None] | None = None
-        """The wait in progress before or after the job's program, which `abort` cancels; else
-        None."""
-        self._awaited = ""
-        """What the current step of the deploy waits for, in words for progress reports and
-        errors."""
+        self._program_outcome: dict[str, Any] = {}
+        """Empty until the program has ended."""
+        self._current_wait: Deferred[None] | None = None
+        """The wait before or after the job's program, which `abort` cancels."""
+        self._awaited_text = ""
+        """For progress reports and errors."""
         self._objection = ""
         """Why this rollout will fail; it goes on for now, because its program has started."""
-        self._is_giving_way = False
-        """Whether this catch-up ends with its program, because a deploy waits for that."""
-        self._has_returned = False
-        """Whether this member's own instances are among those that must stay healthy."""
+        self._gives_way_after_program = False
+        self._waits_out_stable_for = False
         self._stability = Stability(agent, self._service, self._finished)
-        self._is_watching = bool(job.stable_for) and not reporter.is_catch_up
-        """Whether this member checks that the instances of finished members stay healthy."""
+        self._watches_stability = bool(job.stable_for) and not reporter.is_catch_up
         self._said_at = 0.0
         self._deadline = Timer.in_plugin(agent, self._overdue)
-        self._notice = Timer.in_plugin(agent, lambda: self._say(self._awaited))
-        """Announces what this member waits for, at least `QUIET_TIME` after its last report."""
+        self._say_wait_timer = Timer.in_plugin(agent, lambda: self._say(self._awaited_text))
 
     @property
     def is_catch_up(self) -> bool:
@@ -149,12 +127,12 @@ class HostRollout:
             self._say("running the job")
             if self._job.converge:  # after a crash, the member must know that the job has run
                 await self._unless_aborted(self._reporter.stored())
-            self._result = await programs.carry_out(self.run)
+            self._program_outcome = await programs.carry_out(self.run)
             # `abort` may have ended the rollout while the program ran. Then `_end` does nothing,
             # and the service is not returned.
-            if self._result.get("exit") != 0:
+            if self._program_outcome.get("exit") != 0:
                 self._end(Step.FAILED)
-            elif self._is_giving_way:
+            elif self._gives_way_after_program:
                 self._leave_to_a_deploy()
             elif not self._step.is_final:
                 await self._unless_aborted(self._check_and_return())
@@ -172,13 +150,13 @@ class HostRollout:
     def abort(self, why: str) -> None:
         """Fail the deploy on this member for the reason `why`; a started program keeps running."""
         self._end(Step.FAILED, why)
-        if self._work is not None:
-            self._work.cancel()
+        if self._current_wait is not None:
+            self._current_wait.cancel()
 
     def give_way(self) -> None:
         """End this catch-up because a deploy has come: now, or when its program has ended."""
         if self._step is Step.RUNNING:
-            self._is_giving_way = True
+            self._gives_way_after_program = True
         elif self._step is not Step.RETURNING:  # which has succeeded, and is about to end
             self._leave_to_a_deploy()
 
@@ -188,9 +166,8 @@ class HostRollout:
         It counts as done if this member only waits out `stable_for`, sees no fault, has not been
         told to stop the deploy, and was drained for the plugin's stop.
         """
-        # `_has_returned` is true only while this member waits out `stable_for`. After the end as
-        # DONE, `abort` merely cancels that wait.
-        is_well = self._has_returned and not (self._objection or self._stability.faults())
+        # After the end as DONE, `abort` merely cancels the wait for `stable_for`.
+        is_well = self._waits_out_stable_for and not (self._objection or self._stability.faults())
         if is_well and self._stability.is_drained(self._agent.name):
             self._end(Step.DONE)
         self.abort(why)
@@ -205,23 +182,23 @@ class HostRollout:
             self._objection = self._objection or why
             return
         self._end(Step.SKIPPED, why)
-        if self._work is not None:
-            self._work.cancel()
+        if self._current_wait is not None:
+            self._current_wait.cancel()
 
     async def _unless_aborted(self, work: Coroutine[Any, Any, None]) -> None:
-        self._work = running = Deferred.fromCoroutine(work)
+        self._current_wait = running = Deferred.fromCoroutine(work)
         try:
             await running
         finally:
-            self._work = None
+            self._current_wait = None
 
     # The machine.
 
     def _enter(self, step: Step) -> None:
         assert step in TRANSITIONS[self._step], (self._step, step)
         self._step = step
-        self._awaited = ""
-        self._notice.cancel()
+        self._awaited_text = ""
+        self._say_wait_timer.cancel()
         self._set_deadline()
         if step is Step.RETURNING:
             # The instances have passed their checks, so the version counts as installed here even
@@ -237,7 +214,9 @@ class HostRollout:
         self._deadline.set(seconds)
 
     def _overdue(self) -> None:
-        self.abort(f"after {self._limits[self._step]:g} s, still {self._awaited or self._step}")
+        self.abort(
+            f"after {self._limits[self._step]:g} s, still {self._awaited_text or self._step}"
+        )
 
     # Before the program.
 
@@ -248,18 +227,17 @@ class HostRollout:
         slot = self._slot
         await slot.wait(is_repair=self._is_repair)
         if is_blocked():
-            self._awaited = "waiting for the end of an earlier run of the job"
-            self._say(self._awaited)
+            self._awaited_text = "waiting for the end of an earlier run of the job"
+            self._say(self._awaited_text)
         while is_blocked():
             await agent.sleep(ASK_INTERVAL)
             slot.check()
-        if self._is_watching:
+        if self._watches_stability:
             self._stability.watch(self.stop)
-            # `faults` names the finished members whose instances look unhealthy from here. Either
-            # the news of their return is late, or `Stability` soon calls `stop`.
+            # Either the news of a member's return is late, or `Stability` soon calls `stop`.
             while self._stability.faults():
                 await agent.sleep(ASK_INTERVAL)
-        self._say(f"draining {self._what()}")
+        self._say(f"draining {self._instance_names()}")
         patient_until = agent.reactor.seconds() + RETURN_TIME
         while not await self._drain():
             # Too few healthy instances would be left. Another member at work will return its own,
@@ -274,10 +252,8 @@ class HostRollout:
                 raise CommandError(f"not run: {job.drain} would have {fewer}{since}")
             await agent.sleep(ASK_INTERVAL)
         slot.check()
-        # `newer` is a later deploy of the service that has succeeded, perhaps during the waits
-        # above. This job would replace its version with an older one.
-        newer = self._reporter.newer if job.converge else None
-        if newer:
+        newer = self._reporter.newer_success if job.converge else None
+        if newer:  # this job would replace its version with an older one
             raise Stopped(f"{newer.title} is newer")
 
     async def _drain(self) -> bool:
@@ -286,18 +262,17 @@ class HostRollout:
         self._withdrawal = self._withdrawals.new(self.run.id, self.run.name)
         self._left_before = self._withdrawals.of(self._service)
         own = self._agent.catalog.instances([self._agent.me], self._service)
-        # `keep` is the number of healthy instances that must stay elsewhere. A catch-up of a member
-        # without a working instance takes nothing away, so it need not wait for any.
-        keep = 0 if self.is_catch_up and not any_works(own) else job.healthy_min
+        # A catch-up of a member without a working instance takes nothing away.
+        healthy_elsewhere = 0 if self.is_catch_up and not any_works(own) else job.healthy_min
         self._enter(Step.DRAINING)
         try:
             state = await self._agent.drain(
                 self._withdrawal,
-                keep=keep,
-                force=not keep,
+                keep=healthy_elsewhere,
+                force=not healthy_elsewhere,
                 timeout=job.drain_timeout,
                 delay=job.drain_delay,
-                progress=self._show,
+                progress=self._note_drain_progress,
             )
         except LastInstance:
             self._enter(Step.WAITING)
@@ -311,8 +286,7 @@ class HostRollout:
         """Replace the maintenance that earlier deploys left on the service with this deploy's."""
         self._withdrawals.put(at_step(self._withdrawal, Step.RUNNING))
         for earlier in self._left_before:
-            # `put` has replaced the one with the same scope (the same service, instance or member).
-            # The others end only now, so that the service is not in use in between.
+            # Those with another scope end only now, so that the service is not in use in between.
             if earlier.scope != self._withdrawal.scope:
                 self._withdrawals.release(earlier)
 
@@ -325,19 +299,21 @@ class HostRollout:
         current = self._current()
         if current is not None:  # an operator may have ended it
             self._withdrawals.put(at_step(current, Step.CHECKING))
-        self._say(f"returning {self._what()} when it is healthy for {job.healthy_for:g} s")
+        self._say(
+            f"returning {self._instance_names()} when it is healthy for {job.healthy_for:g} s"
+        )
         await self._agent.undrain(
             self._withdrawal,
             healthy_for=job.healthy_for,
-            progress=self._show,
+            progress=self._note_drain_progress,
             timeout=2 * DRAIN_TIME_MAX,  # the deadlines of the two steps end it
         )
-        # The service is back in use. `_show` enters RETURNING only if `undrain` has reported a wait
-        # for the readers, so the step may still be CHECKING.
-        if self._step is Step.CHECKING and (self._objection or self._is_watching):
+        # The service is back in use. `_note_drain_progress` enters RETURNING only if `undrain` has
+        # reported a wait for the readers, so the step may still be CHECKING.
+        if self._step is Step.CHECKING and (self._objection or self._watches_stability):
             self._enter(Step.RETURNING)  # so that a failure leaves its instances in service
         # The next member watches an earlier one's instances. The last have no successor to do so.
-        if self._is_watching and self._slot.is_among_the_last and not self._objection:
+        if self._watches_stability and self._slot.is_among_the_last and not self._objection:
             await self._see_that_all_stay_healthy()
 
     async def _see_that_all_stay_healthy(self) -> None:
@@ -345,7 +321,7 @@ class HostRollout:
         agent = self._agent
         job = self._job
         self._deadline.cancel()
-        self._has_returned = True
+        self._waits_out_stable_for = True
         self._say(
             f"watching that {job.drain} stays healthy for {job.stable_for:g} s", is_drained=False
         )
@@ -370,7 +346,7 @@ class HostRollout:
             for name in ended
             if self._reporter.step_of(name) not in (Step.FAILED, Step.SKIPPED)
         ]
-        return [*others, me] if self._has_returned else others
+        return [*others, me] if self._waits_out_stable_for else others
 
     # The end.
 
@@ -383,7 +359,7 @@ class HostRollout:
         # n1 fails, so n2 skips its part. If n2's report reaches n3 first, n3 should still name n1.
         if self._reporter.step_of(stopper) is Step.SKIPPED:
             stopper = next(failed, stopper)
-        fault = self._stability.first_fault() if self._is_watching else ""
+        fault = self._stability.first_fault() if self._watches_stability else ""
         if fault:
             return fault
         return f"it failed on {stopper}"
@@ -406,8 +382,8 @@ class HostRollout:
         # because other members may take a FAILED catch-up as a reason not to try theirs.
         self._enter(Step.FAILED)
         self._reporter.write(Step.SKIPPED, why)
-        if self._work is not None:
-            self._work.cancel()
+        if self._current_wait is not None:
+            self._current_wait.cancel()
 
     def _end(self, step: Step, why: str = "") -> None:
         """Enter the final `step`, settle the withdrawal, answer the request and tell the others."""
@@ -420,7 +396,7 @@ class HostRollout:
         self._stability.close()
         if step is not Step.DONE:
             self._leave_after_failure(last)
-        outcome = dict(self._result)
+        outcome = dict(self._program_outcome)
         if why := why.encode()[:ERROR_MAX].decode(errors="ignore"):
             outcome.pop("exit", None)  # serfctl 0.3.0 would take a 0 for success
             outcome["skipped" if step is Step.SKIPPED else "error"] = why
@@ -455,14 +431,13 @@ class HostRollout:
             is_catch_up=self.is_catch_up,
             was_stopped=bool(self._objection),
             is_withdrawn=bool(self._withdrawals.of(self._service)),
-            is_superseded=bool(self._job.converge and self._reporter.newer),
+            is_superseded=bool(self._job.converge and self._reporter.newer_success),
             is_refused=self._is_too_early and last is Step.WAITING and not self._finished(),
         )
         consequence = consequence_of(failure)
         if consequence is Consequence.NONE:
             return {}
-        # `rollback` is the deploy to which the members go back by themselves, or None. It is
-        # mentioned only if the job has run somewhere: here, or on a finished member.
+        # A rollback is mentioned only if the job has run somewhere: here, or on a finished member.
         has_changed = last not in BEFORE_THE_JOB or self._finished()
         rollback = self._reporter.rollback if has_changed else None
         cause = failure_text(
@@ -494,7 +469,7 @@ class HostRollout:
                     withdrawals.put(earlier[0])
                 else:
                     withdrawals.release(current)
-        elif self._has_returned and self._reporter.rollback:
+        elif self._waits_out_stable_for and self._reporter.rollback:
             # The service is back in use and will be rolled back. It is not withdrawn even if it is
             # critical, so that it may recover like those of the members that finished earlier.
             pass
@@ -524,22 +499,22 @@ class HostRollout:
 
     # News.
 
-    def _what(self) -> str:
+    def _instance_names(self) -> str:
         return named(self._withdrawals.instances(self._service) or [self._job.drain])
 
-    def _show(self, state: DrainState) -> None:
+    def _note_drain_progress(self, state: DrainState) -> None:
         """Note the progress of draining or restoring the service, and announce any wait."""
         if self._step.is_final:
             return
         # `undrain` gets to these stages when the checks have passed and the withdrawal has ended.
         if self._step is Step.CHECKING and state.stage in ("readers", "delay"):
             self._enter(Step.RETURNING)
-        self._notice.cancel()
+        self._say_wait_timer.cancel()
         if state.waiting:
-            self._awaited = state.text
-            self._notice.set(self._said_at + QUIET_TIME - self._agent.reactor.seconds())
+            self._awaited_text = state.text
+            self._say_wait_timer.set(self._said_at + QUIET_TIME - self._agent.reactor.seconds())
 
     def _say(self, text: str, *, is_drained: bool = True) -> None:
-        self._notice.cancel()
+        self._say_wait_timer.cancel()
         self._said_at = self._agent.reactor.seconds()
         self._reporter.say(self._step, text, is_drained=is_drained)

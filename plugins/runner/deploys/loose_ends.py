@@ -1,6 +1,6 @@
 """`LooseEnds`: closes a deploy's record for members that will never report their end.
 
-The record has an *entry* for each member, and the deploy counts as running while one is unfinished.
+A deploy counts as running while one of its entries is unfinished.
 
 Members take turns in a deploy, and those that wait for their turn notice if an earlier one is gone.
 This class covers the case that none is waiting: the lost member was the last, or the rest are gone.
@@ -60,9 +60,8 @@ class LooseEnds:
 
     def _inquire(self) -> None:
         self.plan()
-        # Judge others only if this node's member list is good enough for a deploy, and only after
-        # their records have been fetched (`is_settled`), in which the entries may have ended long
-        # ago.
+        # Judge others only after their records have been fetched, in which the entries may have
+        # ended long ago.
         if may_act.may_take_turns(situation_of(self._agent)) and self._exchange.is_settled:
             for record in self._unfinished():
                 _ = self._agent.as_task(self._settle(record))
@@ -86,8 +85,7 @@ class LooseEnds:
             return
         now = agent.reactor.seconds()
         doubted_for = now - self._doubted_since.setdefault(run, now)
-        # Whether the member's event `run-done` reported a success; None if none has come. For a
-        # member with serfd 0.3.0, only that event tells the result.
+        # For a member with serfd 0.3.0, only its event `run-done` tells the result.
         report = self._slots.report_of(run, member)
         verdict = judge(state, report=report, doubted_for=doubted_for, patience=LOOSE_END_TIME)
         match verdict:

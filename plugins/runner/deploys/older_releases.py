@@ -1,8 +1,5 @@
 """What deploys need only because members run, or have run, an older serfd.
 
-The *status poll* asks a member directly how far it is in a deploy. *Exceptions* are the members
-that a request leaves out (`serfctl run -except`).
-
 n2 waits for n1, which runs 0.3.0 and cannot answer the status poll. So n2 sends it a request that
 no job accepts, and learns from the answer whether n1 has the job. If n1 lacks it, n2 goes on.
 Without that question, n2 would wait for a report that never comes.
@@ -98,7 +95,6 @@ def adopt_older_parts(store: DeployStore, service: str, me: str) -> None:
     Those releases store no records, so only the other members' records name these deploys.
     """
     for record in store.of(service)[::-1]:
-        # The entry tells how far this member has got; `is_older`, that it kept no record of that.
         entry = record.parts.get(me, EXPECTED)
         if entry.is_older and entry.step is Step.DONE:
             # With a higher `count`, the new entry prevails when members merge their records.

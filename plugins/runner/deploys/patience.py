@@ -1,8 +1,5 @@
 """`Patience`: how long a member that serves nothing waits before it runs a job by itself.
 
-To *catch up* is to run the job of the last successful deploy without being asked. On a member that
-serves nothing, that is a *repair*. `CatchUp` has one `Patience` for each service.
-
 Suppose that catching up has failed on n1, and then n2's instance turns critical for a moment. n2
 gives the instance the job's `healthy_timeout` to recover before it runs the job too. Otherwise each
 such blip would take one more member out of use, with a job that is known to fail.
@@ -23,14 +20,10 @@ class Patience:
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
         self._critical_since: float | None = None
-        """The reactor time since which the member is critical; None while it is not."""
         self._has_failed = False
-        self._attempts = 0
-        """How many attempts in a row have failed since the plugin started."""
-        self._ended_at = agent.reactor.seconds()
-        """When the last attempt has ended, on the reactor's clock."""
-        self._ended_on = agent.wall_clock()
-        """When the last attempt has ended, in seconds since 1970."""
+        self._failed_attempts = 0
+        self._attempt_ended_at = agent.reactor.seconds()
+        self._attempt_ended_date = agent.wall_clock()
 
     @property
     def is_critical(self) -> bool:
@@ -40,8 +33,8 @@ class Patience:
     @property
     def pause_left(self) -> float:
         """Seconds until a failed attempt may be repeated."""
-        pause = _PAUSES.pause(max(1, self._attempts)) if self._has_failed else 0.0
-        return self._seconds_until(self._ended_at + pause)
+        pause = _PAUSES.pause(max(1, self._failed_attempts)) if self._has_failed else 0.0
+        return self._seconds_until(self._attempt_ended_at + pause)
 
     @property
     def ticket(self) -> float:
@@ -52,22 +45,22 @@ class Patience:
         """
         # Members compare their tickets, so a failure's time is a date, which is far above 0 and 1.
         if self._has_failed:
-            return self._ended_on
+            return self._attempt_ended_date
         return 1.0 if self.is_critical else 0.0
 
     def observe(self, *, is_critical: bool, has_failed: bool) -> None:
-        """Note the member's state. `has_failed`: it has begun to catch up, without success yet."""
+        """Note the member's state; `has_failed` if it has begun to catch up without success yet."""
         if is_critical != self.is_critical:
             self._critical_since = self._agent.reactor.seconds() if is_critical else None
         self._has_failed = has_failed
         if not has_failed:
-            self._attempts = 0
+            self._failed_attempts = 0
 
     def attempt_ended(self) -> None:
         """Begin the pause that follows if the attempt has failed."""
-        self._attempts += 1
-        self._ended_at = self._agent.reactor.seconds()
-        self._ended_on = self._agent.wall_clock()
+        self._failed_attempts += 1
+        self._attempt_ended_at = self._agent.reactor.seconds()
+        self._attempt_ended_date = self._agent.wall_clock()
 
     def recovery_left(self, failure_at: float, seconds: float) -> float:
         """Return what is left of the `seconds` in which a critical member may recover by itself.

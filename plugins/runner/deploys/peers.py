@@ -1,14 +1,11 @@
 """`Peers`: asks the other members of a service where they stand with its wanted version.
 
-The *wanted* version is that of the last successful deploy. A member that has another *catches up*
-by running that deploy's job. A *place* is the right to stop serving for that purpose.
-
 Nobody watches members that catch up by themselves, so they need brakes of their own: at most
 `at_once` of them stop serving at a time, and none does after the job has failed on another. Members
-that serve nothing go before those; their attempts are *repairs*. A repair waits for the others too
-if the member is merely critical, or repeats a failed attempt.
+that serve nothing go before those. A repair waits for the others too if the member is merely
+critical, or repeats a failed attempt.
 
-Before it begins, a member *claims* a place, and then asks all others. Of two that do so at the same
+Before it begins, a member claims a place, and then asks all others. Of two that do so at the same
 time, at least one sees the other's claim. While it has to wait, a member asks only those that are
 in its way.
 
@@ -148,21 +145,19 @@ class Peers:
         self._service = wanted.service
         self._store = store
         self.deploy = wanted.id
-        self._known: dict[str, RepairPosition] = {}
-        """The last answer of each member."""
+        self._last_positions: dict[str, RepairPosition] = {}
         self.awaited: list[str] = []
         """The members that kept this one waiting when it last asked."""
         self._ahead: Positions = {}
         """The member that last kept this one's repair waiting, with its position then."""
-        # While this is true, this member's answers to the others show its claim.
         self.is_claiming = False
-        self._failures: dict[str, float] = {}
-        """The reactor time at which this member has learned of each failure in `failed_on`."""
+        self._failure_learned_at: dict[str, float] = {}
+        """On the reactor's clock."""
 
     @property
     def last_failure_at(self) -> float:
         """The reactor time at which `failed_on` has last named a further member."""
-        return max(self._failures.values(), default=-inf)
+        return max(self._failure_learned_at.values(), default=-inf)
 
     def failed_on(self, wanted: StoredDeploy) -> list[str]:
         """Return the other members on which catching up has failed.
@@ -172,7 +167,7 @@ class Peers:
         """
         names = {
             name
-            for name, position in self._known.items()
+            for name, position in self._last_positions.items()
             if position.standing is DeployStanding.FAILED
         }
         for name, entry in wanted.catch_ups.items():
@@ -184,7 +179,7 @@ class Peers:
         names -= self._ignored()
         now = self._agent.reactor.seconds()
         # Each failure keeps the time at which it was first seen; those that are over are dropped.
-        self._failures = {name: self._failures.get(name, now) for name in names}
+        self._failure_learned_at = {name: self._failure_learned_at.get(name, now) for name in names}
         return sorted(names)
 
     def has_cured(self, installed: str) -> bool:
@@ -192,7 +187,9 @@ class Peers:
         # If so, the same repair has worked elsewhere, and this member need not wait for its turn.
         agent = self._agent
         names = (
-            name for name, position in self._known.items() if position.replaced == installed != ""
+            name
+            for name, position in self._last_positions.items()
+            if position.replaced == installed != ""
         )
         members = [
             member
@@ -237,7 +234,7 @@ class Peers:
         """Whether all `members` have the deploy. One that lacked it last time is asked first."""
         lacking = sorted(
             name
-            for name, position in self._known.items()
+            for name, position in self._last_positions.items()
             if position.standing is not DeployStanding.CURRENT
         )
         return await self._are_current(lacking[-1:]) and await self._are_current(members())
@@ -279,7 +276,7 @@ class Peers:
     async def _ask(self, member: str) -> RepairPosition | None:
         """Return a member's position, or None if it is silent; older releases get older topics."""
         agent = self._agent
-        before = self._known.get(member)
+        before = self._last_positions.get(member)
         question = self._service, self.deploy
         answer = await request(agent, member, POSITION, question)
         if answer is NoAnswer.ABSENT:  # it runs 0.7.0, or as below
@@ -299,7 +296,7 @@ class Peers:
             return RepairPosition(
                 standing=DeployStanding.WAITING if is_pending else DeployStanding.CURRENT
             )
-        self._known[member] = answer
+        self._last_positions[member] = answer
         # Fetch the member's deploy records when it begins or ends an attempt, or stops being in the
         # way without the deploy. `failed_on` needs their entries if the member dies afterwards.
         has_given_way = answer.standing is DeployStanding.DIFFERS and member in self.awaited

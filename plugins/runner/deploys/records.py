@@ -1,7 +1,5 @@
 """`StoredDeploy`: all that is known of one deploy. Any two copies of a record merge into one.
 
-A member's *part* is its share of the deploy, and its *entry* says how far it has come with that.
-
 Merging gives the same result in any order and however often it is repeated, so members that have
 exchanged their records agree. docs/spec/deploys.md has the rules.
 

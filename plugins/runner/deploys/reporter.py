@@ -1,8 +1,5 @@
 """`Reporter`: writes this member's entry in the record of a deploy, and makes it known.
 
-The *record* has an *entry* for each member's *part* in the deploy. A *catch-up* is a later run of
-the same job that a member does alone, because it lacks that version.
-
 n7 is one of 100 members in a deploy. It stores each of its steps, and lists the current one in the
 cluster's status. But it sends an event only when it has finished, or has been at work for long.
 Every member hears every event, so the steps of all 100 would crowd out the reports for which the
@@ -47,22 +44,19 @@ class Reporter:
         """The deploy's record as it was when this member's part began."""
         self.is_catch_up = announcer is None
         entries = record.catch_ups if self.is_catch_up else record.parts
-        # `EXPECTED` is the blank entry of a member that has not begun.
-        self._entry_count = entries.get(agent.name, EXPECTED).count
-        """The `count` of this member's latest entry; 0 before its first."""
+        self._latest_entry_count = entries.get(agent.name, EXPECTED).count
         self._remove_from_status: Callable[[], None] = lambda: None
         """Takes the step that was last listed out of the cluster's status."""
         # The first member shows whoever watches that the deploy has begun, and how it goes.
-        self._delays_steps = is_large(record.parts) and agent.name != min(record.parts)
-        """Whether this member announces only its end at once."""
+        self._delays_announcements = is_large(record.parts) and agent.name != min(record.parts)
         self._latest: _StepAnnouncement | None = None
         """What `say` was last called for; it may have been sent already."""
         self._delay = Timer.in_plugin(agent, self._announce_latest)
 
     def write(self, step: Step, text: str = "") -> Entry:
         """Store this member's step, list it in the cluster's status, and return the new entry."""
-        self._entry_count += 1
-        entry = Entry(step=step, count=self._entry_count, text=text)
+        self._latest_entry_count += 1
+        entry = Entry(step=step, count=self._latest_entry_count, text=text)
         self._store_entry(entry)
         self._list_in_status(step)
         return entry
@@ -77,7 +71,7 @@ class Reporter:
         if self.is_catch_up:  # nobody waits for its events
             return
         self._latest = _StepAnnouncement(entry, is_drained)
-        if self._delays_steps and not step.is_final:
+        if self._delays_announcements and not step.is_final:
             self._delay.set_within(SLOW_STEP_TIME)
             return
         self._delay.cancel()
@@ -108,10 +102,9 @@ class Reporter:
         return self._store.rollback_of(self.record)
 
     @property
-    def newer(self) -> StoredDeploy | None:
+    def newer_success(self) -> StoredDeploy | None:
         """The deploy that has succeeded since this one, and is the one to have; or None."""
         record = self._current_record()
-        # `wanted` is the newest deploy that has installed a version of the service with success.
         wanted = self._store.wanted(self.record.service)
         if wanted is None:
             return None

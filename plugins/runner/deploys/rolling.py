@@ -1,13 +1,5 @@
 """`Deploys`: chooses the members of a rolling deploy, and starts this member's own rollout.
 
-In a deploy, each member of the *roster* in turn takes a service out of use with a *withdrawal*,
-runs a job, and returns the service: that is its *rollout*. Members with the job keep a *record* of
-the deploy. A *catch-up* is a rollout that a member does alone, to get the last successful version.
-*Exceptions* are the members that a request leaves out (`serfctl run -except`).
-
-`job.drain` is the name of the service that a job deploys. `job.converge` allows catch-ups, and
-`job.everywhere` includes the members that have no instance of the service.
-
 n1 takes part in a deploy of version 2 when the request for version 3 comes. It refuses that
 request, and reports a failure, which stops the second deploy on the remaining members too.
 Otherwise two deploys would drain the same service, and leave its members with different versions.
@@ -78,7 +70,6 @@ class Deploys:
         self._withdrawals = Withdrawals(agent, jobs, explain)
         self._announcer = Announcer(agent, gate)
         self._status_poll = StatusPoll(agent, self._state)
-        # `job.version` is a template that makes the version of a deploy from its arguments.
         has_versions = any(job.version or job.converge for job in jobs.values())
         self._exchange = RecordExchange(agent, store, gate, self.review, keeps_asking=has_versions)
         self._loose_ends = LooseEnds(agent, store, self._exchange, self._status_poll, slots)
@@ -130,7 +121,8 @@ class Deploys:
             lambda member: member.name == agent.name, lambda _: self.review(), trusted=False
         )
         store.changed = self.review
-        programs.earlier_ended = self.review  # it may have kept this member from catching up
+        # Such a program may have kept this member from catching up.
+        programs.on_earlier_program_ended = self.review
 
     def open(self, run: Run) -> None:
         """Begin the record of a deploy, unless it has one."""
@@ -256,7 +248,6 @@ class Deploys:
         if rollout is None:
             # A member that does not know the deploy gives no answer.
             return {"state": "ended"} if self._store.get(request.stop) else None
-        # `job.unsigned` allows requests without a signature.
         if not (is_signed or rollout.run.job.unsigned):
             raise Refused("it is not signed")
         state = "finishing" if rollout.has_run else "stopped"

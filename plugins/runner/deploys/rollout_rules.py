@@ -1,9 +1,6 @@
 """Decides what the failure of one member's part in a deploy means. `host_rollout.py` acts.
 
-In its *part*, a member withdraws a service from use, runs the job, and returns the service. A
-*catch-up* is a part that it does alone, if the job has the setting `converge`, to get the last
-successful version. A *reader* is something that routes to the service's instances. A *problem* is
-an entry in `serfctl status`; a failure gets none if another problem covers it, or no harm is done.
+A failure is listed as no problem if another problem covers it, or if no harm is done.
 """
 
 from dataclasses import dataclass

@@ -1,11 +1,5 @@
 """`RolloutSlot`: waits until this member may do its part of a rolling deploy.
 
-The *roster* has the sorted names of the deploy's members. A member *reports* the end of its part in
-a user event; the *status poll* asks it directly.
-
-A job's setting `drain` names a service. For its part, a member *withdraws* its instances of that
-service, by putting them into maintenance, and runs the job.
-
 No member coordinates a deploy. `Slots` orders the members by their reports, as for any job with
 `at_once`, and a `StatusPoll` makes up for the reports that will never come.
 
@@ -77,15 +71,13 @@ class RolloutSlot:
         self._run = run
         self.roster = roster
         self._is_large = is_large(roster)
-        # The slot tracks the others' reports. `at_once` is how many members may work at a time.
         self._slot = slot
         self._status_poll = status_poll
         self._announcer = announcer
         self._would_roll_back = would_roll_back
         self._doubted_since: dict[str, float] = {}
         """Since when each member has been silent or unaware of the run, on the reactor's clock."""
-        # Finds out which members lack the job, among those whose release is too old to be polled.
-        self._old = OldMembers(agent, gate, run.name)
+        self._old_members = OldMembers(agent, gate, run.name)
 
     @property
     def unfinished(self) -> Collection[str]:
@@ -115,15 +107,13 @@ class RolloutSlot:
         """
         slot = self._slot
         me = self._agent.name
-        # First wait for the turn by name. `verdict` fires when fewer than `at_once` members before
-        # this one are unfinished, or when the deploy has failed. A repair skips this line-up.
+        # First wait for the turn by name. A repair skips this line-up.
         while not (is_repair or slot.verdict.called):
             # Each member watches only the one before it, so a large cluster is not flooded.
             before = [name for name in slot.unfinished if name < me]
             await self._ask([max(before)])
             is_far_off = self._is_large and len(before) > slot.at_once
             pause = WATCH_INTERVAL if is_far_off else ASK_INTERVAL
-            # Wait until the condition holds, but for at most `pause` seconds.
             await slot.changes.until(lambda: slot.verdict.called, pause)
         # Then wait until all know of the deploy, and for the repairs that go first.
         unready = set(slot.unfinished)
@@ -156,8 +146,6 @@ class RolloutSlot:
 
     def check(self) -> None:
         """Raise Stopped if the deploy must not go on."""
-        # `why_no_turns` gives a reason if this member's view of the cluster is unfit for a deploy,
-        # as when it has restarted and met nobody yet.
         if why := self._slot.failure or may_act.why_no_turns(situation_of(self._agent)):
             raise Stopped(why)
 
@@ -171,7 +159,7 @@ class RolloutSlot:
         members = sorted(members)
         answers = await self._status_poll.ask(self._run.id, self._run.name, members)
         try:
-            answers |= await self._old.without_the_job(answers)
+            answers |= await self._old_members.without_the_job(answers)
         except CommandError as error:
             raise Stopped(str(error)) from None
         for name in members:
@@ -192,7 +180,6 @@ class RolloutSlot:
         if member is None or not self._is_large:
             return False
         healths = {instance.health for instance in self._agent.catalog.instances([member], service)}
-        # The second test finds the tag that stands for the withdrawal of a member with no instance.
         return healths == {"maint"} or is_left_without_instance(member, service)
 
     def _conclude(self, member: str, state: DeployState | None) -> None:
@@ -211,10 +198,10 @@ class RolloutSlot:
             case PollVerdict.AT_WORK:
                 del self._doubted_since[member]
                 # OLD only says that the member cannot be polled. That is no sign of life from its
-                # job, so it does not renew the slot's timeout, as `advanced` does.
+                # job, so it does not renew the slot's timeout, as `advance_and_renew_timeout` does.
                 if state is not DeployState.OLD:
                     self._slot.taking_part.add(member)
-                    self._slot.advanced()
+                    self._slot.advance_and_renew_timeout()
             case PollVerdict.DONE | PollVerdict.FAILED:
                 self._slot.ended(member, ok=verdict is PollVerdict.DONE)
             case PollVerdict.LOST:

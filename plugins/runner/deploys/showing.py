@@ -1,6 +1,5 @@
 """What people see of the stored deploys: in `serfctl deploys`, in the dashboard and over HTTP.
 
-A *deploy* runs a job on a service's members, and its *record* has the step that each has reached.
 The stored record may have the job's arguments, which can be secret, so `shown` leaves them out.
 """
 
@@ -58,16 +57,13 @@ class Showing:
             if deploys != before:
                 self._reported[service] = deploys, self._agent.report_deploys(deploys)
                 retract()
-            # A service should run if it was installed by a job with `everywhere` and `converge`.
-            # serfd then *expects* it: it reports an outage if the service has no instance.
+            # serfd reports an outage if a service that it expects has no instance.
             if not self._store.should_run(service):
                 self._expected.pop(service, lambda: None)()
             elif service not in self._expected:
                 self._expected[service] = expect_service(self._agent, service)
 
     def _version(self, service: str) -> MemberVersion:
-        # `wanted` is the newest deploy that has installed the service with success. This member has
-        # *missed* it if it has run neither that deploy nor a newer one.
         installed = self._store.installed(service)
         wanted = self._store.wanted(service)
         state = version_state(

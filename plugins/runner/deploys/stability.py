@@ -1,8 +1,7 @@
 """`Stability`: watches the instances that a deploy has finished, for a job with `stable_for`.
 
-In a deploy, the members install a new version of a service in turn. The member whose turn it is
-watches those before it, and the last one goes on watching for `stable_for`. A member *serves* while
-clients may use one of its instances (`is_healthy`), if only as a last resort.
+The member whose turn it is watches those before it, and the last one goes on watching for
+`stable_for`. Here an instance counts as serving even if clients use it only as a last resort.
 
 Version 2 passes its checks on n1, and crashes there a minute later, during n2's turn. n2 sees that
 n1's instance is critical, and stops the deploy. Otherwise every member would get a version that
@@ -32,10 +31,10 @@ class Stability:
         self._agent = agent
         self._service = service
         self._finished = finished
-        self._since: dict[str, float] = {}
-        """Since when each member is watched, on the reactor's clock."""
-        self._served: dict[str, int] = {}
-        """The number of instances of each member when it was last seen to serve."""
+        self._watched_since: dict[str, float] = {}
+        """On the reactor's clock."""
+        self._instance_counts: dict[str, int] = {}
+        """As of when each member was last seen to serve."""
         self._drained: set[str] = set()
         """The members that were seen in maintenance, and have not served since. They may leave,
         reboot or stop their instances."""
@@ -74,11 +73,11 @@ class Stability:
         now = self._agent.reactor.seconds()
         faults = self.faults()
         for name in self._finished():
-            self._since.setdefault(name, now)
+            self._watched_since.setdefault(name, now)
         for name, fault in faults.items():
             # A member's report that it has finished may arrive before the gossip that its instances
             # are back. So one that has not been seen to serve yet gets `RETURN_TIME` for that.
-            if name in self._served or now - self._since[name] >= RETURN_TIME:
+            if name in self._instance_counts or now - self._watched_since[name] >= RETURN_TIME:
                 self._failed(self._text(name, fault))
                 return
         self._timer.set(ASK_INTERVAL)
@@ -100,8 +99,8 @@ class Stability:
         if healthy := {instance.key for instance in instances if instance.is_healthy}:
             self._drained.discard(name)
             self._never_served -= healthy
-            # Ignore an instance whose program has ended (`has_ended`) and that has not been healthy
-            # since the deploy began: a crashed container of an earlier version is no new fault.
+            # Ignore an instance whose program has ended and that has not been healthy since the
+            # deploy began: a crashed container of an earlier version is no new fault.
             old = self._never_served
             instances = [
                 instance
@@ -111,8 +110,8 @@ class Stability:
         if any(instance.health == "critical" for instance in instances):
             return "critical"
         # A member that has not been seen to serve yet must have at least one instance.
-        if len(instances) < self._served.get(name, 1) and name not in self._drained:
+        if len(instances) < self._instance_counts.get(name, 1) and name not in self._drained:
             return "gone"
         if healthy:
-            self._served[name] = len(instances)
+            self._instance_counts[name] = len(instances)
         return None

@@ -1,6 +1,6 @@
 """`StatusPoll`: asks other members directly where they stand in a rolling deploy.
 
-Each member *reports* the end of its part in a user event, `run-done`. That is enough while all goes
+Each member reports the end of its part in a user event, `run-done`. That is enough while all goes
 well. A member that lacks the job, has missed the request or has restarted may send none, and only
 a question tells these apart.
 
@@ -50,7 +50,6 @@ def judge(
             if report is None:
                 return PollVerdict.AT_WORK
             return PollVerdict.DONE if report else PollVerdict.FAILED
-        # ABSENT lacks the plugin, the job or an instance; UNAWARE has not heard of this run.
         case DeployState.ABSENT | DeployState.UNAWARE | None:
             return PollVerdict.LOST if doubted_for >= patience else PollVerdict.DOUBTED
 
@@ -72,7 +71,6 @@ class StatusPoll:
     def __init__(self, agent: Agent, own_state: Callable[[str, str], DeployState]) -> None:
         """`own_state(run, job)` returns this member's state, given a run's id and a job's name."""
         self._agent = agent
-        # Calling `close` stops the answers.
         self.close = agent.answer(_TOPIC, lambda _, question: own_state(*question[1:]))
 
     async def ask(self, run: str, job: str, members: Collection[str]) -> dict[str, DeployState]:

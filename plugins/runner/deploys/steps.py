@@ -1,11 +1,8 @@
 """The steps of one member's part in a rolling deploy: their order, their times, and their names.
 
-A member drains a service with a *withdrawal* (an order that keeps it out of use), runs the job,
-checks the service, and returns it to the *readers*, which route to its instances.
-
-The code works with `Step`. Events, the status poll (a direct question to a member), withdrawals,
-records and `serfctl deploys` each have words of their own for it, which must stay compatible with
-earlier releases. All conversions are here.
+The code works with `Step`. Events, the status poll, withdrawals, records and `serfctl deploys` each
+have words of their own for it, which must stay compatible with earlier releases. All conversions
+are here.
 """
 
 from collections.abc import Collection, Mapping
@@ -75,7 +72,6 @@ def event_state(step: Step) -> EventState:
 
 def step_of_event(state: EventState, at: str) -> Step:
     """Return the step that an event reports. Releases before 0.6.0 send no `at`."""
-    # `at` is the value of the exact step. If it is missing or unknown, `state` has to do.
     coarse = Step.RUNNING if state == "working" else Step(state)
     return next((step for step in Step if step == at), coarse)
 
@@ -145,9 +141,7 @@ def prevailing(one: Result, other: Result) -> Result:
 def version_state(installed: str, wanted: str, *, has_missed: bool, is_complete: bool) -> str:
     """Return how the deploy that a member has installed relates to the last successful one.
 
-    `installed` and `wanted` are the ids of these deploys, and empty if there is none. `has_missed`
-    says that the member has run neither `wanted` nor a newer deploy. `is_complete` says that the
-    job of `installed` has succeeded, and that the instances have passed their checks afterwards.
+    `installed` and `wanted` are the ids of these deploys, and empty if there is none.
     """
     if has_missed:
         return "behind"

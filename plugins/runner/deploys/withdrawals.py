@@ -1,9 +1,8 @@
 """`Withdrawals`: the services that rolling deploys have taken out of use on this member.
 
-A *withdrawal* is one order for maintenance. Its *scope* is a service, an instance or the whole
-member. serfd's registry stores each withdrawal with its run and its step, so no crash can leave an
-instance withdrawn without saying why. A step in `ENDINGS` means that the deploy has failed or was
-interrupted.
+A withdrawal's scope is a service, an instance or the whole member. serfd's registry stores each
+withdrawal with its run and its step, so no crash can leave an instance withdrawn without saying
+why. A step in `ENDINGS` means that the deploy has failed or was interrupted.
 
 Say a deploy's job removes n2's only instance, and then fails. n2 keeps the service withdrawn, and
 sets a tag that says so. The others would otherwise see a member without the service, and not count
@@ -50,7 +49,6 @@ def at_step(withdrawal: Withdrawal, step: str, *, is_catch_up: bool = False) -> 
     docs/spec/draining.md defines the wording of the reason.
     """
     how = ENDINGS.get(step, "is under way")
-    # In a *catch-up*, this member runs the job of the last successful deploy by itself.
     if is_catch_up and step == Step.FAILED:
         how = "could not be repeated here"
     return replace(
@@ -84,10 +82,9 @@ class Withdrawals:
         """`explain(withdrawal)` returns why a failed deploy has left that withdrawal."""
         self._agent = agent
         self._explain = explain
-        self._services = {name: job.drain.lower() for name, job in jobs.items() if job.drain}
-        """The service that each job drains, in lower case, by the job's name."""
+        self._service_by_job = {name: job.drain.lower() for name, job in jobs.items() if job.drain}
         self._problems = ProblemSet(agent.report_problem)
-        self._left: dict[tuple[str, str], tuple[Withdrawal, Explanation]] = {}
+        self._left_by_failures: dict[tuple[str, str], tuple[Withdrawal, Explanation]] = {}
         """By scope, the withdrawals of failed deploys that are listed as problems, and why."""
         self._broken: set[str] = set()
         """The services whose instances here are critical or gone, or were so before a deploy."""
@@ -110,7 +107,7 @@ class Withdrawals:
 
     def new(self, run: str, job: str) -> Withdrawal:
         """Build, but do not apply, the withdrawal that takes a job's service out of use."""
-        service = self._services[job]
+        service = self._service_by_job[job]
         # A service that only tags imply cannot be withdrawn alone; "" drains the whole member.
         scope = "" if NODE in self.instances(service) else service
         return at_step(Withdrawal(author="deploy", service=scope, run=run, job=job), Step.DRAINING)
@@ -123,7 +120,7 @@ class Withdrawals:
             for withdrawal in self._all()
             # A withdrawal without a `service` is for one instance or for the whole member. It
             # belongs to this service by its job, or by that instance.
-            if service in (withdrawal.service, self._services.get(withdrawal.job))
+            if service in (withdrawal.service, self._service_by_job.get(withdrawal.job))
             or (not withdrawal.service and withdrawal.instance in instances)
         ]
 
@@ -154,7 +151,7 @@ class Withdrawals:
 
         Does nothing if a deploy has withdrawn the service already.
         """
-        if not self.of(self._services[job]):
+        if not self.of(self._service_by_job[job]):
             reason = "it may have missed a deploy, and returns when it has the right version"
             self.put(replace(self.new("", job), step=HELD, reason=reason))
 
@@ -165,8 +162,6 @@ class Withdrawals:
     def is_kept_out(self, service: str) -> bool:
         """Whether a deploy has withdrawn a service, and no operator has returned any of it."""
         return any(
-            # It is not `is_lasting` once its end has been ordered; `returned` has the instances
-            # that an operator has put back one by one.
             withdrawal.step != HELD and withdrawal.is_lasting and not withdrawal.returned
             for withdrawal in self.of(service)
         )
@@ -207,25 +202,26 @@ class Withdrawals:
         }
         # A later deploy replaces a failed one's withdrawal with its own. The old problem is kept
         # while that deploy is in progress, since the service is not repaired yet.
-        self._left = {
+        self._left_by_failures = {
             key: left
-            for key, left in self._left.items()
+            for key, left in self._left_by_failures.items()
             if self._service_of(left[0]) in in_progress
         }
-        self._left |= {
+        self._left_by_failures |= {
             withdrawal.scope: (withdrawal, self._explain(withdrawal))
             for withdrawal in withdrawals
             if withdrawal.step in ENDINGS
         }
-        self._list_problems(self._left.values(), missing)
+        self._list_problems(self._left_by_failures.values(), missing)
         # Maintenance hides an instance's health. So `_broken` is measured only for services that
         # are not withdrawn, and for the others it keeps what it said before the withdrawal.
-        others = set(self._services.values()) - services
+        others = set(self._service_by_job.values()) - services
         self._broken = (self._broken & services) | set(filter(self._is_broken, others))
         # Maintenance normally excuses an outage. It must not if the service was broken here before
         # and is served nowhere, or if a failed deploy has left it; unless an operator wants it out.
         down = {service for service in self._broken & services if not self._is_served(service)}
-        down |= {self._service_of(withdrawal) for withdrawal, _ in self._left.values()} - {""}
+        left = self._left_by_failures.values()
+        down |= {self._service_of(withdrawal) for withdrawal, _ in left} - {""}
         self._set_tags(
             {_TAG_PREFIX + service: "no-instance" for service in sorted(missing)}
             | {
@@ -251,7 +247,7 @@ class Withdrawals:
             if withdrawal.service
             else withdrawal.instance in instances
             for withdrawal in self._agent.registry.withdrawals()
-            # `is_unattended` is false only for an operator's withdrawal whose end was not ordered.
+            # Only an operator's withdrawal whose end was not ordered is attended.
             if not withdrawal.is_unattended
         )
 
@@ -263,7 +259,7 @@ class Withdrawals:
         ]
 
     def _service_of(self, withdrawal: Withdrawal) -> str:
-        return withdrawal.service or self._services.get(withdrawal.job, "")
+        return withdrawal.service or self._service_by_job.get(withdrawal.job, "")
 
     def _list_problems(
         self, left: Iterable[tuple[Withdrawal, Explanation]], missing: set[str]

@@ -1,7 +1,6 @@
 """`OldHolder`: accounts for the time in which a member with serfd 0.2.0 had a job with `once`.
 
-The holder of a job's lease runs the job, and leaves a *watermark*: the time up to which all
-scheduled runs are dealt with. A member with 0.2.0 knows no leases, and leaves none.
+A member with 0.2.0 knows no leases, and leaves no watermark.
 
 n3 runs 0.2.0, is elected at 10:00:00, and answers for the last time at 10:05:00. It makes up
 nothing, so what was due before 10:00:00 is missed. What was due in between has run. For a moment
@@ -40,22 +39,20 @@ class OldHolder:
         self._date_of = date_of
         self._raise_mark = raise_mark
         self._skip_up_to = skip_up_to
-        self._since = -inf
+        self._period_began_at = -inf
         """When the job was last left to such a member, on the reactor's clock."""
 
     def review(self, now: float) -> None:
         """Mark as dealt with the runs that were due meanwhile; `now` is in seconds since 1970."""
         lease = self._lease
-        # This is the last period in which such a member had the job: from `since` to its last
-        # answer, `until`. It is None if there was none, or if it has been dealt with.
         unleased = self._lease.unleased
         if unleased is None:
             return
         member = unleased.member
         since, until = (self._date_of(at, now) for at in (unleased.since, unleased.until))
         # The first review of a period reports the runs that were missed before it.
-        if unleased.since != self._since:
-            self._since = unleased.since
+        if unleased.since != self._period_began_at:
+            self._period_began_at = unleased.since
             self._agent.logger.info(
                 "Job %r is left to %s, which knows no leases", self._name, member
             )

@@ -1,18 +1,15 @@
 """`OnceJob`: each occurrence of a job runs on one member, or is logged as missed.
 
-An *occurrence* is a time at which the job is due. *Voters* are the members that grant the job's
-lease. Before each run, the holder has them confirm the lease, and *announces* the occurrence to
-them. An *unfit* member asks to be passed over. In names, the watermark is called `mark`.
-
 The member that holds the job's lease runs the occurrences, and leaves the time up to which all are
-dealt with as the lease's watermark. The next holder goes on from there. If a holder cannot know
+dealt with as the lease's watermark. Before each run, it has the voters confirm the lease, and
+announces the occurrence. The next holder goes on from the watermark. If a holder cannot know
 whether an earlier one has run an occurrence, it reports that occurrence as missed, so that none
 runs twice. docs/spec/leases.md has the protocol, under "The watermark".
 
-Two clocks are in use. Occurrences and watermarks are *dates*: seconds since 1970 on the wall clock,
-which an operator may set. Every argument of this module that is a time is a date, unless its
-docstring says otherwise. Waits are measured on the reactor's clock, which only moves forward.
-The lease and the job's file have 0 for a watermark that is unknown.
+Two clocks are in use. Occurrences and watermarks are dates, which an operator may set. Every
+argument of this module that is a time is a date, unless its docstring says otherwise. Waits are
+measured on the reactor's clock, which only moves forward. The lease and the job's file have 0 for a
+watermark that is unknown.
 """
 
 import math
@@ -35,6 +32,7 @@ SAVED_MEMBERS_MAX: Final = 32
 """The names of the members that may run a job are saved to disk if there are at most this many."""
 COUNTED_MAX: Final = 1000
 """The most missed runs of a scheduled job that are counted and logged at a time."""
+_LOOK_AGAIN_AFTER: Final = 1.0
 
 
 class _Saved(Struct):
@@ -139,7 +137,6 @@ class OnceJob:
         # occurrence, its disk is full, and all members lose power. Only the files of the others
         # keep the occurrence from running again.
         self._lease.mark_heard = lambda: self._wake_in(0)
-        # This accounts for the time in which a release without leases has run the job.
         self._old_holder = OldHolder(
             agent,
             name,
@@ -148,7 +145,7 @@ class OnceJob:
             raise_mark=self._raise_mark,
             skip_up_to=self._skip_up_to,
         )
-        if job.runs_by_itself:  # it has `every` or `cron`
+        if job.runs_by_itself:
             self._raise_mark(*self._read())
             self._wake_in(0)
 
@@ -181,22 +178,20 @@ class OnceJob:
         self._review_fitness()
         self._report_unserved(now)
         if self._lease.is_held:
-            self._wake_in(self._serve(now))
+            self._wake_in(self._take_next_step(now))
         else:
             # This member may be the only one that returns, and must then know what was missed.
             left = self._job.next_time(now - PUNCTUAL) + PUNCTUAL - now
             self._timer.set_at(self._agent.reactor.seconds() + min(left, CLOCK_CHECK))
         self._save_mark()
 
-    def _serve(self, now: float) -> float:
+    def _take_next_step(self, now: float) -> float:
         """As the lease's holder, start or skip the next run if it is due.
 
         Returns the seconds until this should be called again.
         """
         job = self._job
         lease = self._lease
-        # `due` is the first occurrence that is not dealt with. A result of 1.0 below means "wait,
-        # and look again"; 0.0 means that a step was taken, and the next may follow at once.
         due = job.next_time(lease.mark or now)
         if due > now:
             self._raise_mark(now)
@@ -207,9 +202,9 @@ class OnceJob:
             # has taken longer than the schedule's interval, the due occurrences are skipped.
             if seconds >= job.next_time(due) - due:
                 self._skip(due, now, "it is still running")
-            return 1.0
+            return _LOOK_AGAIN_AFTER
         if not (self._may_act() and self._is_confirmed()):
-            return 1.0
+            return _LOOK_AGAIN_AFTER
         oldest = self._oldest_allowed(now)
         if due < oldest:
             self._skip(due, oldest, "catch_up has passed")
@@ -251,8 +246,7 @@ class OnceJob:
         """Report as missed the scheduled runs that expire while no member can run them."""
         lease = self._lease
         dates = self._dates
-        # `voting_since` is infinite on a member that is no voter. Only voters know `lease.holder`;
-        # the others go by whether a candidate can get it.
+        # Only voters know the holder; the others go by whether a candidate can get the lease.
         is_voter = lease.voting_since < math.inf
         has_owner = lease.holder if is_voter else lease.view.order and self._has_living_quorum()
         # A holder that gets no votes starts no run, so it does not count as serving the job.
@@ -279,7 +273,6 @@ class OnceJob:
         """Whether another member may be running the job, being alive but not answering."""
         lease = self._lease
         view = self._lease.view
-        # `view.order` has the candidates, and `uptimes` the voters that answer this member.
         silent = set(view.order) - {self._agent.name, *lease.uptimes}
         return self._has_living_quorum() and any(name not in view.unfit for name in silent)
 
@@ -302,7 +295,9 @@ class OnceJob:
         if not lease.is_held and (not self._is_unfit or hears_another):
             self._times.unheard_since = None
         since = self._times.unheard_since
-        is_unfit = since is not None and agent.reactor.seconds() >= since + self._wait(UNHEARD_MAX)
+        is_unfit = since is not None and (
+            agent.reactor.seconds() >= since + self._vote_timeout(UNHEARD_MAX)
+        )
         if is_unfit is not self._is_unfit:
             self._is_unfit = is_unfit
             self.owners.set_fit(self._name, is_fit=not is_unfit)
@@ -332,7 +327,7 @@ class OnceJob:
         reactor_time = self._agent.reactor.seconds()
         # Only votes since `asked_at` count. When that is too long ago, begin again, so that a run
         # never starts on the strength of old votes.
-        if times.asked_at is None or reactor_time > times.asked_at + self._wait(PUNCTUAL):
+        if times.asked_at is None or reactor_time > times.asked_at + self._vote_timeout(PUNCTUAL):
             times.asked_at = reactor_time
             # The voters may hear this member although it does not hear them. Its announcement would
             # then make the next holder skip an occurrence that has never begun.
@@ -344,7 +339,7 @@ class OnceJob:
             times.unheard_since = reactor_time
         return is_confirmed
 
-    def _wait(self, on_lan: float) -> float:
+    def _vote_timeout(self, on_lan: float) -> float:
         """Return the seconds to wait for votes, if a LAN would need `on_lan` seconds."""
         return answer_time(self._agent, self._lease.view.voters, on_lan)
 

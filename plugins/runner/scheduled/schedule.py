@@ -1,8 +1,8 @@
 """`Schedule`: makes a run of each occurrence of a job, and reports those that are missed.
 
-An *occurrence* is a time at which a job is due. A job with `once` runs only on the member that
-holds its lease, so its `OnceJob` has the timer and calls `begin`. `Outcomes` stores each job's
-problem and its next occurrence on this member, by which a restart finds the missed ones.
+A job with `once` runs only on the member that holds its lease, so its `OnceJob` has the timer and
+calls `begin`. `Outcomes` stores each job's problem and its next occurrence on this member, by which
+a restart finds the missed ones.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -53,8 +53,7 @@ class Schedule:
         self._keep = keep
         self.once: dict[str, OnceJob] = {}
         """The jobs with `once`, by name."""
-        # The dispatcher calls this whenever a run begins or ends.
-        dispatcher.job_changed = self._job_changed
+        dispatcher.on_job_changed = self._job_changed
         for name, job in jobs.items():
             if job.once:
                 self.once[name] = OnceJob(
@@ -69,8 +68,7 @@ class Schedule:
                 )
                 keep(self.once[name].file)
         if self.once:
-            # It ends a job's problem when another member has run the job with success. It registers
-            # its own callbacks, so no reference is kept.
+            # It registers its own callbacks, so no reference is kept.
             Successes(agent, jobs, self.once, outcomes, now)
 
     def start(self) -> None:
@@ -92,14 +90,12 @@ class Schedule:
         def ended(outcome: Mapping[str, Any]) -> None:
             if "error" in outcome:
                 self._log_missed(name, [at], outcome["error"])
-            # A job that names a service in `drain` is a deploy. If that has not run, `Deploys`
-            # reports the problem.
+            # If a deploy has not run, `Deploys` reports the problem.
             why = outcome.get("error") or outcome.get("skipped")
             if why and not job.drain:
                 self._outcomes.missed(name, at, why)
 
-        # All members give the same id to the same occurrence. So `at_once`, the limit on how many
-        # members run a job at the same time, works for timers too.
+        # All members give the same id to the same occurrence, so `at_once` works for timers too.
         identity = sha256(f"{name} at {at:.0f}".encode()).hexdigest()[:16]
         if job.once or self._selects_me(job):
             run = Run(identity, name, job, job.argv({}), ended, date=at)

@@ -1,8 +1,8 @@
 """`Successes`: ends the problem of a job with `once` when another member has run it with success.
 
-A job with `once` runs on one member only, the *holder* of its lease, which may change between runs.
-A member on which a run has failed or was missed lists that as a *problem*, and may never run the
-job again. So it asks the others for their last success. A cluster without problems sends nothing.
+The holder of a job's lease may change between runs. A member on which a run has failed or was
+missed lists that as a problem, and may never run the job again. So it asks the others for their
+last success. A cluster without problems sends nothing.
 """
 
 from collections.abc import Callable, Mapping
@@ -52,7 +52,6 @@ class Successes:
 
     def _troubled(self) -> list[str]:
         """Return the names of the jobs whose failed or missed run is still a problem here."""
-        # `troubled_at` is the date of the latest such run, and 0 if there is no problem.
         return [name for name in self._once if self._outcomes[name].troubled_at]
 
     def _plan(self, delay: float = SUCCESS_INTERVAL) -> None:
@@ -61,8 +60,7 @@ class Successes:
 
     async def _inquire(self) -> None:
         self._plan()
-        # This corrects stored dates that lie in the future, because the clock has been set back.
-        self._outcomes.clock_reads(self._now())
+        self._outcomes.correct_future_dates(self._now())
         number = next(self._rounds)
         asked = [
             (name, member, request(self._agent, member, _TOPIC, name))
@@ -71,8 +69,7 @@ class Successes:
         ]
         for name, member, answer in asked:
             at = await answer
-            # Only a success since the trouble counts. `troubled_at` is 0 if the problem has ended
-            # while the answer was awaited.
+            # Only a success since the trouble counts, and the problem may have ended meanwhile.
             if not isinstance(at, NoAnswer) and at >= self._outcomes[name].troubled_at > 0:
                 self._outcomes.resolve(name, f"has succeeded on {member}")
 
@@ -88,5 +85,5 @@ class Successes:
         return sorted({holder, *(others * 2)[first : first + OTHERS_ASKED]} - {me})
 
     def _last_success(self, member: str, name: str) -> float:
-        self._outcomes.clock_reads(self._now())
+        self._outcomes.correct_future_dates(self._now())
         return self._outcomes[name].succeeded_at
