@@ -63,21 +63,21 @@ def suspicion(now: float = 10.0) -> Suspicion:
 
 def test_a_suspect_without_another_accuser_is_pinged_before_it_is_declared_dead() -> None:
     one = suspicion()
-    assert one.needs_question(acked_at=20.0)
+    assert one.needs_last_ping(acked_at=20.0)
     one.ask(7, 33.5, patience=0.5)
-    assert not one.needs_question(acked_at=20.0)
+    assert not one.needs_last_ping(acked_at=20.0)
     assert one.verdict_at == 34.0 == one.deadline
     one.restart(33.6)
     assert one.verdict_at == one.deadline == 57.6
-    assert one.needs_question(acked_at=33.6)
+    assert one.needs_last_ping(acked_at=33.6)
 
 
 def test_a_confirmed_suspect_is_pinged_only_if_no_probe_was_answered_since() -> None:
     one = suspicion()
     one.confirm("b")
     one.confirm("c")
-    assert not one.needs_question(acked_at=10.5)
-    assert one.needs_question(acked_at=9.5)
+    assert not one.needs_last_ping(acked_at=10.5)
+    assert one.needs_last_ping(acked_at=9.5)
     # The deadline has passed, but the suspect still has time for its answer.
     one.ask(7, 40.0, patience=0.5)
     assert (one.deadline, one.verdict_at) == (14.0, 40.5)
