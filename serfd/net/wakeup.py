@@ -16,6 +16,7 @@ class Wakeup:
     """
 
     def __init__(self, reactor: Any) -> None:
+        """`reactor` is the agent's."""
         self._reactor = reactor
         self._waiting: dict[Deferred[None], IDelayedCall | None] = {}
 

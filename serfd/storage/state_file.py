@@ -74,7 +74,8 @@ class StateFile:
         self._timers: list[Any] | None = []
         """None once `stop` has been called."""
         self.problem = ProblemSlot()
-        """Holds a problem while the file is unwritable, set aside, or partly unknown."""
+        """Holds a problem while the file is unwritable, set aside as unreadable, or partly
+        unknown."""
 
     def read(self, kind: type[T], *, sets_aside: bool = True) -> T | None:
         """Return the stored value as a type that msgspec can convert to; None without a file.

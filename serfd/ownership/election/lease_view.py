@@ -58,6 +58,7 @@ def lease_view(view: View, own: NodePosition, *, has_given_up: bool, lacks_unfit
         order = tuple(sorted(order, key=lambda name: name == own.name))
     if has_given_up:
         # Only a settled candidate replaces a holder by its place, so this node counts as unsettled.
+        # n1 comes first but cannot start the resource: it must not keep taking it away from n2.
         settled = {name for name in order if name != own.name and name in settled}
     return view._replace(
         order=order,
