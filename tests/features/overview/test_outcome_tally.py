@@ -61,6 +61,26 @@ def test_a_member_that_leaves_during_the_wait_counts_only_if_it_had_begun(state,
 @pytest.mark.parametrize(
     ("answer", "expected"),
     [
+        (says(State.FAILED), "failed"),
+        (says(State.RUNNING), "unknown"),
+        (HANDLED, "succeeded"),
+        (says(State.WAITING), "succeeded"),
+        (says(State.MISSED), "succeeded"),
+        (NoAnswer.SILENT, "succeeded"),
+    ],
+)
+def test_a_run_counts_that_a_member_begins_after_its_leave(answer, expected):
+    tally = after({"n1": HANDLED, "n2": says(State.WAITING)})
+    just_left = Attendance({"n1"}, set(), {"n2": 0.5})
+    assert "n2" in tally.to_ask(just_left)
+    tally.take_round(1, just_left, {"n1": HANDLED, "n2": answer})
+    tally.take_round(30, Attendance({"n1"}, set(), {"n2": 29.5}), {"n2": NoAnswer.SILENT})
+    assert result(tally) == expected
+
+
+@pytest.mark.parametrize(
+    ("answer", "expected"),
+    [
         (says(State.MISSED), "succeeded"),
         (says(State.FAILED), "failed"),
         (says(State.UNKNOWN), "unknown"),
