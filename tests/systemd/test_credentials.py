@@ -28,6 +28,7 @@ def machine(one: Machine) -> Iterator[Machine]:
     one.write("/etc/credstore/serfd-more", 'snapshot_path = "/srv/more/snapshot"')
     yield one
     one.run("rm -rf /etc/credstore /etc/serfd/more.toml /srv/more")
+    one.configure("")  # a unit whose credentials are missing cannot start
 
 
 def test_permissions_are_granted_while_the_service_is_down(machine: Machine) -> None:
