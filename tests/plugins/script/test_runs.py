@@ -173,14 +173,14 @@ def test_a_script_whose_daemon_has_stopped_is_no_success(deploys, waits):
     assert wait.result == "unknown"
 
 
-@pytest.mark.parametrize(("leaves", "result"), [(False, "failed"), (True, "unknown")])
-def test_a_failure_during_a_stop_counts_if_the_section_is_then_gone(deploys, leaves, result):
+@pytest.mark.parametrize("leaves", [False, True])
+def test_a_failure_during_a_stop_counts_if_the_section_is_then_gone(deploys, leaves):
     fleet = deploys(Plan(5), Plan(), FAILS, Plan(), Plan(8), durable=False)
     _, wait, _ = [fleet.deploy(seconds=1) for _ in range(3)]
     fleet.removed.add("n2")
     fleet.stop("n2", leaves=leaves, down_for=1)
     fleet.run(50)
-    assert wait.result == result
+    assert wait.result == "failed"
 
 
 def test_a_restart_five_seconds_after_a_script_does_not_spoil_its_success(deploys):

@@ -186,4 +186,4 @@ def act_as_0_15_0(plugin):
     """That release takes each event as told, and tells nobody that its own post was accepted."""
     plugin._poster.on_accepted = lambda _: None
     plugin._rounds._rules._awaits_event = lambda *_: True
-    plugin._agent._topics._ends["webhook announces"]()
+    plugin._agent._topics._end_by_topic["webhook announces"]()
