@@ -7,11 +7,14 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from serfd.features.overview import event_survey
+from serfd.features.rpc_commands import change_delivery
+from serfd.host.delivery.logbook import SUPERSEDED
 from tests.host.stories.hooks import PLUGIN
 from tests.host.stories.programs import Plan, program_ends
 from tests.host.stories.record import Setup
 from tests.host.stories.script_fleet import ScriptFleet
 from tests.host.stories.script_runs import JUDGES
+from tests.host.triage.operating import session_on
 
 pytestmark = pytest.mark.slow
 
@@ -358,3 +361,15 @@ def test_a_crash_before_any_script_leaves_no_failure_once_repeated(deploys, wait
     fleet.run(20)
     assert plugin.child.process is not process
     assert (("0", "failed") in fleet.states(), fleet.notes) == (False, "")
+
+
+def test_a_forced_retry_that_fails_after_a_kill_stays_outdated(deploys):
+    fleet = deploys(FAILS, Plan(), Plan(), Plan(), Plan(6, works=False), *[FAILS] * 4)
+    fleet.deploy()
+    fleet.deploy()
+    session = session_on(fleet.agent("n2"))
+    event_id = fleet.row("0")["id"]
+    fleet.answer(change_delivery("retry", session, PLUGIN, event_id, force=True, claimed=""))
+    fleet.restart("kill")
+    fleet.run(30)
+    assert (fleet.row("0")["outdated"], fleet.notes) == (SUPERSEDED, "")
