@@ -39,7 +39,8 @@ class Job(Subject):
         ill = {member for member, _ in site.failing} if "tags" in self.drawn else set()
         able = set(POOL).intersection(cluster.names) - ill
         least, most = (1, 1) if "once" in self.drawn else (len(able), len(POOL))
-        runs = Counter(call.at // 60 for call in site.ran("work"))
+        # The wall clock has a resolution of 0.2 µs, so a run may begin that much before its minute.
+        runs = Counter(round(call.at, 3) // 60 for call in site.ran("work"))
         minutes = range(int(since // 60) + 1, int(cluster.now // 60))
         site.demand(all(runs[minute] >= least for minute in minutes), "it is not run")
         site.demand(max(runs.values()) <= most, "it runs twice")
