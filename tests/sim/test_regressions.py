@@ -64,3 +64,14 @@ def test_a_member_that_is_back_through_a_node_that_missed_its_leave_does_not_sta
     assert seen_by_n2() == {Status.LEAVING}
     cluster.run(LEAVING_MAX)
     assert cluster.statuses("n0") == {Status.ALIVE}
+
+
+def test_a_member_that_leaves_before_its_name_has_moved_stays_left():
+    cluster = make(5, 1)
+    cluster.run(10)
+    cluster.kill("n3")
+    cluster.restart("n3", new_address=True)
+    cluster.run(1)
+    cluster.leave("n3")
+    cluster.run(60)
+    assert cluster.statuses("n3") == {Status.LEFT}
