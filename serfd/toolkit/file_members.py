@@ -79,13 +79,17 @@ class FileMembers:
         """A value that differs whenever the selected members may differ."""
         return self._watch.version, None if self._remembered is None else self._remembered.by_name
 
-    def selected(self) -> Selected:
-        """Return the members that the settings select now."""
+    def selected(self, *, has_template: bool) -> Selected:
+        """Return the members that the settings select now.
+
+        A remembered instance may have lost its `meta`, on which a template would fail. So for a
+        template it stays critical, and does not count as offering the `service`.
+        """
         members = self._watch.members
-        if self._remembered is not None:
+        if self._remembered is not None and not (has_template and self._settings().service):
             listed = {member.name for member in members}
             members = tuple(
-                member if member.name in listed else _as_before_failure(member)
+                member if has_template or member.name in listed else _as_before_failure(member)
                 for member in self._remembered.added_to(members, self._selects_remembered)
             )
         return Selected(members, self._agent.trust, self._watch.is_complete)

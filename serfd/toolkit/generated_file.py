@@ -290,7 +290,7 @@ class GeneratedFile:
         settings = self._settings
         agent = self._agent
         # No `await` may come between these two: `begin` records which members this run has read.
-        selected = self._listed.selected()
+        selected = self._listed.selected(has_template=bool(self._template()))
         self._runs.begin()
         path, has_content = await self._disk.find()
         members = await self._listed.to_write(
