@@ -351,6 +351,8 @@ class Deploys:
         is_restart = run.is_scheduled and run.name not in self._store.installing_jobs(service)
         if not (is_restart and is_half_done and self._withdrawals.is_kept_out(service)):
             return False
+        if all(withdrawal.job == run.name for withdrawal in self._withdrawals.of(service)):
+            return False  # an operator has accepted that version, and only a restart has failed
         why = f"{run.job.drain} stays in maintenance after deploy {installed.id}"
         self._agent.logger.warning("Job %r (%s) is not run: %s", run.name, run.id, why)
         run.answer(skipped=why)

@@ -174,6 +174,17 @@ def test_a_scheduled_restart_neither_returns_a_failed_version_nor_ends_its_probl
     assert (len(before), set(before) - set(causes(site))) == (3, set())
 
 
+def test_after_a_repair_by_hand_a_scheduled_restart_makes_up_for_its_own_failure(site, monkeypatch):
+    fail_on_the_first_member(site)
+    _ = site.agent("n2").registry.set_maintenance("web", enable=False)
+    with monkeypatch.context() as patch:
+        patch.setattr(site, "program", lambda *_: succeed(ProcessResult(1, b"", b"", False, 0.0)))
+        site.cluster.run(100)
+    assert "n2" not in site.served()
+    site.cluster.run(100)
+    assert "n2" in site.served()
+
+
 def test_a_scheduled_restart_that_lacks_instances_names_the_failed_deploy(site):
     fail_on_the_first_member(site, healthy_min=2)
     site.cluster.run(100)
