@@ -373,3 +373,31 @@ def test_a_forced_retry_that_fails_after_a_kill_stays_outdated(deploys):
     fleet.restart("kill")
     fleet.run(30)
     assert (fleet.row("0")["outdated"], fleet.notes) == (SUPERSEDED, "")
+
+
+def test_the_skip_of_an_older_deploy_leaves_a_stored_retry_outdated(deploys):
+    good, bad = [Plan(), Plan()], [FAILS, Plan()]
+    fleet = deploys(*bad, *bad, *good, Plan(9, works=False), *[FAILS] * 4)
+    for _ in range(3):
+        fleet.deploy()
+    session = session_on(fleet.agent("n2"))
+    event_id = fleet.row("1")["id"]
+    fleet.answer(change_delivery("retry", session, PLUGIN, event_id, force=True, claimed=""))
+    fleet.restart("kill")
+    fleet.change_delivery("n2", "skip", fleet.row("0"))
+    fleet.run(30)
+    assert (fleet.row("1")["outdated"], fleet.notes) == (SUPERSEDED, "")
+
+
+def test_a_kill_between_the_replays_of_two_deploys_does_not_outdate_the_newer(deploys):
+    good, bad = [Plan(), Plan()], [FAILS, Plan()]
+    plans = (*good, *bad, *good, Plan(50, works=False), *bad)
+    fleet = deploys(*plans, has_snapshots=False, joining="replay")
+    fleet.deploy()
+    fleet.deploy()
+    fleet.restart("stop")
+    assert fleet.states() == [("0", "handled"), ("1", "running")]
+    fleet.kill("n1")  # so that no further replay comes
+    fleet.restart("kill")
+    fleet.run(90)
+    assert (FAILED_NOTE in fleet.notes, fleet.row("1")["outdated"]) == (True, "")
