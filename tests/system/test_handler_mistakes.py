@@ -35,6 +35,15 @@ def test_the_start_a_reload_and_a_check_warn_of_a_missing_handler(reader: Reader
     reader.type(f"chmod +x page.sh; {check}; test $(wc -l < checked) = 1")
 
 
+def test_the_start_warns_of_crlf_in_handlers_dir(reader: Reader, tmp_path: Path) -> None:
+    script = tmp_path / "handlers.d/member-failed/page"
+    script.parent.mkdir(parents=True)
+    script.write_bytes(b"#!/bin/sh\r\n")
+    script.chmod(0o755)
+    reader.start("web1", "10.0.0.7", f'plugins.script.handlers_dir = "{script.parents[1]}"')
+    reader.see('$ grep -c "WARN.*page. has CRLF line ends" terminal-0\n1\n')
+
+
 @pytest.mark.parametrize("own_process", ["false", "true"])
 def test_an_argument_that_is_not_utf_8_reaches_the_handler(
     reader: Reader, own_process: str

@@ -208,3 +208,31 @@ def test_a_handler_from_a_variable_is_named_by_its_line(tmp_path, monkeypatch, s
     [warning] = advice.missing_programs(load(["a.toml"]), is_daemon=True)
     assert warning.startswith(f"the handler in {setting} (a.toml:2 [from_env]) ")
     assert "sesame" not in warning
+
+
+@pytest.mark.parametrize(
+    ("name", "mode", "first_line", "fault"),
+    [
+        ("member-failed/page", 0o755, b"#!/bin/sh\r\n", "has CRLF line ends"),
+        ("all/page", 0o755, b"#!/no/sh\n", "needs '/no/sh', which is not found"),
+        ("user:deploy/page", 0o755, b"#!/usr/bin/env tool\n", ""),
+        ("all/page", 0o644, b"#!/bin/sh\r\n", ""),
+        ("all/page.bak", 0o755, b"#!/bin/sh\r\n", ""),
+        ("lib/page", 0o755, b"#!/bin/sh\r\n", ""),
+        ("all", 0o755, b"#!/bin/sh\r\n", ""),
+    ],
+)
+def test_a_script_that_handlers_dir_runs_is_judged_by_its_first_line(
+    tmp_path, caplog, name, mode, first_line, fault
+):
+    script = tmp_path / "sub" / name
+    script.parent.mkdir(exist_ok=True)
+    script.write_bytes(first_line)
+    script.chmod(mode)
+    plugins = {
+        "gone": {"plugin": "script", "handlers_dir": str(tmp_path / "gone")},
+        "script": {"handlers_dir": str(tmp_path / "sub")},
+    }
+    advice.check_programs(Config(plugins=plugins), "")
+    found = [warning.partition(";")[0] for warning in caplog.messages]
+    assert found == ([f"the handler {str(script)!r} {fault}"] if fault else [])
