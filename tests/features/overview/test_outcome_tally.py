@@ -43,6 +43,21 @@ def test_a_question_that_overtakes_the_event_is_asked_again():
     assert result(after(first, first)) == "unknown"
 
 
+def test_a_failure_waits_for_its_handler_if_that_runs_again():
+    rounds = [
+        {"n1": says(State.RUNNING), "n2": says(State.FAILED)},
+        {"n1": HANDLED, "n2": says(State.RUNNING)},
+    ]
+    assert not after(*rounds).is_complete
+    assert result(after(*rounds, {"n1": HANDLED, "n2": HANDLED})) == "failed"
+
+
+@pytest.mark.parametrize("later", [NoAnswer.SILENT, says(State.MISSED), says(State.WAITING)])
+def test_a_member_whose_handler_has_failed_is_not_awaited_for_anything_else(later):
+    rounds = [{"n1": says(State.RUNNING), "n2": says(State.FAILED)}, {"n1": HANDLED, "n2": later}]
+    assert result(after(*rounds)) == "failed"
+
+
 @pytest.mark.parametrize("later", [[], says(State.NONE)])
 def test_a_run_whose_plugin_or_handler_is_removed_is_unknown(later):
     rounds = [{"n1": HANDLED, "n2": answer} for answer in (says(State.RUNNING), later, later)]

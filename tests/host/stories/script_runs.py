@@ -2,7 +2,7 @@
 
 import re
 
-from tests.host.stories.script_fleet import LOOK_INTERVAL, SCRIPTS, WAIT_TIMEOUT
+from tests.host.stories.script_fleet import LOOK_INTERVAL, WAIT_TIMEOUT
 
 INVARIANT = "deliveries, event -wait and the notes of status agree with what the scripts have done"
 LAG = 0.1
@@ -40,7 +40,7 @@ def wrong_answers(fleet):
             if wait.result == "succeeded" and not _has_succeeded(fleet, run, wait.ended):
                 yield f"0 at {wait.ended:.2f}, although {run} has not succeeded"
             is_early = wait.result == "failed" and wait.ended < wait.began + WAIT_TIMEOUT - 1
-            is_running = run.runs_at(wait.ended) and not _is_new_delivery(fleet, run)
+            is_running = run.runs_at(wait.ended - LAG) and run.runs_at(wait.ended)
             if is_early and is_running and _could_tell(fleet, run, wait.ended):
                 yield f"1 at {wait.ended:.2f}, although {run} still runs"
 
@@ -138,22 +138,6 @@ def _could_tell(fleet, program, moment):
     recent = [look for look in looks if moment - 6 < look.at < moment]
     is_up = len(recent) >= 3 and recent[0].life.stopping_at > moment < recent[0].life.ended
     return is_up and all(_can_be_known(program, look) for look in recent)
-
-
-def _is_new_delivery(fleet, run):
-    """Whether a retry or a replay has brought an event again that the member was done with.
-
-    That can happen at any time, also just after the answer.
-    """
-    member = run.life.member
-    retries = (retry for retry in fleet.record.retries if retry.life.member == member)
-    if any(retry.event is run.event and retry.asked <= run.began for retry in retries):
-        return True
-    return fleet.setup.joining == "replay" and any(
-        other.ended <= run.began and other.life.ended <= run.life.began
-        for other in _programs_on(fleet, member)
-        if (other.event, other.script) == (run.event, SCRIPTS[-1])
-    )
 
 
 def _is_replay_to_new_section(fleet, run, wait):
