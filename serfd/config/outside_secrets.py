@@ -37,7 +37,11 @@ def set_outside_secrets(lists: Iterable[list[str]]) -> None:
 
 def without_outside_secrets(text: str) -> str:
     """Return `text` without the secrets, also where it is cut in the middle of one."""
-    return sparing_source_words(_hide, text) if _longest_first else text
+    if not _longest_first:
+        return text
+    for secret in _longest_first:
+        text = text.replace(secret, HIDDEN)
+    return sparing_source_words(_hide_pieces, text)
 
 
 def sparing_source_words(hide: Callable[[str], str], text: str) -> str:
@@ -47,9 +51,7 @@ def sparing_source_words(hide: Callable[[str], str], text: str) -> str:
     return "".join(parts)
 
 
-def _hide(text: str) -> str:
-    for secret in _longest_first:
-        text = text.replace(secret, HIDDEN)
+def _hide_pieces(text: str) -> str:
     return re.sub(_WORD, _unless_part_of_secret, text)
 
 

@@ -211,3 +211,9 @@ def test_a_public_word_from_a_variable_stays_in_the_log(logged, key, value, text
 )
 def test_a_token_of_small_letters_within_a_secret_is_hidden(logged, key, value):
     assert logged(key, value, "opensesame is unknown") == "<hidden> is unknown"
+
+
+@pytest.mark.parametrize("hide", [redacted, without_outside_secrets])
+def test_a_whole_secret_is_hidden_even_where_it_reads_like_an_allowed_value(hide):
+    remember_secrets("n1", [OutsideText("correct-horse")])
+    assert "horse" not in hide("the token must be 'correct-horse'")
