@@ -72,7 +72,8 @@ class Programs:
         """
         start = self._start or self._agent.run
         for pattern in sorted({self._jobs[name].unit_pattern for name in names} - {""}):
-            argv = ["systemctl", "list-jobs", "--no-legend", "--", pattern]
+            # Unlike `start`, this command does not add the usual suffix to a name.
+            argv = ["systemctl", "list-jobs", "--no-legend", "--", pattern, f"{pattern}.service"]
             with suppress(OSError):  # the job's own call of systemctl reports that
                 if (await start(argv, timeout=MARGIN)).stdout.strip():
                     return pattern

@@ -1,5 +1,7 @@
 """Deploys beside other jobs of their service, and while the settings change."""
 
+import fnmatch
+
 import pytest
 from twisted.internet.defer import succeed
 
@@ -243,27 +245,30 @@ def test_a_reload_that_adds_a_job_with_converge_withdraws_nothing(serf_cluster, 
     assert cluster.heard("n2")[heard:] == []
 
 
-def test_a_rollback_waits_for_the_unit_of_a_job_that_has_timed_out(site):
+@pytest.mark.parametrize("suffix", [".service", ""])
+def test_a_rollback_waits_for_the_unit_of_a_job_that_has_timed_out(site, suffix):
     units, started = set(), []
 
     def systemctl(agent, argv):
         if argv[1] == "list-jobs":
-            assert argv[-1] == "deploy@*.service"
-            listed = "".join(f"7 {unit} start running\n" for unit in units)
+            found = (unit for pattern in argv[4:] for unit in fnmatch.filter(units, pattern))
+            listed = "".join(f"7 {unit} start running\n" for unit in found)
             return succeed(ProcessResult(0, listed.encode(), b"", False, 0.0))
-        started.append((agent.name, argv[-1]))
-        hangs = argv[-1] == "deploy@3.service"
+        unit = argv[-1].removesuffix(".service") + ".service"
+        started.append((agent.name, unit))
+        hangs = unit == "deploy@3-web.service"
         if hangs:
-            units.add(argv[-1])
+            units.add(unit)
         return succeed(ProcessResult(-15 if hangs else 0, b"", b"", hangs, 0.0))
 
     site.program = systemctl
-    configure(site, deploy=CONVERGING | {"command": [], "unit": "deploy@{version}.service"})
+    configure(site, deploy=CONVERGING | {"command": [], "unit": "deploy@{version}-web" + suffix})
     site.deploy(2)
     started.clear()
     site.deploy(3, seconds=50)
-    assert started == [("n2", "deploy@3.service")]
-    assert any("deploy@*.service is still running" in found.remedy for found in site.problems("n2"))
+    assert started == [("n2", "deploy@3-web.service")]
+    remedy = f"deploy@*-web{suffix} is still running"
+    assert any(remedy in found.remedy for found in site.problems("n2"))
     units.clear()
     site.cluster.run(40)
-    assert (started[1:], causes(site)) == ([("n2", "deploy@2.service")], [])
+    assert (started[1:], causes(site)) == ([("n2", "deploy@2-web.service")], [])
