@@ -6,9 +6,10 @@ from contextlib import ExitStack
 import pytest
 from twisted.internet.defer import Deferred
 
+from serfd.events import UserEvent
 from serfd.features.overview import event_survey
 from serfd.features.rpc_commands import change_delivery
-from serfd.host.delivery.logbook import SUPERSEDED
+from serfd.host.delivery.logbook import SUPERSEDED, Logbook
 from tests.host.stories.hooks import PLUGIN
 from tests.host.stories.programs import Plan, program_ends
 from tests.host.stories.record import Setup
@@ -134,6 +135,31 @@ def test_a_rollback_behind_a_skipped_script_is_waiting_after_a_restart(deploys, 
     assert WAITING_NOTE in fleet.notes
 
 
+def test_a_wait_outlasts_a_script_from_before_a_restart_whose_replay_is_skipped(deploys):
+    fleet = deploys(HANGS, durable=False, joining="replay", has_snapshots=False)
+    wait = fleet.deploy()
+    script = fleet.last
+    fleet.restart("kill")
+    fleet.run(10)
+    fleet.change_delivery("n2", "skip", fleet.row("0"))
+    fleet.run(10)
+    assert wait.result == ""
+    program_ends(fleet, script, 0)
+    fleet.run(5)
+    assert wait.result == "failed"
+
+
+@pytest.mark.parametrize("is_reloaded", [False, True])
+def test_a_failure_is_listed_once_although_the_plugins_process_may_end(deploys, is_reloaded):
+    fleet = deploys(Plan(30, works=False), waits=False, own_process=True)
+    fleet.deploy()
+    if is_reloaded:
+        fleet.reload("n2")
+    fleet.run(40)
+    assert fleet.row("0")["state"] == "failed"
+    assert fleet.row("0")["error"].count("fetch': exit status 3") == 1
+
+
 def test_a_pid_file_that_names_no_event_is_not_taken_for_a_scripts(deploys):
     fleet = deploys(HANGS)
     fleet.deploy()
@@ -238,6 +264,14 @@ def test_an_event_that_runs_no_script_makes_up_for_no_failure(deploys):
     fleet.toggle_scripts("n2")
     fleet.deploy()
     assert fleet.notes == ""
+
+
+def test_an_event_that_ran_no_script_does_not_supersede_an_older_one_that_fails_later():
+    book = Logbook(lambda: 0.0, lambda: 0.0)
+    older, newer = (UserEvent(ltime, "deploy", b"", False) for ltime in (1, 2))
+    book.had_no_handler(newer, 1)
+    book.give_up(older, 1, "exit status 3")
+    assert book.failure_of(older).outdated == ""
 
 
 @pytest.mark.parametrize("durable", [False, True])
