@@ -216,6 +216,8 @@ def test_a_handler_from_a_variable_is_named_by_its_line(tmp_path, monkeypatch, s
         ("member-failed/page", 0o755, b"#!/bin/sh\r\n", "has CRLF line ends"),
         ("all/page", 0o755, b"#!/no/sh\n", "needs '/no/sh', which is not found"),
         ("user:deploy/page", 0o755, b"#!/usr/bin/env tool\n", ""),
+        ("all/page", 0o755, b"#!/bin/sh\0\n", ""),
+        ("all/page", 0o755, b"#!/no/sh\0\n", "needs '/no/sh', which is not found"),
         ("all/page", 0o644, b"#!/bin/sh\r\n", ""),
         ("all/page.bak", 0o755, b"#!/bin/sh\r\n", ""),
         ("lib/page", 0o755, b"#!/bin/sh\r\n", ""),
