@@ -32,7 +32,7 @@ class FullClusterAgent(ClusterAgent):
     def cluster_status(self) -> "Deferred[ClusterStatus]":
         """Ask all living members for their problems and maintenance: `serfctl status -all`.
 
-        Each call costs every member a packet, so call it only while somebody is looking. Silent
+        Each call asks every member twice, so call it only while somebody is looking. Silent
         members delay the result by about a second.
         """
         return self._agent.overview.read()
