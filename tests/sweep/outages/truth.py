@@ -200,7 +200,9 @@ class Truth:
         if there := [host for host in failing if self._is_there(host)]:
             return State(is_down=True, limit=self._time_to_return(there[0]), hosts=(there[0].name,))
         warns = any(host.faults["reserve"] for host in self._site.hosts.values())
-        return None if failing or warns else WELL
+        # Just after a reboot, a daemon rightly says that the check has not passed yet.
+        rebooted = tuple(key for key, it in self._site.hosts.items() if self._time_to_return(it))
+        return None if failing or warns else State(is_down=False, hosts=rebooted)
 
     def _resource(self):
         """Only its candidates know of it. If none is there, their own alerts stand for it."""
@@ -216,7 +218,9 @@ class Truth:
         there = [host for host in self._site.hosts.values() if self._is_there(host)]
         if any(it.is_attended and it.queue_failed_under is it.daemon for it in there):
             return State(is_down=True, hosts=tuple(self._site.plan.candidates))
-        working = tuple(it.name for it in there if it.queue_checks and it.queue_checks[-1])
+        # A daemon rightly warns that it stays on a host whose required check warns.
+        sound = (it for it in there if not it.faults["reserve"])
+        working = tuple(it.name for it in sound if it.queue_checks and it.queue_checks[-1])
         return State(is_down=False, hosts=working) if working else None
 
     def _job(self, host):
