@@ -6,7 +6,7 @@ are also hidden in other texts, such as the output of a program that quotes its 
 """
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 
 from serfd.config.outside import outside_texts
 
@@ -18,8 +18,9 @@ LENGTH_MIN = 8
 # include final dots or colons, which may mark a cut or belong to the sentence.
 _WORD = r"""[^\s'"…]*[^\s'"….:]"""
 _CHOICE = r"""(?:true|false|"[a-z_-]+"|'[a-z_-]+')"""
+_NO_MODULE = r"No module named '[A-Za-z_.]+\d?'"
 _FROM_SOURCE = re.compile(
-    r"(No module named '[A-Za-z_.]+\d?'"
+    rf"({_NO_MODULE}"
     r"|expected one of [a-z_]+(?:, [a-z_]+)+(?=$|[\s.;])"
     rf"|(?:must be|only string is|expected one of|did you mean) {_CHOICE}(?:(?:,| or) {_CHOICE})*)"
 )
@@ -39,9 +40,15 @@ def without_outside_secrets(text: str) -> str:
     """Return `text` without the secrets, also where it is cut in the middle of one."""
     if not _longest_first:
         return text
-    for secret in _longest_first:
-        text = text.replace(secret, HIDDEN)
-    return sparing_source_words(_hide_pieces, text)
+    return sparing_source_words(_hide_pieces, without_whole(_longest_first, text))
+
+
+def without_whole(secrets: Sequence[str], text: str) -> str:
+    """Hide these secrets in their order, except where one is the name of a missing module."""
+    parts = re.split(f"({_NO_MODULE})", text)
+    for secret in secrets:
+        parts[::2] = [part.replace(secret, HIDDEN) for part in parts[::2]]
+    return "".join(parts)
 
 
 def sparing_source_words(hide: Callable[[str], str], text: str) -> str:

@@ -16,7 +16,7 @@ from urllib.parse import quote, quote_plus
 from serfd.config.outside import OutsideText
 from serfd.config.outside_secrets import HIDDEN as HIDDEN
 from serfd.config.outside_secrets import LENGTH_MIN as LENGTH_MIN
-from serfd.config.outside_secrets import set_outside_secrets, without_outside_secrets
+from serfd.config.outside_secrets import set_outside_secrets, without_outside_secrets, without_whole
 
 URL = re.compile(r"://([^\s/?#]*@)?([^\s/?#]*)(\S*)")
 """Matches a URL from the end of its scheme; the groups are the user, the host and the rest."""
@@ -58,9 +58,7 @@ def redacted(text: str) -> str:
 def without_secrets(text: str) -> str:
     """Return `text` without the known secrets, but with its URLs, which may be examples."""
     found = {secret for secrets in _secrets.values() for secret in secrets if secret in text}
-    for secret in sorted(found, key=lambda known: (-len(known), known)):
-        text = text.replace(secret, HIDDEN)
-    return text
+    return without_whole(sorted(found, key=lambda known: (-len(known), known)), text)
 
 
 def program_of(command: str) -> str:
