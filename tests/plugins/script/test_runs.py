@@ -107,6 +107,14 @@ def test_a_running_script_is_listed_everywhere_with_its_process(deploys, waits, 
     assert fleet.rows_of_all() == []
 
 
+def test_the_mark_of_a_script_in_the_background_reaches_the_asker_without_a_problem(deploys):
+    fleet = deploys(HANGS, waits=False)
+    fleet.deploy()
+    (row,) = fleet.rows_of_all()
+    assert fleet.agent("n1").problems() == []
+    assert row["in_background"] is True
+
+
 @pytest.mark.parametrize("how", ["stop", "kill"])
 def test_a_script_that_outlasts_its_daemon_has_a_note_only_if_it_delays_an_event(deploys, how):
     fleet = deploys(HANGS)
