@@ -26,6 +26,9 @@ _FROM_SOURCE = re.compile(
 )
 """Matches the phrases in which an error quotes source code. A secret may have the same words by
 chance, as `redis://…` has the name of its library. Only names of a usual form count."""
+_ORDINARY_WORDS = ("services", "instances")
+"""serfd logs these words, and Slack's URLs and `aws ec2 describe-instances` have them by chance.
+Any other word may be a token, such as the topic in a URL of ntfy."""
 
 _longest_first: list[str] = []
 """The secrets, in an order in which none is replaced before another that contains it."""
@@ -64,11 +67,5 @@ def _hide_pieces(text: str) -> str:
 
 def _unless_part_of_secret(found: re.Match[str]) -> str:
     word = found[0]
-    if len(word) < LENGTH_MIN or not any(word in secret for secret in _longest_first):
-        return word
-    # A secret may have an ordinary word by chance, as Slack's URLs and "describe-instances" do.
-    # Any other word of small letters may be a token, such as the topic in a URL of ntfy.
-    is_ordinary = re.fullmatch("[a-z]+", word) and not any(
-        re.search(rf"(?<!-){word}|{word}[^\W_]", secret) for secret in _longest_first
-    )
-    return word if is_ordinary or word == "services" else HIDDEN
+    is_part = len(word) >= LENGTH_MIN and any(word in secret for secret in _longest_first)
+    return HIDDEN if is_part and word not in _ORDINARY_WORDS else word

@@ -205,6 +205,7 @@ def test_a_public_word_from_a_variable_stays_in_the_log(logged, key, value, text
     [
         ("plugins.webhook.url", "https://a.example/opensesame?priority=high"),
         ("plugins.webhook.url", "https://a.example/opensesame/send"),
+        ("plugins.webhook.url", "https://a.example/alerts-opensesame"),
         ("plugins.webhook.secret", "said.opensesame.twice"),
         ("retry_join", "a,exec=seeds opensesame"),
     ],
