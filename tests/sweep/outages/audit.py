@@ -15,6 +15,9 @@ BRIEF = 10.0
 """Seconds of those two minutes in which no reporter need reach the receiver, as in a restart."""
 STARTUP = 15.0
 """Seconds after its start or its pause in which a daemon need not answer for its host."""
+QUEUE_STAYS = Thing("warning", QUEUE.name)
+"""That `queue` stays where a required check warns is true while it works. If it then fails there,
+the same alert stays open, and tells of that."""
 
 
 @dataclass
@@ -96,7 +99,7 @@ class Audit:
             state = "down" if spell.is_down else "well"
             if self._shares.judges(f"seconds {state}: the alert", can_post or not spell.is_down):
                 spell.is_alert_judged = True
-                self._compare(thing, spell, "alert", is_told=_tells(told, thing))
+                self._compare(thing, spell, "alert", is_told=_tells(told, thing, spell))
         of_queue = [
             it for it in firing if it.get("kind") == "owner" and _thing_of_alert(it) == QUEUE
         ]
@@ -117,9 +120,9 @@ class Audit:
         can_post = len(self._without_reporter) <= BRIEF
         for thing, spell in self._due():
             state = "down" if spell.is_down else "well"
-            is_judged = can_post and not _tells(excused, thing)
+            is_judged = can_post and not _tells(excused, thing, spell)
             if self._shares.judges(f"seconds {state}: the chat's last word", is_judged):
-                is_told = _tells(told, thing) or self._is_explained(thing, told | excused)
+                is_told = _tells(told, thing, spell) or self._is_explained(thing, told | excused)
                 is_told |= spell.is_down and _is_in_a_wave(thing, told | excused)
                 self._compare(thing, spell, "message", is_told=is_told)
         if self.is_all_well and can_post:
@@ -142,7 +145,7 @@ class Audit:
                 and has_events
                 and self._shares.judges("seconds down: the feed", can_post)
             ):
-                is_told = _tells(told, thing) or _is_in_a_wave(thing, told)
+                is_told = _tells(told, thing, spell) or _is_in_a_wave(thing, told)
                 self._compare(thing, spell, "post in the feed", is_told=is_told)
 
     def _is_explained(self, thing, told):
@@ -182,7 +185,9 @@ class Audit:
             can_know &= not (is_in_doubt and thing.kind == "service")
             if self._shares.judges(f"answers while {state}: the row in status -all", can_know):
                 spell.is_row_judged = True
-                self._compare(thing, spell, "row", f" on {asker}", is_told=_tells(told, thing))
+                self._compare(
+                    thing, spell, "row", f" on {asker}", is_told=_tells(told, thing, spell)
+                )
         if self.is_all_well and not starting:
             for row in (*status.outages, *(one for one in status.problems if one.is_outage)):
                 self._complain(f"false row: all is well, but {asker} shows {row.cause}")
@@ -208,7 +213,9 @@ class Audit:
         self.complaints.append(Complaint(self._now, what))
 
 
-def _tells(told, thing):
+def _tells(told, thing, spell):
+    if thing == QUEUE and spell.is_down and QUEUE_STAYS in told:
+        return True
     return any(each.kind == "member" for each in told) if thing == LINK else thing in told
 
 
@@ -255,7 +262,7 @@ def _thing_of_problem(kind, subject, cause):
     if kind == "return" and (check := re.search(r"check '(disk)'", cause)):
         return Thing("check", check[1])
     if (kind, subject) == ("owner", f"owner {QUEUE.name}"):
-        return QUEUE
+        return QUEUE_STAYS if "which is only a warning" in cause else QUEUE
     return Thing(kind, "app" if kind == "deploy" else subject)
 
 

@@ -218,9 +218,7 @@ class Truth:
         there = [host for host in self._site.hosts.values() if self._is_there(host)]
         if any(it.is_attended and it.queue_failed_under is it.daemon for it in there):
             return State(is_down=True, hosts=tuple(self._site.plan.candidates))
-        # A daemon rightly warns that it stays on a host whose required check warns.
-        sound = (it for it in there if not it.faults["reserve"])
-        working = tuple(it.name for it in sound if it.queue_checks and it.queue_checks[-1])
+        working = tuple(it.name for it in there if it.queue_checks and it.queue_checks[-1])
         return State(is_down=False, hosts=working) if working else None
 
     def _job(self, host):
