@@ -101,7 +101,9 @@ class Audit:
                 spell.is_alert_judged = True
                 self._compare(thing, spell, "alert", is_told=_tells(told, thing, spell))
         of_queue = [
-            it for it in firing if it.get("kind") == "owner" and _thing_of_alert(it) == QUEUE
+            it
+            for it in firing
+            if it.get("kind") == "owner" and _thing_of_alert(it) in (QUEUE, QUEUE_STAYS)
         ]
         if len(of_queue) > 1 and QUEUE in dict(self._due()):
             self._complain(f"several alerts (resource): {of_queue}")
