@@ -43,19 +43,36 @@ def test_a_question_that_overtakes_the_event_is_asked_again():
     assert result(after(first, first)) == "unknown"
 
 
-def test_a_failure_waits_for_its_handler_if_that_runs_again():
-    rounds = [
-        {"n1": says(State.RUNNING), "n2": says(State.FAILED)},
-        {"n1": HANDLED, "n2": says(State.RUNNING)},
-    ]
+@pytest.mark.parametrize("first", [State.FAILED, State.HANDLED])
+@pytest.mark.parametrize("bad", [State.FAILED, State.SKIPPED, State.REPLACED])
+def test_a_failure_waits_for_a_handler_that_runs_again(first, bad):
+    again = {"n1": says(bad), "n2": says(State.RUNNING)}
+    rounds = [{"n1": says(State.RUNNING), "n2": says(first)}, again]
+    assert after(*rounds).is_next_round_due
     assert not after(*rounds).is_complete
-    assert result(after(*rounds, {"n1": HANDLED, "n2": HANDLED})) == "failed"
+    assert not after(*rounds, again).is_next_round_due
+    assert not after(*rounds, again).is_complete
+    assert result(after(*rounds, again, {"n1": says(bad), "n2": HANDLED})) == "failed"
 
 
-@pytest.mark.parametrize("later", [NoAnswer.SILENT, says(State.MISSED), says(State.WAITING)])
-def test_a_member_whose_handler_has_failed_is_not_awaited_for_anything_else(later):
-    rounds = [{"n1": says(State.RUNNING), "n2": says(State.FAILED)}, {"n1": HANDLED, "n2": later}]
-    assert result(after(*rounds)) == "failed"
+@pytest.mark.parametrize(
+    "later",
+    [
+        NoAnswer.SILENT,
+        says(State.MISSED),
+        says(State.WAITING),
+        [PluginOutcome("other", State.RUNNING)],
+    ],
+)
+def test_a_member_that_has_finished_is_not_awaited_for_anything_else(later):
+    first = {"n1": says(State.RUNNING), "n2": says(State.FAILED)}
+    assert result(after(first, *[{"n1": HANDLED, "n2": later}] * 2, plugin="job")) == "failed"
+
+
+@pytest.mark.parametrize("first", [State.FAILED, State.HANDLED])
+def test_a_member_that_has_finished_is_not_asked_while_others_run(first):
+    tally = after({"n1": says(State.RUNNING), "n2": says(first)})
+    assert tally.to_ask(Attendance({"n1", "n2"}, set(), {})) == {"n1"}
 
 
 @pytest.mark.parametrize("later", [[], says(State.NONE)])
@@ -89,7 +106,8 @@ def test_a_run_counts_that_a_member_begins_after_its_leave(answer, expected):
     just_left = Attendance({"n1"}, set(), {"n2": 0.5})
     assert "n2" in tally.to_ask(just_left)
     tally.take_round(1, just_left, {"n1": HANDLED, "n2": answer})
-    tally.take_round(30, Attendance({"n1"}, set(), {"n2": 29.5}), {"n2": NoAnswer.SILENT})
+    long_left = Attendance({"n1"}, set(), {"n2": 29.5})
+    tally.take_round(30, long_left, {"n1": HANDLED, "n2": NoAnswer.SILENT})
     assert result(tally) == expected
 
 

@@ -10,7 +10,20 @@ from tests.plugins.script.stories import ScriptStory
 
 FIRST = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 5)]
 FURTHER = [pytest.param(seed, marks=pytest.mark.series) for seed in range(5, 60)]
-ONCE_FAILED = (10010, 20011, 30364, 60222, 60228, 70140, 70380, 80299, 90333, 100253, 100461)
+ONCE_FAILED = (
+    10010,
+    20011,
+    30364,
+    60222,
+    60228,
+    70140,
+    70380,
+    80299,
+    90333,
+    100253,
+    100461,
+    120323,
+)
 FOUND = [pytest.param(seed, marks=pytest.mark.slow) for seed in ONCE_FAILED]
 
 
