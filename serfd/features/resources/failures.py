@@ -11,6 +11,9 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
+from serfd.agent.cluster_view import ClusterView
+from serfd.agent.view.watches import Watch
+from serfd.events import Status
 from serfd.features.resources.downtime import KEEPERS_MAX
 from serfd.features.resources.questions import Ask, Survey
 from serfd.features.resources.reports import FAILS, Report
@@ -38,6 +41,11 @@ class _Failure:
         self.has_failed_elsewhere = False
         self.timer = Timer(agent.reactor, ask)
         self.problem = ProblemSlot(agent.report_problem)
+
+    @property
+    def informants(self) -> set[str]:
+        """The members that can tell whether the resource works: its holder, and some voters."""
+        return {self.report.holder, *self.report.voters[:KEEPERS_MAX]}
 
     def show(self) -> None:
         """List the warning, in the holder's words for as long as those are true."""
@@ -69,6 +77,8 @@ class Failures:
         self._survey = survey
         self._ended = ended
         self._by_resource: dict[tuple[str, str], _Failure] = {}
+        self._living: Watch | None = None
+        """The living members; None while no resource has failed."""
         self._is_stopped = False
 
     def has_failed(self, report: Report) -> bool:
@@ -85,6 +95,7 @@ class Failures:
             failure = self._by_resource[key] = _Failure(
                 self._agent, report, report.fault, lambda: Deferred.fromCoroutine(self._ask(key))
             )
+            self._watch_living()
         # It works here again, or all candidates are in maintenance, so that it need not run.
         if report.fault is None and (report.is_working or report.is_taken_out):
             self.end(*key)
@@ -100,12 +111,29 @@ class Failures:
             failure.timer.cancel()
             failure.problem.set(None)
             self._ended(plugin, name)
+        if self._living is not None and not self._by_resource:
+            self._living.close()
+            self._living = None
 
     def stop(self) -> None:
         """Ask no more."""
         self._is_stopped = True
         for failure in self._by_resource.values():
             failure.timer.cancel()
+
+    def _watch_living(self) -> None:
+        if self._living is None:
+            self._living = ClusterView(self._agent).watch(
+                lambda member: member.status is Status.ALIVE, self._ask_returned, trusted=False
+            )
+            self._living.changes()  # the first call returns all members
+
+    def _ask_returned(self, living: Watch) -> None:
+        """Ask at once when a partition ends, before a reporter posts an outdated warning."""
+        returned = {name for name, (before, _) in living.changes().items() if before is None}
+        for failure in self._by_resource.values():
+            if returned & failure.informants:
+                self._plan_question(failure, 0.0)
 
     def _plan_question(self, failure: _Failure, delay: float) -> None:
         if not self._is_stopped:
@@ -115,7 +143,7 @@ class Failures:
         """Ask the holder and voters; end the warning if the resource works, or else ask again."""
         failure = self._by_resource[key]
         own = failure.report
-        others = sorted({own.holder, *own.voters[:KEEPERS_MAX]} - {self._agent.name})
+        others = sorted(failure.informants - {self._agent.name})
         found = await self._survey(others, Ask(*key))
         if self._by_resource.get(key) is not failure:  # it has ended during the question
             return

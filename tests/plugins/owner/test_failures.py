@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 from plugins import owner
 from serfd.agent.asking import pack, unpack
 from serfd.features.resources.reports import Report
-from serfd.hooks import OwnedResource, ProcessResult, ResourceSettings
+from serfd.hooks import OwnedResource, ProcessResult, ResourceSettings, Status
 from serfd.ownership.resources.fitness import GivingUp
 from tests.plugins.agents import agent_in
 from tests.plugins.webhook.firing_alerts import Firing
@@ -164,6 +164,23 @@ def test_a_failover_that_helps_raises_no_alert(hosts, firing):
     ]
     hosts.cluster.run(200)
     assert (hosts.warnings(), firing(), firing.last) == ([], [], {})
+
+
+@pytest.mark.parametrize("seconds", [60, 65])
+def test_a_member_that_was_cut_off_ends_its_warning_as_soon_as_it_returns(serf_cluster, seconds):
+    hosts = Hosts(cluster := serf_cluster(3))
+    hosts.units["db"] = retries
+    db = {"unit": "db.service", "check": ["is-active", "db"], "give_up_after": "10s", "quorum": 2}
+    cluster.load(hosts.plugin, "owner", on=[*PAIR, "n3"], things={"db": db})
+    cluster.run(200)
+    with cluster.simulation.partition({"n1"}):
+        hosts.units["db"] = runs
+        cluster.run(seconds)
+        assert any("worked on no member" in it.cause for it in hosts.warnings())
+    while any(cluster.member(it, seen_by="n1").status is Status.FAILED for it in ("n2", "n3")):
+        cluster.run(0.05)
+    cluster.run(0.2)
+    assert not any("worked on no member" in it.cause for it in hosts.warnings())
 
 
 def test_a_unit_that_keeps_crashing_is_a_warning_and_is_left_alone(hosts):
