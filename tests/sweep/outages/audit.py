@@ -7,7 +7,7 @@ from math import inf
 
 from tests.sweep.audits import Complaint
 from tests.sweep.outages.plan import POOL
-from tests.sweep.outages.truth import LINK, QUEUE, Thing
+from tests.sweep.outages.truth import LINK, QUEUE, QUEUE_STAYS, Thing
 
 PATIENCE = 120.0
 """Seconds that a thing may be down beyond its own limits, or well, before the rule applies."""
@@ -15,9 +15,6 @@ BRIEF = 10.0
 """Seconds of those two minutes in which no reporter need reach the receiver, as in a restart."""
 STARTUP = 15.0
 """Seconds after its start or its pause in which a daemon need not answer for its host."""
-QUEUE_STAYS = Thing("warning", QUEUE.name)
-"""That `queue` stays where a required check warns is true while it works. If it then fails there,
-the same alert stays open, and tells of that."""
 
 
 @dataclass

@@ -10,7 +10,7 @@ from tests.sweep import plan_files
 from tests.sweep.outages.audit import BRIEF, PATIENCE, Audit
 from tests.sweep.outages.plan import OutagePlan
 from tests.sweep.outages.receivers import Chat, Feed
-from tests.sweep.outages.truth import LINK, QUEUE, WELL, State, Thing
+from tests.sweep.outages.truth import LINK, QUEUE, QUEUE_STAYS, WELL, State, Thing
 
 WEB = Thing("service", "web")
 DOWN = State(is_down=True)
@@ -171,6 +171,18 @@ def test_a_resource_that_works_nowhere_needs_exactly_one_warning(members, compla
     warning = {"alertname": "SerfProblem", "kind": "owner", "subject": "owner queue", "cause": ""}
     audit.alerts([warning | {"member": name} for name in members])
     assert "".join(what.partition(":")[0] for _, what in audit.complaints) == complaint
+
+
+@pytest.mark.parametrize(("stays", "complaint"), [({}, ""), ({QUEUE_STAYS: WELL}, "false alert")])
+def test_the_warning_that_a_holder_stays_needs_a_check_that_warns(stays, complaint):
+    audit = Audit(Shares())
+    for now in 0, PATIENCE:
+        audit.take(now, {QUEUE: WELL} | stays, has_reporter=True)
+    cause = "it stays, although the check 'disk' warns, which is only a warning"
+    audit.alerts(
+        [{"alertname": "SerfProblem", "kind": "owner", "subject": "owner queue", "cause": cause}]
+    )
+    assert "".join(what.partition(" (")[0] for _, what in audit.complaints) == complaint
 
 
 @pytest.mark.parametrize(

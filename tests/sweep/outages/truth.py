@@ -37,6 +37,9 @@ LINK = Thing("link", "between two sides")
 """Each side takes the other for dead, so the failure of any member tells that it is broken."""
 QUEUE = Thing("resource", "queue")
 """It can fail while a host holds it, so a warning tells of it as well as an outage does."""
+QUEUE_STAYS = Thing("warning", QUEUE.name)
+"""That `queue` stays where a required check warns is true while it works. If it then fails there,
+the same alert stays open, and tells of that."""
 
 
 class Truth:
@@ -84,7 +87,8 @@ class Truth:
             found[Thing("instance", id_, plan.pool)] = self._instance(site.hosts[plan.pool], id_)
         found[Thing("check", "disk")] = self._check()
         found[Thing("resource", "db")] = self._resource()
-        found[QUEUE] = self._queue()
+        found[QUEUE] = queue = self._queue()
+        found[QUEUE_STAYS] = self._queue_stays(queue)
         found[Thing("job", "backup")] = self._job(site.hosts[plan.worker])
         found[Thing("deploy", "app")] = self._deploy()
         return {thing: state for thing, state in found.items() if state is not None}
@@ -220,6 +224,12 @@ class Truth:
             return State(is_down=True, hosts=tuple(self._site.plan.candidates))
         working = tuple(it.name for it in there if it.queue_checks and it.queue_checks[-1])
         return State(is_down=False, hosts=working) if working else None
+
+    def _queue_stays(self, queue):
+        """That warning is false while `queue` works, and `disk` passes on all its candidates."""
+        candidates = [self._site.hosts[key] for key in self._site.plan.candidates]
+        may_warn = any(it.faults["reserve"] or it.faults["disk"] for it in candidates)
+        return None if may_warn or queue is None or queue.is_down else queue
 
     def _job(self, host):
         """A job is down from a run that has failed, or was missed, until the next success."""
