@@ -14,10 +14,11 @@ A round takes these steps:
 """
 
 import math
+from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
 
-from serfd.hooks import Agent, MemberEvent, Timer
+from serfd.hooks import Agent, MemberEvent, Timer, _bundled
 from serfd.hooks._bundled import may_act, situation_of
 
 from ..alert import INSTANCE, Alert
@@ -241,6 +242,8 @@ class Rounds:
             return RETRY_INTERVAL
         # The receiver is reachable, so end the problem "does not accept posts" rather than post it.
         await self._poster.review_problem(is_standing_by=False)
+        with suppress(AttributeError):  # a daemon of 0.15.0 may have loaded this file
+            _bundled.note_network_return(agent)
         await agent.sleep(min(RETURN_TIME, agent.hook_timeout / 4))
         self._may_be_cut_off = False
         # The changes were found before the wait, so begin a new round if this node trusts its view
