@@ -17,7 +17,7 @@ LENGTH_MIN = 8
 # A word that may be a piece of a secret. It ends at a space, a quote or an ellipsis, and does not
 # include final dots or colons, which may mark a cut or belong to the sentence.
 _WORD = r"""[^\s'"…]*[^\s'"….:]"""
-_CHOICE = r"""(?:true|false|"[a-z_-]+"|'[a-z_-]+')"""
+_CHOICE = r"""(?:true\b|false\b|"[a-z_-]+"|'[a-z_-]+')"""
 _NO_MODULE = r"No module named '[A-Za-z_.]+\d?'"
 _FROM_SOURCE = re.compile(
     rf"({_NO_MODULE}"
@@ -48,10 +48,11 @@ def without_outside_secrets(text: str) -> str:
 
 def without_whole(secrets: Sequence[str], text: str) -> str:
     """Hide these secrets in their order, except where one is the name of a missing module."""
-    parts = re.split(f"({_NO_MODULE})", text)
     for secret in secrets:
-        parts[::2] = [part.replace(secret, HIDDEN) for part in parts[::2]]
-    return "".join(parts)
+        if secret in text:
+            pattern = f"{re.escape(secret)}|({_NO_MODULE})"
+            text = re.sub(pattern, lambda found: found[1] or HIDDEN, text)
+    return text
 
 
 def sparing_source_words(hide: Callable[[str], str], text: str) -> str:

@@ -218,3 +218,16 @@ def test_a_token_of_small_letters_within_a_secret_is_hidden(logged, key, value):
 def test_a_whole_secret_is_hidden_even_where_it_reads_like_an_allowed_value(hide):
     remember_secrets("n1", [OutsideText("correct-horse")])
     assert "horse" not in hide("the token must be 'correct-horse'")
+
+
+def test_a_cut_secret_is_hidden_even_if_it_begins_like_an_allowed_value():
+    remember_secrets("n1", [OutsideText("trueZq81xw-and-more")])
+    assert without_outside_secrets("it must be trueZq81xw…") == "it must be <hidden>…"
+    assert without_outside_secrets("it must be true or false.") == "it must be true or false."
+
+
+@pytest.mark.parametrize("hide", [redacted, without_outside_secrets])
+def test_a_secret_that_contains_the_error_of_an_import_is_hidden(hide):
+    secret = "k1 No module named 'x' k2"
+    remember_secrets("n1", [OutsideText(secret)])
+    assert hide(f"got {secret}.") == "got <hidden>."
