@@ -52,6 +52,7 @@ def test_a_failure_waits_for_a_handler_that_runs_again(first, bad):
     assert not after(*rounds).is_complete
     assert not after(*rounds, again).is_next_round_due
     assert not after(*rounds, again).is_complete
+    assert [row.outcome.state for row in after(*rounds, again).rows] == [bad, first, State.RUNNING]
     assert result(after(*rounds, again, {"n1": says(bad), "n2": HANDLED})) == "failed"
 
 
@@ -73,6 +74,15 @@ def test_a_member_that_has_finished_is_not_awaited_for_anything_else(later):
 def test_a_member_that_has_finished_is_not_asked_while_others_run(first):
     tally = after({"n1": says(State.RUNNING), "n2": says(first)})
     assert tally.to_ask(Attendance({"n1", "n2"}, set(), {})) == {"n1"}
+
+
+def test_a_sender_that_has_left_still_reports_a_failure():
+    tally = after({"n1": HANDLED, "n2": says(State.RUNNING)})
+    leaving = Attendance({"n1", "n2"}, set(), {"n1": 0.5})
+    answers = {"n1": HANDLED, "n2": says(State.FAILED)}
+    for now in 1, 2:
+        tally.take_round(now, leaving, {name: answers[name] for name in tally.to_ask(leaving)})
+    assert result(tally) == "failed"
 
 
 @pytest.mark.parametrize("later", [[], says(State.NONE)])
