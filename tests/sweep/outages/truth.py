@@ -55,6 +55,8 @@ class Truth:
         """When each was last paused, cut off or without power. A restart changes no verdict."""
         self._was_stopped = dict.fromkeys(site.hosts, False)
         """Whether each host's container was stopped when the others could last hear of it."""
+        self._unmissed = set()
+        """The hosts that an operator has forced out, and that have not had a whole link since."""
         self._witnesses = {"app": set(), "web": set()}
         """The hosts that expect a service, and have seen it down since it last served."""
         self._down_since = dict.fromkeys(self._witnesses, inf)
@@ -68,8 +70,13 @@ class Truth:
                 self._lost_at[key] = site.now
             if not host.faults["network"] and site.link == "whole":
                 self._was_stopped[key] = host.container in ("stopped", "absent")
+            if host.is_written_off:
+                self._unmissed.add(key)
+            elif host.is_in_touch and site.link == "whole":
+                self._unmissed.discard(key)
         if site.link != "whole":  # the sides rightly disagree about all else
             is_plain = site.link == "broken" and all(it.power == "on" for it in site.hosts.values())
+            is_plain &= not site.side <= self._unmissed
             self._witnesses = {service: set() for service in self._witnesses}
             self._down_since = dict.fromkeys(self._witnesses, inf)
             return {LINK: State(is_down=True, hosts=tuple(site.hosts))} if is_plain else {}
