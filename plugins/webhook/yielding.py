@@ -25,8 +25,10 @@ class Yielding:
     def __init__(self, agent: Agent, poster: Poster) -> None:
         self._agent = agent
         self._poster = poster
-        self.on_offer: Callable[[], object] = lambda: None
-        """Is called when this node has told a reporter that it can reach the receiver."""
+        self.on_offer: Callable[[bool], object] = lambda _: None
+        """Is called when this node has told a reporter that it can reach the receiver. The argument
+        says whether it could not when it was last asked."""
+        self._was_unanswered = False
         agent.answer(_REACHES, self._answer)
 
     async def successor(self, members: Sequence[str]) -> str:
@@ -48,8 +50,12 @@ class Yielding:
 
     async def _answer(self, member: str, _: None) -> bool:
         # A node that does not trust its list of members does not offer to take over.
-        if can_connect := bool(self._agent.trust) and await self._gets_through():
-            self.on_offer()
+        if not self._agent.trust:
+            return False
+        can_connect = await self._gets_through()
+        if can_connect:
+            self.on_offer(self._was_unanswered)
+        self._was_unanswered = not can_connect and self._poster.is_unanswered
         return can_connect
 
     async def _gets_through(self) -> bool:

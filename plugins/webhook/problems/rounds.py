@@ -99,8 +99,7 @@ class Rounds:
         """After a pause of this process, when its own problems have had the time to end."""
         self._first_found_at: dict[str, float] = {}
         """By key, when each notice that waits to be posted was first found."""
-        # This node has told a reporter that it reaches the receiver, and may be asked to take over.
-        sender_choice.on_offer(partial(self._timer.set_within, GATHER_TIME))
+        sender_choice.on_offer(self._prepare_takeover)
         agent.follow_outages(self.changed)
         agent.on_trust_change(lambda _: self.changed())
         if rules.wants_problems:
@@ -113,6 +112,12 @@ class Rounds:
     def changed(self) -> None:
         """Plan a round, because something may have changed; later on members that rank lower."""
         self._timer.set_within(REACTION_TIME + self._sender_choice.reaction_delay)
+
+    def _prepare_takeover(self, was_unanswered: bool) -> None:
+        """This node has told a reporter that it reaches the receiver, so that one may yield."""
+        # Both may have been cut off, and this node is only the first to notice the return.
+        self._may_be_cut_off |= was_unanswered and self._rules.wants_problems
+        self._timer.set_within(GATHER_TIME)
 
     def _event_accepted(self, report: Report) -> None:
         if self._announcements.accepted(report):

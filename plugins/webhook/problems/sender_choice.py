@@ -47,7 +47,7 @@ class SenderChoice:
         """Seconds to add to the interval of rounds, so that many members do not flood one."""
         return len(self._agent.members()) / 10
 
-    def on_offer(self, function: Callable[[], object]) -> None:
+    def on_offer(self, function: Callable[[bool], object]) -> None:
         """Call the function when the reporter may be about to yield to this node."""
 
     async def reporter(self) -> str:
@@ -114,8 +114,8 @@ class SharedSenderChoice(SenderChoice):
         # `reaction_delay * QUESTIONS_RATE` is this node's place in the order: see `reporter`.
         return self.reaction_delay * QUESTIONS_RATE / 10
 
-    def on_offer(self, function: Callable[[], object]) -> None:
-        """Call the function when this node has told a reporter that it reaches the receiver."""
+    def on_offer(self, function: Callable[[bool], object]) -> None:
+        """Make the function `Yielding.on_offer`."""
         self._peers.yielding.on_offer = function
 
     async def reporter(self) -> str:
