@@ -49,6 +49,8 @@ class Audit:
         """When a warning last fired as an alert, by its kind and subject."""
         self._opened_at = {}
         """Since when the chat has had each warning that is still open, by its key."""
+        self._covered_at = {}
+        """When the feed last had an open post about each thing that is down."""
         self._explained_at = -inf
         """When the chat last knew that a majority of the resource's voters had failed."""
 
@@ -120,6 +122,9 @@ class Audit:
         for thing, spell in self._due():
             state = "down" if spell.is_down else "well"
             is_judged = can_post and not _tells(excused, thing, spell)
+            # The warning that it has failed goes on, without a message, as one that it stays.
+            if thing == QUEUE and not spell.is_down and QUEUE_STAYS in self._things:
+                is_judged &= QUEUE_STAYS in dict(self._due())
             if self._shares.judges(f"seconds {state}: the chat's last word", is_judged):
                 is_told = _tells(told, thing, spell) or self._is_explained(thing, told | excused)
                 is_told |= spell.is_down and _is_in_a_wave(thing, told | excused)
@@ -133,7 +138,8 @@ class Audit:
     def feed(self, still_open, unknown=()):
         """Judge that an event or a problem covers each outage of a member, service or instance.
 
-        The event that ends one may be given up, so what is well is not judged.
+        The event that ends one may be given up, so what is well is not judged. If an event ends
+        the cover, as when a crashed container is removed, a problem must restore it within `BRIEF`.
         """
         told = {thing for post in (*still_open, *unknown) for thing in _things_of_feed(post)}
         can_post = len(self._without_reporter) <= BRIEF
@@ -145,6 +151,9 @@ class Audit:
                 and self._shares.judges("seconds down: the feed", can_post)
             ):
                 is_told = _tells(told, thing, spell) or _is_in_a_wave(thing, told)
+                if is_told:
+                    self._covered_at[thing] = self._now
+                is_told = self._now <= self._covered_at.get(thing, -inf) + BRIEF
                 self._compare(thing, spell, "post in the feed", is_told=is_told)
 
     def _is_explained(self, thing, told):

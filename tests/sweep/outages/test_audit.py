@@ -241,3 +241,22 @@ def test_a_plan_can_be_stored(tmp_path):
     text = plan_files.as_text(OutagePlan.drawn(1))
     (tmp_path / "plan.toml").write_text(text)
     assert plan_files.as_text(plan_files.read(tmp_path / "plan.toml")) == text
+
+
+@pytest.mark.parametrize(("gap", "is_covered"), [(BRIEF, True), (BRIEF + 1, False)])
+def test_the_feed_has_little_time_to_restore_the_cover_of_an_outage(gap, is_covered):
+    audit = Audit(Shares())
+    post = {"event": "problems", "kind": "service", "subject": "web"}
+    for now, still_open in (0, []), (PATIENCE, [post]), (PATIENCE + gap, []):
+        audit.take(now, {WEB: DOWN}, has_reporter=True)
+        audit.feed(still_open)
+    assert (not audit.complaints) is is_covered
+
+
+@pytest.mark.parametrize(("stays", "is_excused"), [({}, True), ({QUEUE_STAYS: WELL}, False)])
+def test_a_warning_in_the_chat_may_go_on_only_while_its_holder_has_another(stays, is_excused):
+    audit = Audit(Shares())
+    audit.take(0, {QUEUE: WELL, QUEUE_STAYS: WELL}, has_reporter=True)
+    audit.take(PATIENCE, {QUEUE: WELL} | stays, has_reporter=True)
+    audit.chat([{"kind": "owner", "subject": "owner queue", "severity": "warning", "cause": ""}])
+    assert (not audit.complaints) is is_excused

@@ -57,6 +57,8 @@ class Truth:
         """Whether each host's container was stopped when the others could last hear of it."""
         self._unmissed = set()
         """The hosts that an operator has forced out, and that have not had a whole link since."""
+        self._failing_checks = []
+        """The hosts on which `disk` fails, in the order in which that began."""
         self._witnesses = {"app": set(), "web": set()}
         """The hosts that expect a service, and have seen it down since it last served."""
         self._down_since = dict.fromkeys(self._witnesses, inf)
@@ -208,7 +210,13 @@ class Truth:
     def _check(self):
         """The same problem on several members is one alert."""
         failing = [host for host in self._site.hosts.values() if host.faults["disk"]]
-        if there := [host for host in failing if self._is_there(host)]:
+        there = [host for host in failing if self._is_there(host)]
+        before = self._failing_checks
+        self._failing_checks = [name for name in before if self._site.hosts[name] in there]
+        self._failing_checks += [host.name for host in there if host.name not in before]
+        if before and there and before[0] != self._failing_checks[0]:
+            return None  # the two minutes begin anew, since this host's check may only just fail
+        if there:
             return State(is_down=True, limit=self._time_to_return(there[0]), hosts=(there[0].name,))
         warns = any(host.faults["reserve"] for host in self._site.hosts.values())
         # Just after a reboot, a daemon rightly says that the check has not passed yet.
