@@ -113,7 +113,7 @@ class Rounds:
         """Plan a round, because something may have changed; later on members that rank lower."""
         self._timer.set_within(REACTION_TIME + self._sender_choice.reaction_delay)
 
-    def _prepare_takeover(self, was_unanswered: bool) -> None:
+    def _prepare_takeover(self, was_unanswered: bool) -> None:  # noqa: FBT001 - a callback
         """This node has told a reporter that it reaches the receiver, so that one may yield."""
         # Both may have been cut off, and this node is only the first to notice the return.
         self._may_be_cut_off |= was_unanswered and self._rules.wants_problems
