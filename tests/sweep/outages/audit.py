@@ -5,6 +5,7 @@ from collections import deque
 from dataclasses import dataclass
 from math import inf
 
+from serfd.agent.outages.rules import GRACE
 from tests.sweep.audits import Complaint
 from tests.sweep.outages.plan import POOL
 from tests.sweep.outages.truth import LINK, QUEUE, QUEUE_STAYS, Thing
@@ -51,6 +52,8 @@ class Audit:
         """Since when the chat has had each warning that is still open, by its key."""
         self._covered_at = {}
         """When the feed last had an open post about each thing that is down."""
+        self._wave_at = -inf
+        """When a message about an instance of `pool` was last open."""
         self._explained_at = -inf
         """When the chat last knew that a majority of the resource's voters had failed."""
 
@@ -122,12 +125,13 @@ class Audit:
         for thing, spell in self._due():
             state = "down" if spell.is_down else "well"
             is_judged = can_post and not _tells(excused, thing, spell)
-            # The warning that it has failed goes on, without a message, as one that it stays.
-            if thing == QUEUE and not spell.is_down and QUEUE_STAYS in self._things:
-                is_judged &= QUEUE_STAYS in dict(self._due())
             if self._shares.judges(f"seconds {state}: the chat's last word", is_judged):
                 is_told = _tells(told, thing, spell) or self._is_explained(thing, told | excused)
-                is_told |= spell.is_down and _is_in_a_wave(thing, told | excused)
+                is_told |= spell.is_down and self._is_in_a_wave(thing, told | excused)
+                if thing == QUEUE and not spell.is_down and self._may_stay():
+                    # The warning that it has failed silently goes on as one that it stays.
+                    outages = (it for it in still_open if it["severity"] == "critical")
+                    is_told = QUEUE in map(_thing_of_post, outages)
                 self._compare(thing, spell, "message", is_told=is_told)
         if self.is_all_well and can_post:
             for post in still_open:
@@ -150,11 +154,23 @@ class Audit:
                 and has_events
                 and self._shares.judges("seconds down: the feed", can_post)
             ):
-                is_told = _tells(told, thing, spell) or _is_in_a_wave(thing, told)
+                is_told = _tells(told, thing, spell) or self._is_in_a_wave(thing, told)
                 if is_told:
                     self._covered_at[thing] = self._now
                 is_told = self._now <= self._covered_at.get(thing, -inf) + BRIEF
                 self._compare(thing, spell, "post in the feed", is_told=is_told)
+
+    def _may_stay(self):
+        return QUEUE_STAYS in self._things and QUEUE_STAYS not in dict(self._due())
+
+    def _is_in_a_wave(self, thing, told):
+        """Whether a message about another instance of `pool` stands for this one.
+
+        When the last has ended, a reporter that has just restarted may still give it its `GRACE`.
+        """
+        if any(other.name in POOL for other in told):
+            self._wave_at = self._now
+        return thing.name in POOL and self._now <= self._wave_at + GRACE + BRIEF
 
     def _is_explained(self, thing, told):
         """Whether messages about its failed voters stand for a resource that is down.
@@ -227,11 +243,6 @@ def _tells(told, thing, spell):
     if thing == QUEUE and spell.is_down and QUEUE_STAYS in told:
         return True
     return any(each.kind == "member" for each in told) if thing == LINK else thing in told
-
-
-def _is_in_a_wave(thing, told):
-    """Whether an open message about another instance of `pool` stands for this one."""
-    return thing.name in POOL and any(other.name in POOL for other in told)
 
 
 def _things_of_feed(post):

@@ -253,10 +253,13 @@ def test_the_feed_has_little_time_to_restore_the_cover_of_an_outage(gap, is_cove
     assert (not audit.complaints) is is_covered
 
 
-@pytest.mark.parametrize(("stays", "is_excused"), [({}, True), ({QUEUE_STAYS: WELL}, False)])
-def test_a_warning_in_the_chat_may_go_on_only_while_its_holder_has_another(stays, is_excused):
+@pytest.mark.parametrize(
+    ("stays", "severity", "is_excused"),
+    [({}, "warning", True), ({}, "critical", False), ({QUEUE_STAYS: WELL}, "warning", False)],
+)
+def test_a_warning_in_the_chat_may_go_on_as_another(stays, severity, is_excused):
     audit = Audit(Shares())
     audit.take(0, {QUEUE: WELL, QUEUE_STAYS: WELL}, has_reporter=True)
     audit.take(PATIENCE, {QUEUE: WELL} | stays, has_reporter=True)
-    audit.chat([{"kind": "owner", "subject": "owner queue", "severity": "warning", "cause": ""}])
+    audit.chat([{"kind": "owner", "subject": "owner queue", "severity": severity, "cause": ""}])
     assert (not audit.complaints) is is_excused

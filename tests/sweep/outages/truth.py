@@ -32,6 +32,8 @@ class State(NamedTuple):
     """The hosts whose daemons alone can know."""
 
 
+CHECK_TIME = 45.0
+"""Seconds in which a broken check has failed often enough, and a reporter has heard of that."""
 WELL = State(is_down=False)
 LINK = Thing("link", "between two sides")
 """Each side takes the other for dead, so the failure of any member tells that it is broken."""
@@ -57,8 +59,8 @@ class Truth:
         """Whether each host's container was stopped when the others could last hear of it."""
         self._unmissed = set()
         """The hosts that an operator has forced out, and that have not had a whole link since."""
-        self._failing_checks = []
-        """The hosts on which `disk` fails, in the order in which that began."""
+        self._failing_since = {}
+        """When `disk` began to fail on each host."""
         self._witnesses = {"app": set(), "web": set()}
         """The hosts that expect a service, and have seen it down since it last served."""
         self._down_since = dict.fromkeys(self._witnesses, inf)
@@ -150,7 +152,7 @@ class Truth:
             for it in wanted
         ]
         well = [state for state in states if state and not state.is_down]
-        if service == "app" and self._site.deploys.is_running and len(well) < len(states):
+        if service == "app" and self._site.deploys.is_running and len(well) < len(hosts):
             return None  # the deploy drains the only instance that works
         if well:
             return well[0]
@@ -211,11 +213,10 @@ class Truth:
         """The same problem on several members is one alert."""
         failing = [host for host in self._site.hosts.values() if host.faults["disk"]]
         there = [host for host in failing if self._is_there(host)]
-        before = self._failing_checks
-        self._failing_checks = [name for name in before if self._site.hosts[name] in there]
-        self._failing_checks += [host.name for host in there if host.name not in before]
-        if before and there and before[0] != self._failing_checks[0]:
-            return None  # the two minutes begin anew, since this host's check may only just fail
+        now, before = self._site.now, self._failing_since
+        self._failing_since = since = {host.name: before.get(host.name, now) for host in there}
+        if since and before.keys() - since.keys() and now - min(since.values()) < CHECK_TIME:
+            return None  # it has recovered on one host, and is not yet critical on the other
         if there:
             return State(is_down=True, limit=self._time_to_return(there[0]), hosts=(there[0].name,))
         warns = any(host.faults["reserve"] for host in self._site.hosts.values())
@@ -228,7 +229,7 @@ class Truth:
         hosts, candidates = self._site.hosts.values(), tuple(self._site.plan.candidates)
         if holders := [host for host in hosts if host.holds]:
             there = tuple(host.name for host in holders if self._is_there(host))
-            return State(is_down=False, hosts=there) if there else None
+            return State(is_down=False, hosts=there + candidates) if there else None
         is_known = any(self._is_there(host) for host in hosts if host.name in candidates)
         return State(is_down=True, hosts=candidates) if is_known else None
 
@@ -238,12 +239,13 @@ class Truth:
         if any(it.is_attended and it.queue_failed_under is it.daemon for it in there):
             return State(is_down=True, hosts=tuple(self._site.plan.candidates))
         working = tuple(it.name for it in there if it.queue_checks and it.queue_checks[-1])
-        return State(is_down=False, hosts=working) if working else None
+        knowing = (*working, *self._site.plan.candidates)
+        return State(is_down=False, hosts=knowing) if working else None
 
     def _queue_stays(self, queue):
-        """That warning is false while `queue` works, and `disk` passes on all its candidates."""
-        candidates = [self._site.hosts[key] for key in self._site.plan.candidates]
-        may_warn = any(it.faults["reserve"] or it.faults["disk"] for it in candidates)
+        """That warning is false while `queue` works, and `disk` passes on its holder."""
+        holders = [it for it in self._site.hosts.values() if it.queue_checks is not None]
+        may_warn = any(it.faults["reserve"] or it.faults["disk"] for it in holders)
         return None if may_warn or queue is None or queue.is_down else queue
 
     def _job(self, host):
