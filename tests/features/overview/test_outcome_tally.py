@@ -76,8 +76,9 @@ def test_a_member_that_has_finished_is_not_asked_while_others_run(first):
     assert tally.to_ask(Attendance({"n1", "n2"}, set(), {})) == {"n1"}
 
 
-def test_a_sender_that_has_left_still_reports_a_failure():
-    tally = after({"n1": HANDLED, "n2": says(State.RUNNING)})
+@pytest.mark.parametrize("before", [[], [{"n1": HANDLED, "n2": says(State.RUNNING)}]])
+def test_a_sender_that_has_left_still_reports_a_failure(before):
+    tally = after(*before)
     leaving = Attendance({"n1", "n2"}, set(), {"n1": 0.5})
     answers = {"n1": HANDLED, "n2": says(State.FAILED)}
     for now in 1, 2:
