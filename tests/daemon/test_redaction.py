@@ -220,9 +220,10 @@ def test_a_whole_secret_is_hidden_even_where_it_reads_like_an_allowed_value(hide
     assert "horse" not in hide("the token must be 'correct-horse'")
 
 
-def test_a_cut_secret_is_hidden_even_if_it_begins_like_an_allowed_value():
-    remember_secrets("n1", [OutsideText("trueZq81xw-and-more")])
-    assert without_outside_secrets("it must be trueZq81xw…") == "it must be <hidden>…"
+@pytest.mark.parametrize("piece", ["trueZq81xw", "true-Zq81xw"])
+def test_a_cut_secret_is_hidden_even_if_it_begins_like_an_allowed_value(piece):
+    remember_secrets("n1", [OutsideText(f"{piece}-and-more")])
+    assert without_outside_secrets(f"it must be {piece}…") == "it must be <hidden>…"
     assert without_outside_secrets("it must be true or false.") == "it must be true or false."
 
 
