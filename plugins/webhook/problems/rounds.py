@@ -26,6 +26,7 @@ from ..formats.alertmanager import Alerts
 from ..posting import Poster
 from ..reports import Report
 from ..timing import (
+    CONNECT_TIME,
     GATHER_TIME,
     INTERVAL,
     REACTION_TIME,
@@ -150,6 +151,7 @@ class Rounds:
         if now < self._settled_at or not self._has_current_view():
             return RETRY_INTERVAL
         is_troubled = self._is_troubled()
+        self._may_be_cut_off &= is_troubled
         is_survey_due = now >= self._survey_at
         if is_survey_due:
             self._survey_at = now + ROUND_INTERVAL + sender_choice.extra_interval
@@ -240,7 +242,8 @@ class Rounds:
         agent = self._agent
         if agent.trust and not self._may_be_cut_off:
             return 0.0
-        if not await self._poster.can_connect():
+        # Nothing is posted until this test passes, so it must allow for a slow name server.
+        if not await self._poster.can_connect(max(CONNECT_TIME, agent.hook_timeout / 4)):
             if agent.trust:
                 self._poster.report_unreachable()
                 await self._sender_choice.yield_if_cut_off()

@@ -358,6 +358,24 @@ def test_members_that_cannot_reach_the_receiver_yield_problems_and_events(
     assert sorted(post.get("name", "problems") for post in posts) == [*"abcd", "problems"]
 
 
+def test_a_problem_is_posted_if_connecting_is_slow_after_an_unanswered_post(
+    cluster, receiver, table, told, monkeypatch
+):
+    async def after_a_slow_lookup(deadline, begin):
+        await poster._agent.sleep(min(5, deadline - poster._now()))
+        return await request(deadline, begin)
+
+    cluster.load("webhook", on="n1", **table)
+    receiver.unplug()
+    cluster.load(Part, on="n4").report(BACKUP)
+    cluster.run(20)
+    poster = cluster.plugin("webhook", on="n1")._poster
+    request = poster._request
+    monkeypatch.setattr(poster, "_request", after_a_slow_lookup)
+    receiver.plug_in()
+    assert ("firing", BACKUP.kind, BACKUP.subject) in [it for post in told(40) for it in post]
+
+
 def test_the_problem_of_a_member_that_has_yielded_is_told_and_ends(cluster, receiver, table, told):
     cluster.load("webhook", on=REPORTERS, **table)
     part = cluster.load(Part, on="n4")
