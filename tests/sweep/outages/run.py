@@ -94,7 +94,10 @@ class OutageRun:
             # The answer takes a while, and may tell of what has broken since the last look.
             self._audit.update(self.fleet.now, self._truth.states())
             is_alone = self.fleet.hosts.keys() - self._unsettled() <= {asker}
-            self._audit.status(asker, status, self._starting(), is_alone=is_alone)
+            # Until its first late answer, a slow member looks silent (docs/spec/membership.md).
+            is_slowing = self.fleet.now < self.fleet.slowed_at + STARTUP
+            excused = self._starting().union(status.silent if is_slowing else ())
+            self._audit.status(asker, status, excused, is_alone=is_alone)
 
     def _unsettled(self):
         """Return the hosts whose daemons are not in touch, or have only just got in touch."""
