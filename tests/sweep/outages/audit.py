@@ -193,11 +193,12 @@ class Audit:
             if self._now - max(warned_at, self._opened_at[key]) > PATIENCE:
                 self._complain(f"no end: the key of {post['summary']} is still open")
 
-    def status(self, asker, status, starting, *, is_alone=False):
+    def status(self, asker, status, starting, *, is_alone=False, is_rejoining=False):
         """Judge a member's `status -all`; the daemons of the hosts in `starting` are starting.
 
         A member that `is_alone` sees the same whether the others are down, or serve while it is cut
         off. So it may say that it cannot tell which services are down. It must still list all else.
+        While a host `is_rejoining`, it may answer with what was down on its side.
         """
         told = _things_of_status(status)
         is_in_doubt = is_alone and bool(status.doubt)
@@ -206,6 +207,7 @@ class Audit:
         for thing, spell in self._due():
             state = "down" if spell.is_down else "well"
             can_know = starting.isdisjoint(self._states[thing].hosts)
+            can_know &= spell.is_down or not is_rejoining
             can_know &= not (is_in_doubt and thing.kind == "service")
             if self._shares.judges(f"answers while {state}: the row in status -all", can_know):
                 spell.is_row_judged = True

@@ -97,7 +97,15 @@ class OutageRun:
             # Until its first late answer, a slow member looks silent (docs/spec/membership.md).
             is_slowing = self.fleet.now < self.fleet.slowed_at + STARTUP
             excused = self._starting().union(status.silent if is_slowing else ())
-            self._audit.status(asker, status, excused, is_alone=is_alone)
+            self._audit.status(
+                asker, status, excused, is_alone=is_alone, is_rejoining=self._is_rejoining()
+            )
+
+    def _is_rejoining(self):
+        """Whether a host has just got its network back."""
+        cut_off_at, now = self._truth.cut_off_at, self.fleet.now
+        connected = (it for it in self.fleet.hosts.values() if not it.faults["network"])
+        return any(now < cut_off_at[it.name] + BRIEF for it in connected)
 
     def _unsettled(self):
         """Return the hosts whose daemons are not in touch, or have only just got in touch."""

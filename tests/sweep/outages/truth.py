@@ -53,6 +53,8 @@ class Truth:
         """When each daemon last ran and was not cut off."""
         self.absent_at = dict.fromkeys(site.hosts, 0.0)
         """When each daemon last did not."""
+        self.cut_off_at = dict.fromkeys(site.hosts, -inf)
+        """When each host last had no network."""
         self._lost_at = dict.fromkeys(site.hosts, -inf)
         """When each was last paused, cut off or without power. A restart changes no verdict."""
         self._was_stopped = dict.fromkeys(site.hosts, False)
@@ -72,7 +74,9 @@ class Truth:
             (self.attended_at if host.is_in_touch else self.absent_at)[key] = site.now
             if host.power != "on" or host.is_paused or host.faults["network"]:
                 self._lost_at[key] = site.now
-            if not host.faults["network"] and site.link == "whole":
+            if host.faults["network"]:
+                self.cut_off_at[key] = site.now
+            elif site.link == "whole":
                 self._was_stopped[key] = host.container in ("stopped", "absent")
             if host.is_written_off:
                 self._unmissed.add(key)
@@ -229,7 +233,7 @@ class Truth:
         hosts, candidates = self._site.hosts.values(), tuple(self._site.plan.candidates)
         if holders := [host for host in hosts if host.holds]:
             there = tuple(host.name for host in holders if self._is_there(host))
-            return State(is_down=False, hosts=there + candidates) if there else None
+            return State(is_down=False, hosts=there) if there else None
         is_known = any(self._is_there(host) for host in hosts if host.name in candidates)
         return State(is_down=True, hosts=candidates) if is_known else None
 
@@ -239,8 +243,7 @@ class Truth:
         if any(it.is_attended and it.queue_failed_under is it.daemon for it in there):
             return State(is_down=True, hosts=tuple(self._site.plan.candidates))
         working = tuple(it.name for it in there if it.queue_checks and it.queue_checks[-1])
-        knowing = (*working, *self._site.plan.candidates)
-        return State(is_down=False, hosts=knowing) if working else None
+        return State(is_down=False, hosts=working) if working else None
 
     def _queue_stays(self, queue):
         """That warning is false while `queue` works, and `disk` passes on its holder."""
