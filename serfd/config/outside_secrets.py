@@ -17,7 +17,7 @@ LENGTH_MIN = 8
 # A word that may be a piece of a secret. It ends at a space, a quote or an ellipsis, and does not
 # include final dots or colons, which may mark a cut or belong to the sentence.
 _WORD = r"""[^\s'"…]*[^\s'"….:]"""
-_CHOICE = r"""(?:(?:true|false)\b(?!\S\w)|"[a-z_-]+"|'[a-z_-]+')"""
+_CHOICE = r"""(?:(?:true|false)(?=[^\w\s]*(?:\s|$))|"[a-z_-]+"|'[a-z_-]+')"""
 _NO_MODULE = r"No module named '[A-Za-z_.]+\d?'"
 _FROM_SOURCE = re.compile(
     rf"({_NO_MODULE}"

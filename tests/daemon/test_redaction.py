@@ -220,7 +220,7 @@ def test_a_whole_secret_is_hidden_even_where_it_reads_like_an_allowed_value(hide
     assert "horse" not in hide("the token must be 'correct-horse'")
 
 
-@pytest.mark.parametrize("piece", ["trueZq81xw", "true-Zq81xw"])
+@pytest.mark.parametrize("piece", ["trueZq81xw", "true-+Zq81xw"])
 def test_a_cut_secret_is_hidden_even_if_it_begins_like_an_allowed_value(piece):
     remember_secrets("n1", [OutsideText(f"{piece}-and-more")])
     assert without_outside_secrets(f"it must be {piece}…") == "it must be <hidden>…"

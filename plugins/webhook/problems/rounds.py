@@ -30,9 +30,12 @@ from ..timing import (
     GATHER_TIME,
     INTERVAL,
     REACTION_TIME,
+    RETRY,
     RETRY_INTERVAL,
     RETURN_TIME,
     ROUND_INTERVAL,
+    SLOW_CONNECT_TIME,
+    TAKEOVER_TIME,
 )
 from .alert_rules import AlertRules, PendingAlert, ProblemSnapshot, without_consequences
 from .announcements import Announcements
@@ -96,6 +99,10 @@ class Rounds:
         self._may_be_cut_off = False
         """Whether the receiver has not answered, so that the members which this node misses may be
         well. That holds even if the members near this node give it trust in its view."""
+        self._returned_at = -math.inf
+        """When this node, as a standby, has last reached the receiver again."""
+        self._slow_test_at = math.inf
+        """When the test of the connection gets more time; infinite while it does not fail."""
         self._settled_at = -math.inf
         """After a pause of this process, when its own problems have had the time to end."""
         self._first_found_at: dict[str, float] = {}
@@ -117,7 +124,8 @@ class Rounds:
     def _prepare_takeover(self, was_unanswered: bool) -> None:  # noqa: FBT001 - a callback
         """This node has told a reporter that it reaches the receiver, so that one may yield."""
         # Both may have been cut off, and this node is only the first to notice the return.
-        self._may_be_cut_off |= was_unanswered and self._rules.wants_problems
+        if was_unanswered and self._rules.wants_problems:
+            self._returned_at = self._agent.reactor.seconds()
         self._timer.set_within(GATHER_TIME)
 
     def _event_accepted(self, report: Report) -> None:
@@ -151,7 +159,6 @@ class Rounds:
         if now < self._settled_at or not self._has_current_view():
             return RETRY_INTERVAL
         is_troubled = self._is_troubled()
-        self._may_be_cut_off &= is_troubled
         is_survey_due = now >= self._survey_at
         if is_survey_due:
             self._survey_at = now + ROUND_INTERVAL + sender_choice.extra_interval
@@ -240,10 +247,10 @@ class Rounds:
         returns, n5 can reach the receiver a moment before it has met them again.
         """
         agent = self._agent
-        if agent.trust and not self._may_be_cut_off:
+        has_just_returned = agent.reactor.seconds() < self._returned_at + TAKEOVER_TIME
+        if agent.trust and not (self._may_be_cut_off or has_just_returned):
             return 0.0
-        # Nothing is posted until this test passes, so it must allow for a slow name server.
-        if not await self._poster.can_connect(max(CONNECT_TIME, agent.hook_timeout / 4)):
+        if not await self._can_connect():
             if agent.trust:
                 self._poster.report_unreachable()
                 await self._sender_choice.yield_if_cut_off()
@@ -254,6 +261,7 @@ class Rounds:
             _bundled.note_network_return(agent)
         await agent.sleep(min(RETURN_TIME, agent.hook_timeout / 4))
         self._may_be_cut_off = False
+        self._returned_at = -math.inf
         # The changes were found before the wait, so begin a new round if this node trusts its view
         # now, or may not judge at all. Otherwise it is still alone although its network works, and
         # posts what it has found.
@@ -261,6 +269,19 @@ class Rounds:
             self._role = ReporterRole.BYSTANDER
             return REACTION_TIME
         return 0.0
+
+    async def _can_connect(self) -> bool:
+        """Test the connection. Nothing is posted until that works, so some tests get more time."""
+        now = self._agent.reactor.seconds()
+        limit = CONNECT_TIME
+        if now >= self._slow_test_at:
+            self._slow_test_at = math.inf
+            limit = max(limit, min(SLOW_CONNECT_TIME, self._agent.hook_timeout / 3))
+        if await self._poster.can_connect(limit):
+            self._slow_test_at = math.inf
+            return True
+        self._slow_test_at = min(self._slow_test_at, now + RETRY.longest)
+        return False
 
     async def _plan_next(
         self, snapshot: ProblemSnapshot, changes: Changes, *, is_accepted: bool

@@ -373,7 +373,7 @@ def test_a_problem_is_posted_if_connecting_is_slow_after_an_unanswered_post(
     request = poster._request
     monkeypatch.setattr(poster, "_request", after_a_slow_lookup)
     receiver.plug_in()
-    assert ("firing", BACKUP.kind, BACKUP.subject) in [it for post in told(40) for it in post]
+    assert ("firing", BACKUP.kind, BACKUP.subject) in [it for post in told(90) for it in post]
 
 
 def test_the_problem_of_a_member_that_has_yielded_is_told_and_ends(cluster, receiver, table, told):
