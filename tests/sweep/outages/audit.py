@@ -240,8 +240,6 @@ class Audit:
 
 
 def _tells(told, thing, spell):
-    if thing == LINK and LINK in told:
-        return True
     if thing == QUEUE and spell.is_down and QUEUE_STAYS in told:
         return True
     return any(each.kind == "member" for each in told) if thing == LINK else thing in told
@@ -291,8 +289,6 @@ def _thing_of_problem(kind, subject, cause):
 
 def _things_of_status(status):
     things = {Thing("member", name) for name in status.failed}
-    if status.silent:  # as after a pause, before the asker has declared them failed
-        things.add(LINK)
     for one in status.outages:
         if one.kind == "instance":
             things.add(Thing("instance", one.instance, one.member))

@@ -17,6 +17,8 @@ WARM_UP = 45.0
 """Seconds before the first fault."""
 ASK_EVERY = 5
 """Seconds between two `status -all`, which the members take turns to run."""
+CATCH_UP = 45.0
+"""Seconds after its pause in which a daemon may list the members that have failed as silent."""
 CALM = 20
 """Seconds for which the run goes on after everything has been well for two minutes."""
 SETTLING_MAX = 900.0
@@ -90,7 +92,8 @@ class OutageRun:
 
     async def _ask(self, asker):
         status = await self.fleet.hosts[asker].daemon.agent.overview.read()
-        if self.fleet.hosts[asker].is_in_touch:
+        is_catching_up = status.silent and self.fleet.now < self._truth.paused_at[asker] + CATCH_UP
+        if self.fleet.hosts[asker].is_in_touch and not is_catching_up:
             # The answer takes a while, and may tell of what has broken since the last look.
             self._audit.update(self.fleet.now, self._truth.states())
             is_alone = self.fleet.hosts.keys() - self._unsettled() <= {asker}

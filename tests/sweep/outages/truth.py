@@ -55,6 +55,8 @@ class Truth:
         """When each daemon last did not."""
         self.cut_off_at = dict.fromkeys(site.hosts, -inf)
         """When each host last had no network."""
+        self.paused_at = dict.fromkeys(site.hosts, -inf)
+        """When each daemon was last paused."""
         self._lost_at = dict.fromkeys(site.hosts, -inf)
         """When each was last paused, cut off or without power. A restart changes no verdict."""
         self._was_stopped = dict.fromkeys(site.hosts, False)
@@ -74,6 +76,8 @@ class Truth:
             (self.attended_at if host.is_in_touch else self.absent_at)[key] = site.now
             if host.power != "on" or host.is_paused or host.faults["network"]:
                 self._lost_at[key] = site.now
+            if host.is_paused:
+                self.paused_at[key] = site.now
             if host.faults["network"]:
                 self.cut_off_at[key] = site.now
             elif site.link == "whole":
