@@ -14,6 +14,7 @@ from serfd.hooks import Agent
 
 from ..alert import ALERTS_MAX, Alert
 from ..reports import Report
+from ..timing import LAG
 from .alert_rules import AlertRules, PendingAlert
 from .notification_log import NotificationLog
 from .sender_choice import SenderChoice
@@ -31,6 +32,8 @@ class Announcements:
         self._sender_choice = sender_choice
         self._waiting: dict[str, Alert | None] = {}
         """By key, the notice whose beginning an event has told; None if it has told its end."""
+        self._cleared_at: dict[str, float] = {}
+        """By key, the date of each all-clear of the last `LAG` seconds that has ended no notice."""
 
     def accepted(self, report: Report) -> bool:
         """Take an event that the receiver has accepted; return whether a round must record it."""
@@ -55,6 +58,7 @@ class Announcements:
 
     async def record(self) -> None:
         """Bring the log up to date, and pass it to the reporter, which may be another member."""
+        self._renew_all_clears()
         if not self._waiting:
             return
         reporter = await self._sender_choice.reporter()
@@ -68,7 +72,10 @@ class Announcements:
         changed = []
         for key, notice in waiting.items():
             known = self._told.open.get(key)
-            if notice is not None and (known is None or known.is_held):
+            self._cleared_at.pop(key, None)
+            if notice is None and known is None and len(self._cleared_at) < ALERTS_MAX:
+                self._cleared_at[key] = now
+            elif notice is not None and (known is None or known.is_held):
                 changed.append(replace(notice, began=now))
             elif notice is None and known is not None and known.is_muted:
                 # The receiver has heard the all-clear, so a relapse must be told anew.
@@ -76,3 +83,16 @@ class Announcements:
         if changed:
             self._told.amend(changed)
             await self._told.exchange(others)
+
+    def _renew_all_clears(self) -> None:
+        """Record an all-clear again if this node has since learned of the notice that it ends.
+
+        n5 returns from a partition, and posts that an instance passes, by its outdated list. Only
+        then does it learn that n1 has announced the instance's failure meanwhile.
+        """
+        oldest = self._agent.wall_clock() - LAG
+        self._cleared_at = {key: at for key, at in self._cleared_at.items() if at > oldest}
+        for key, cleared_at in self._cleared_at.items():
+            known = self._told.open.get(key)
+            if known is not None and known.began < cleared_at:
+                self._waiting.setdefault(key, None)
