@@ -48,6 +48,9 @@ class MessageNotifier:
         self._backlog = Backlog(poster.format)
         self._in_doubt: set[str] = set()
         """The keys of the notices that another side of a partition may have ended."""
+        self._posted_first: set[str] = set()
+        """The keys that were posted while the end of this node's failure was waiting. If that end
+        was refused, repetitions go before it, and must not be repeated again."""
         self._ran_until = told.last_change()
         """A time until which this node has run before its restart, in seconds since 1970."""
 
@@ -63,13 +66,18 @@ class MessageNotifier:
         if replaced:
             self._told.amend(replaced)  # records their ends without a post
             news = [notice for notice in news if notice not in replaced]
-        if any(map(self._refutes_own_failure, news)):
-            self._in_doubt = set(self._told.open)
+        refutation = next(filter(self._refutes_own_failure, news), None)
+        if refutation is not None:
+            self._in_doubt = self._told.open.keys() - self._posted_first
         self._in_doubt &= snapshot.found.keys()
         news = [*news, *self._repetitions(snapshot)]
         batch = self._backlog.next_post(news)
         if batch and not await self._post(batch):
             return False
+        if refutation is None or refutation in batch:
+            self._posted_first = set()
+        else:
+            self._posted_first |= {notice.key for notice in batch}
         if repeated := [notice for notice in batch if notice.key in self._in_doubt]:
             # Record them as later than any end that the other side may have posted meanwhile.
             self._told.insist(repeated)

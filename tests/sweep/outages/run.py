@@ -9,6 +9,7 @@ from serfd.logs.formats import details_of
 from serfd.sim.truth import Shares
 from tests.sweep.audits import Complaint
 from tests.sweep.outages.audit import BRIEF, PATIENCE, STARTUP, Audit
+from tests.sweep.outages.plan import CHAT, FEED
 from tests.sweep.outages.site import Site
 from tests.sweep.outages.truth import Truth
 from tests.sweep.stand_ins import IN_MEMORY, logging_to
@@ -21,6 +22,8 @@ CATCH_UP = 45.0
 """Seconds after its pause in which a daemon may list the members that have failed as silent."""
 CALM = 20
 """Seconds for which the run goes on after everything has been well for two minutes."""
+POSTS_MAX = 300
+"""The most posts to the chat or the feed in one run; a run with many faults has about 80."""
 SETTLING_MAX = 900.0
 """Seconds after the end of the last fault in which everything must really work again."""
 
@@ -44,6 +47,9 @@ class OutageRun:
                 for daemon in filter(None, (one.daemon for one in site.hosts.values())):
                     daemon.end()
         self._audit.count_outages()
+        for receiver in CHAT, FEED:
+            if (posts := site.posts[receiver]) > POSTS_MAX:
+                self._complain(site.now, f"flood: {receiver} has got {posts} posts")
         self.complaints += self._feed_audit.complaints
         for at, record in site.log:
             if "Traceback" in (details := details_of(record) or ""):
