@@ -50,7 +50,7 @@ class MessageNotifier:
         """The keys of the notices that another side of a partition may have ended."""
         self._posted_first: set[str] = set()
         """The keys that were posted while the end of this node's failure was waiting. If that end
-        was refused, repetitions go before it, and must not be repeated again."""
+        was refused, repetitions go before it, and are not due again until it has been accepted."""
         self._ran_until = told.last_change()
         """A time until which this node has run before its restart, in seconds since 1970."""
 
@@ -74,6 +74,10 @@ class MessageNotifier:
         batch = self._backlog.next_post(news)
         if batch and not await self._post(batch):
             return False
+        if refutation in batch and self._posted_first:
+            # The other side's ends may have come meanwhile, so the repetitions must follow too.
+            self._in_doubt |= self._posted_first & snapshot.found.keys()
+            self._plan_another_round()
         if refutation is None or refutation in batch:
             self._posted_first = set()
         else:

@@ -205,6 +205,33 @@ def test_the_sides_of_a_flapping_link_do_not_leave_an_all_clear(
 
 
 @pytest.mark.slow
+def test_ends_that_are_refused_after_a_flap_cause_no_flood_and_no_all_clear(
+    serf_cluster, receiver, table
+):
+    def refuses(post):
+        if post["state"] == "resolved" and cluster.now < accepts_at:
+            return True
+        accepted.append(post)
+        return False
+
+    cluster = serf_cluster(4)
+    accepted = []
+    accepts_at = cluster.now + 150
+    receiver.refuses = refuses
+    body = '{"state": "$state", "subject": "$subject"}'
+    cluster.load("webhook", on=["n1", "n3"], **table, body=body)
+    with cluster.partition("n3", "n4"):
+        cluster.run(30)
+    cluster.run(5)
+    with cluster.errors_allowed(), cluster.partition("n3", "n4"):
+        cluster.run(200)
+        assert len(accepted) < 30
+        last_words = {post["subject"]: post["state"] for post in accepted}
+        firing = {name for name, state in last_words.items() if state == "firing"}
+        assert firing >= {"n1", "n2"} or firing >= {"n3", "n4"}
+
+
+@pytest.mark.slow
 def test_a_change_that_was_not_posted_does_not_undo_an_end_that_was(serf_cluster):
     cluster = serf_cluster(2)
     ours, theirs = (each.told for each in cluster.load(Notifier, on=cluster.names))
