@@ -240,9 +240,9 @@ class Audit:
 
 
 def _tells(told, thing, spell):
-    if thing == QUEUE and spell.is_down and QUEUE_STAYS in told:
+    if thing in told or (thing == QUEUE and spell.is_down and QUEUE_STAYS in told):
         return True
-    return any(each.kind == "member" for each in told) if thing == LINK else thing in told
+    return thing == LINK and any(each.kind == "member" for each in told)
 
 
 def _things_of_feed(post):
@@ -289,6 +289,8 @@ def _thing_of_problem(kind, subject, cause):
 
 def _things_of_status(status):
     things = {Thing("member", name) for name in status.failed}
+    if status.silent:  # behind a link that works one way, a member may never declare them failed
+        things.add(LINK)
     for one in status.outages:
         if one.kind == "instance":
             things.add(Thing("instance", one.instance, one.member))

@@ -1,6 +1,7 @@
 """The receivers that the daemons of a site post to."""
 
 import json
+import re
 from bisect import bisect
 from datetime import datetime
 
@@ -95,6 +96,10 @@ class Feed(Chat):
             return
         kind = "instance" if post["event"] == "service-changed" else "member"
         is_down = post["event"] == "member-failed" or post["health"] == "critical"
+        if kind == "instance":  # if one is removed, the others may all be down
+            state = "firing" if re.search("; 0 of [1-9]", post["summary"]) else "resolved"
+            service = {"kind": "service", "subject": post["service"], "state": state}
+            self._keep(reporter, post | service | {"key": ("service", post["service"])})
         post |= {"kind": kind, "subject": post["name"], "severity": "critical"}
         post |= {"key": _key_of_event(post), "state": "firing" if is_down else "resolved"}
         self._keep(reporter, post)

@@ -23,7 +23,7 @@ def complaints(state, *, is_told, seconds=PATIENCE + 1, without_reporter=(), sha
     for now in range(int(seconds)):
         audit.take(now, {WEB: state}, has_reporter=now not in without_reporter)
     audit.alerts([ALERT] if is_told else [])
-    status = SimpleNamespace(failed=[], problems=[], outages=[ROW] if is_told else [])
+    status = SimpleNamespace(failed=[], silent=[], problems=[], outages=[ROW] if is_told else [])
     audit.status("n1", status, starting=set())
     audit.count_outages()
     return {what.partition(":")[0] for _, what in audit.complaints}
@@ -33,6 +33,18 @@ def test_an_outage_needs_an_alert_and_a_row_after_two_minutes():
     assert complaints(DOWN, is_told=False) == {"no alert (service)", "no row (service)"}
     assert complaints(DOWN, is_told=True) == set()
     assert complaints(DOWN, is_told=False, seconds=PATIENCE) == set()
+
+
+@pytest.mark.parametrize(
+    ("thing", "silent", "is_told"),
+    [(LINK, ["n2"], True), (LINK, [], False), (Thing("member", "n2"), ["n2"], False)],
+)
+def test_a_silent_member_tells_only_of_a_broken_link(thing, silent, is_told):
+    audit = Audit(Shares())
+    for now in 0, PATIENCE:
+        audit.take(now, {thing: DOWN}, has_reporter=True)
+    audit.status("n1", SimpleNamespace(failed=[], silent=silent, problems=[], outages=[]), set())
+    assert (not audit.complaints) is is_told
 
 
 def test_what_is_well_has_neither_after_two_minutes():
@@ -73,7 +85,7 @@ def test_only_a_member_that_is_alone_and_says_so_need_not_list_a_service(is_alon
     for now in 0, PATIENCE:
         audit.take(now, dict.fromkeys(things, DOWN), has_reporter=True)
     check = SimpleNamespace(kind="check", subject="service:app", cause="", members=["n1"])
-    status = SimpleNamespace(failed=[], problems=[check], outages=[], doubt=doubt)
+    status = SimpleNamespace(failed=[], silent=[], problems=[check], outages=[], doubt=doubt)
     audit.status("n1", status, starting=set(), is_alone=is_alone)
     found = {what.partition(":")[0] for _, what in audit.complaints}
     assert found == {f"no row ({kind})" for kind in unlisted}
