@@ -6,6 +6,7 @@ import pytest
 from serfd.errors import WireError
 from serfd.serf.missing import INSTANCES_MAX, LEAVES_MAX
 from serfd.sim.cluster import Cluster
+from serfd.wire.maintenance_marks import with_mark
 from serfd.wire.missing_messages import (
     SIZE_MAX,
     InstanceRow,
@@ -14,6 +15,7 @@ from serfd.wire.missing_messages import (
     decode_missing,
     encode_missing,
 )
+from serfd.wire.serf_messages import encode_tags
 
 
 @pytest.fixture
@@ -64,6 +66,25 @@ def test_of_two_rows_about_one_life_the_younger_has_the_right_tags(missing):
     for meta, age in ((b"old", 90.0), (b"new", 10.0), (b"old", 90.0)):
         merge(missing, [row(b"gone", meta=meta, age=age)])
     assert missing.by_name["gone"].member.tags == {"role": "new"}
+
+
+@pytest.mark.parametrize(
+    ("ltime", "age", "away_for"),
+    [(50, 40.0, 40), (49, 40.0, 5), (50, 500.0, 5)],
+    ids=["the same absence", "an earlier Lamport time", "before the last join"],
+)
+def test_a_reboot_that_a_node_has_only_heard_of_gets_the_earliest_date(ltime, age, away_for):
+    """The first row has waited in the socket of a paused node, so its age is too low."""
+    cluster = Cluster(3, seed=1)
+    layer = cluster.processes["n0"].node.layer
+    layer.membership.clock.observe(100)
+    cluster.pass_time(60)
+    cluster.kill("n2")
+    cluster.run_until(lambda: "n2" in layer.missing.by_name, 60)
+    meta = with_mark(encode_tags({"health": "maint"}, protocol=4), "expected")
+    merge(layer.missing, [row(b"n2", 50, meta=meta, age=5.0)])
+    merge(layer.missing, [row(b"n2", ltime, meta=meta, age=age)])
+    assert round(cluster.now - layer.missing.by_name["n2"].at) == away_for
 
 
 def test_an_invalid_row_or_an_unknown_field_costs_no_other_row():
