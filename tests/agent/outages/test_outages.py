@@ -150,6 +150,19 @@ def test_return_timeout_does_not_begin_anew_on_a_node_that_was_paused(shop):
     assert shop.down("n1") == shop.down("n2") == SHOP_ON_N3
 
 
+def test_a_host_that_began_its_reboot_in_a_rack_that_was_cut_off_stays_down(shop):
+    shop = shop(size=6, return_timeout="20s")
+    with shop.cluster.simulation.partition({"n2", "n3"}):
+        shop.cluster.run(90)
+        shop.agent("n3").registry.set_maintenance("", enable=True, until_restart=True)
+        shop.cluster.run(3)
+        shop.cluster.leave("n3")
+        shop.cluster.run(60)
+    for _ in range(60):
+        shop.cluster.run(1)
+        assert all(shop.down(name) >= SHOP_ON_N3 for name in ("n1", "n4", "n5", "n6"))
+
+
 def test_a_host_whose_tags_leave_room_only_for_its_health_is_expected_back_too(shop):
     shop = shop(return_timeout="20s")
     agent = shop.agent("n3")
