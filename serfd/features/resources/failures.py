@@ -39,6 +39,8 @@ class _Failure:
         self.fault = fault
         """What this node has last found wrong while it held the resource."""
         self.has_failed_elsewhere = False
+        self.may_be_outdated = False
+        """Whether this process was suspended, and has not asked about the resource since."""
         self.timer = Timer(agent.reactor, ask)
         self.problem = ProblemSlot(agent.report_problem)
 
@@ -49,6 +51,9 @@ class _Failure:
 
     def show(self) -> None:
         """List the warning, in the holder's words for as long as those are true."""
+        if self.may_be_outdated and self.report.fault is None:
+            self.problem.set(None)
+            return
         # Without `may_pass`, the alert is due at once: a failover has been tried, and has not
         # helped.
         problem = replace(self.fault, may_pass=not self.has_failed_elsewhere)
@@ -143,6 +148,11 @@ class Failures:
         """Ask the holder and voters; end the warning if the resource works, or else ask again."""
         failure = self._by_resource[key]
         own = failure.report
+        # The resource may have worked elsewhere during a suspension, and so have ended its alert.
+        is_catching_up = self._agent.outages.situation().is_catching_up
+        if is_catching_up:
+            failure.may_be_outdated = True
+            failure.show()
         others = sorted(failure.informants - {self._agent.name})
         found = await self._survey(others, Ask(*key))
         if self._by_resource.get(key) is not failure:  # it has ended during the question
@@ -160,7 +170,8 @@ class Failures:
             self.end(*key)
             return
         failure.has_failed_elsewhere |= any(report.condition == FAILS for report in reports)
+        failure.may_be_outdated = is_catching_up
         failure.show()
         # Ask often only while a failover may be about to end the warning.
-        is_decided = is_failing_here or failure.has_failed_elsewhere
+        is_decided = (is_failing_here or failure.has_failed_elsewhere) and not is_catching_up
         self._plan_question(failure, INTERVAL if is_decided else FAILOVER_INTERVAL)

@@ -183,6 +183,26 @@ def test_a_member_that_was_cut_off_ends_its_warning_as_soon_as_it_returns(serf_c
     assert not any("worked on no member" in it.cause for it in hosts.warnings())
 
 
+@pytest.mark.parametrize("has_worked", [True, False])
+def test_a_member_that_was_paused_lists_its_warning_only_if_that_is_true(serf_cluster, has_worked):
+    hosts = Hosts(cluster := serf_cluster(3))
+    hosts.units["db"] = retries
+    db = {"unit": "db.service", "check": ["is-active", "db"], "give_up_after": "10s", "quorum": 2}
+    cluster.load(hosts.plugin, "owner", on=[*PAIR, "n3"], things={"db": db})
+    cluster.run(200)
+    hosts.units["db"] = runs if has_worked else retries
+    reactor = cluster._hosts["n1"].daemon.reactor
+    reactor.hold()
+    cluster.simulation.pause("n1", 100)
+    cluster.simulation.after(100, reactor.release)
+    cluster.run(100.001)
+    listed = []
+    for _ in range(100):
+        listed.append(any(it.kind == "owner" for it in cluster.problems(on="n1")))
+        cluster.run(0.05)
+    assert listed[-1] is any(listed) is not has_worked
+
+
 def test_a_unit_that_keeps_crashing_is_a_warning_and_is_left_alone(hosts):
     hosts.units["db"] = crashes
     hosts.load(db={"give_up_after": "10s"})
