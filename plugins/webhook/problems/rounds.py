@@ -14,11 +14,10 @@ A round takes these steps:
 """
 
 import math
-from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
 
-from serfd.hooks import Agent, MemberEvent, Timer, _bundled
+from serfd.hooks import Agent, MemberEvent, Timer
 from serfd.hooks._bundled import may_act, situation_of
 
 from ..alert import INSTANCE, Alert
@@ -26,22 +25,19 @@ from ..formats.alertmanager import Alerts
 from ..posting import Poster
 from ..reports import Report
 from ..timing import (
-    CONNECT_TIME,
     GATHER_TIME,
     INTERVAL,
     REACTION_TIME,
-    RETRY,
     RETRY_INTERVAL,
     RETURN_TIME,
     ROUND_INTERVAL,
-    SLOW_CONNECT_TIME,
-    TAKEOVER_TIME,
 )
 from .alert_rules import AlertRules, PendingAlert, ProblemSnapshot, without_consequences
 from .announcements import Announcements
 from .changes import Changes, changes_of
 from .notification_log import NotificationLog
 from .notifiers import AlertmanagerNotifier, MessageNotifier, Notifier
+from .reconnection import Reconnection
 from .roles import ReporterRole, ReporterSearch, role_in
 from .sender_choice import SenderChoice
 from .unheld import UnheldResources
@@ -96,13 +92,7 @@ class Rounds:
         self._pace = _Pace.IDLE
         self._role = ReporterRole.BYSTANDER
         """This node's role in its last round, if it has completed that role's first steps."""
-        self._may_be_cut_off = False
-        """Whether the receiver has not answered, so that the members which this node misses may be
-        well. That holds even if the members near this node give it trust in its view."""
-        self._returned_at = -math.inf
-        """When this node, as a standby, has last reached the receiver again."""
-        self._slow_test_at = math.inf
-        """When the test of the connection gets more time; infinite while it does not fail."""
+        self._reconnection = Reconnection(agent, poster)
         self._settled_at = -math.inf
         """After a pause of this process, when its own problems have had the time to end."""
         self._first_found_at: dict[str, float] = {}
@@ -121,11 +111,16 @@ class Rounds:
         """Plan a round, because something may have changed; later on members that rank lower."""
         self._timer.set_within(REACTION_TIME + self._sender_choice.reaction_delay)
 
+    async def stop(self) -> None:
+        """End what runs in the background, and finish writing the log."""
+        self._reconnection.stop()
+        await self.told.stop()
+
     def _prepare_takeover(self, was_unanswered: bool) -> None:  # noqa: FBT001 - a callback
         """This node has told a reporter that it reaches the receiver, so that one may yield."""
         # Both may have been cut off, and this node is only the first to notice the return.
         if was_unanswered and self._rules.wants_problems:
-            self._returned_at = self._agent.reactor.seconds()
+            self._reconnection.standby_connected()
         self._timer.set_within(GATHER_TIME)
 
     def _event_accepted(self, report: Report) -> None:
@@ -241,27 +236,18 @@ class Rounds:
         return await self._plan_next(snapshot, changes, is_accepted=is_accepted)
 
     async def _delay_if_cut_off(self) -> float:
-        """Return the seconds to wait if this node may be the one that is cut off; 0 to post now.
-
-        n5 loses its network, alone or with its rack, and sees the others fail. When the network
-        returns, n5 can reach the receiver a moment before it has met them again.
-        """
+        """Return the seconds to wait if this node may be the one that is cut off; 0 to post now."""
         agent = self._agent
-        has_just_returned = agent.reactor.seconds() < self._returned_at + TAKEOVER_TIME
-        if agent.trust and not (self._may_be_cut_off or has_just_returned):
+        if not self._reconnection.is_awaited:
             return 0.0
-        if not await self._can_connect():
+        if not await self._reconnection.can_connect():
             if agent.trust:
                 self._poster.report_unreachable()
                 await self._sender_choice.yield_if_cut_off()
             return RETRY_INTERVAL
         # The receiver is reachable, so end the problem "does not accept posts" rather than post it.
         await self._poster.review_problem(is_standing_by=False)
-        with suppress(AttributeError):  # a daemon of 0.15.0 may have loaded this file
-            _bundled.note_network_return(agent)
-        await agent.sleep(min(RETURN_TIME, agent.hook_timeout / 4))
-        self._may_be_cut_off = False
-        self._returned_at = -math.inf
+        await self._reconnection.meet_others()
         # The changes were found before the wait, so begin a new round if this node trusts its view
         # now, or may not judge at all. Otherwise it is still alone although its network works, and
         # posts what it has found.
@@ -270,25 +256,13 @@ class Rounds:
             return REACTION_TIME
         return 0.0
 
-    async def _can_connect(self) -> bool:
-        """Test the connection. Nothing is posted until that works, so some tests get more time."""
-        now = self._agent.reactor.seconds()
-        limit = CONNECT_TIME
-        if now >= self._slow_test_at:
-            self._slow_test_at = math.inf
-            limit = max(limit, min(SLOW_CONNECT_TIME, self._agent.hook_timeout / 3))
-        if await self._poster.can_connect(limit):
-            self._slow_test_at = math.inf
-            return True
-        self._slow_test_at = min(self._slow_test_at, now + RETRY.longest)
-        return False
-
     async def _plan_next(
         self, snapshot: ProblemSnapshot, changes: Changes, *, is_accepted: bool
     ) -> float:
         """Return the seconds until the next round; after a failed post, another may take over."""
         if not is_accepted:
-            self._may_be_cut_off = self._rules.wants_problems and self._poster.is_unanswered
+            if self._rules.wants_problems:
+                self._reconnection.post_failed()
             await self._sender_choice.yield_if_cut_off()
             return RETRY_INTERVAL
         return max(

@@ -358,14 +358,15 @@ def test_members_that_cannot_reach_the_receiver_yield_problems_and_events(
     assert sorted(post.get("name", "problems") for post in posts) == [*"abcd", "problems"]
 
 
+@pytest.mark.parametrize(("seconds", "timeout"), [(5, "10s"), (14, "20s")])
 def test_a_problem_is_posted_if_connecting_is_slow_after_an_unanswered_post(
-    cluster, receiver, table, told, monkeypatch
+    cluster, receiver, table, told, monkeypatch, seconds, timeout
 ):
     async def after_a_slow_lookup(deadline, begin):
-        await poster._agent.sleep(min(5, deadline - poster._now()))
+        await poster._agent.sleep(min(seconds, deadline - poster._now()))
         return await request(deadline, begin)
 
-    cluster.load("webhook", on="n1", **table)
+    cluster.load("webhook", on="n1", **table, timeout=timeout)
     receiver.unplug()
     cluster.load(Part, on="n4").report(BACKUP)
     cluster.run(20)

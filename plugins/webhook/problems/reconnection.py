@@ -1,0 +1,85 @@
+"""`Reconnection`: holds a reporter's posts back until it has its network, and has met the others.
+
+n5 loses its network, alone or with its rack, and sees the others fail. When the network returns, n5
+can reach the receiver a moment before it has met them again. It must not post their failures then.
+"""
+
+import math
+from contextlib import suppress
+
+from twisted.internet.defer import CancelledError, Deferred
+
+from serfd.hooks import Agent, Wakeup, _bundled
+
+from ..posting import Poster
+from ..timing import CONNECT_TIME, RETURN_TIME, TAKEOVER_TIME
+
+
+class Reconnection:
+    """Knows whether this node may have been cut off, and tests its connection to the receiver."""
+
+    def __init__(self, agent: Agent, poster: Poster) -> None:
+        self._agent = agent
+        self._poster = poster
+        self._suspected_until = -math.inf
+        self._test: Deferred[None] | None = None
+        self._test_ended = Wakeup(agent.reactor)
+        self._connected_at = -math.inf
+        """When a test has succeeded whose result `can_connect` has not returned yet."""
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether the members that this node misses may be well.
+
+        That can be so even if the members near this node give it trust in its view.
+        """
+        return not self._agent.trust or self._now() < self._suspected_until
+
+    def post_failed(self) -> None:
+        """Note a failed post. Any answer to it shows that this node has its network."""
+        self._suspected_until = math.inf if self._poster.is_unanswered else -math.inf
+
+    def standby_connected(self) -> None:
+        """Note that this node, which may be about to take over, reaches the receiver again."""
+        self._suspected_until = max(self._suspected_until, self._now() + TAKEOVER_TIME)
+
+    async def can_connect(self) -> bool:
+        """Return within `CONNECT_TIME` whether a test of the connection has succeeded.
+
+        A test gets as much time as a post, since a name server may be slow. One that takes longer
+        than this call goes on in the background, where it delays neither a takeover nor a stop.
+        """
+        if not (self._has_connected() or self._is_testing()):
+            self._test = Deferred.fromCoroutine(self._run_test())
+        await self._test_ended.until(lambda: not self._is_testing(), CONNECT_TIME)
+        has_connected = self._has_connected()
+        self._connected_at = -math.inf
+        return has_connected
+
+    async def meet_others(self) -> None:
+        """Give this node, whose network has returned, the time to meet the members it misses."""
+        agent = self._agent
+        with suppress(AttributeError):  # a daemon of 0.15.0 may have loaded this file
+            _bundled.note_network_return(agent)
+        await agent.sleep(min(RETURN_TIME, agent.hook_timeout / 4))
+        self._suspected_until = -math.inf
+
+    def stop(self) -> None:
+        """End the test that is under way."""
+        if self._test is not None:
+            self._test.cancel()
+
+    async def _run_test(self) -> None:
+        with suppress(CancelledError):
+            if await self._poster.can_connect(within=math.inf):
+                self._connected_at = self._now()
+        self._test_ended.wake()
+
+    def _is_testing(self) -> bool:
+        return self._test is not None and not self._test.called
+
+    def _has_connected(self) -> bool:
+        return self._now() < self._connected_at + TAKEOVER_TIME
+
+    def _now(self) -> float:
+        return float(self._agent.reactor.seconds())
