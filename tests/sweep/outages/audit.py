@@ -52,6 +52,8 @@ class Audit:
         """Since when the chat has had each warning that is still open, by its key."""
         self._covered_at = {}
         """When the feed last had an open post about each thing that is down."""
+        self._single_at = -inf
+        """When at most one alert about `queue` last fired."""
         self._wave_at = -inf
         """When a message about an instance of `pool` was last open."""
         self._explained_at = -inf
@@ -91,8 +93,11 @@ class Audit:
             spell.is_due |= now >= spell.due
         self._limited = {thing for thing, state in states.items() if state.limit}
 
-    def alerts(self, firing):
-        """Judge the alerts that fire now. Only a missing one is excused by a lack of reporters."""
+    def alerts(self, firing, twins=()):
+        """Judge the alerts that fire now. Only a missing one is excused by a lack of reporters.
+
+        The reporters of `twins` could not know of an earlier alert, and have two minutes to learn.
+        """
         told = set(map(_thing_of_alert, firing))
         warnings = (labels for labels in firing if labels.get("severity") == "warning")
         self._warned_at |= {(it["kind"], it.get("subject", "")): self._now for it in warnings}
@@ -107,6 +112,10 @@ class Audit:
             for it in firing
             if it.get("kind") == "owner" and _thing_of_alert(it) in (QUEUE, QUEUE_STAYS)
         ]
+        if len(of_queue) <= 1:
+            self._single_at = self._now
+        if self._now < self._single_at + PATIENCE:
+            of_queue = [it for it in of_queue if it not in twins]
         if len(of_queue) > 1 and QUEUE in dict(self._due()):
             self._complain(f"several alerts (resource): {of_queue}")
         if self.is_all_well:

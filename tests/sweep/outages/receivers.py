@@ -12,11 +12,21 @@ class Alertmanager:
     def __init__(self, site):
         self._site = site
         self._ends, self._causes = {}, {}
+        self._knowing = {}
+        """For each alert that no post has resolved, the reporters that can know of it."""
+        self._twins = set()
+
+    def tick(self):
+        _share(self._site, self._knowing.values())
 
     def firing(self):
         """Return the labels of the alerts that fire now, each with the annotation `cause`."""
         firing = (labels for labels, end in self._ends.items() if end > self._site.wall_clock())
         return [dict(labels, cause=self._causes[labels]) for labels in firing]
+
+    def twins(self):
+        """Return the alerts whose reporter could not know of one that differs only in `member`."""
+        return [dict(labels, cause=self._causes[labels]) for labels in self._twins]
 
     def post(self, reporter, body):
         now = self._site.wall_clock()
@@ -27,6 +37,18 @@ class Alertmanager:
                 verb = "raises" if end > now else "resolves"
                 self._site.record.note(reporter, verb, " ".join(value for _, value in labels))
             self._ends[labels], self._causes[labels] = end, alert["annotations"]["cause"]
+            if end <= now:
+                self._knowing.pop(labels, None)
+                self._twins.discard(labels)
+            elif labels not in self._knowing:
+                self._note_first_post(reporter, labels)
+
+    def _note_first_post(self, reporter, labels):
+        for other, knowing in self._knowing.items():
+            differences = {name for name, _ in set(labels) ^ set(other)}
+            if differences == {"member"} and reporter not in knowing:
+                self._twins.add(labels)
+        self._knowing[labels] = {reporter}
 
 
 class Chat:
@@ -42,14 +64,12 @@ class Chat:
         of those was in touch."""
 
     def tick(self):
-        """Let the reporters that are in touch with each other share what they have posted."""
         site = self._site
-        there = {key for key in site.plan.reporters if site.hosts[key].is_in_touch}
+        there = _reporters_in_touch(site)
         for key, knowing in self._knowing.items():
             if knowing.isdisjoint(there):
                 self._unknown_at.setdefault(key, []).append(site.now)
-            for side in (there & site.side, there - site.side):
-                knowing |= side if knowing & side else set()
+        _share(site, self._knowing.values())
 
     def unknown(self, longer_than, within):
         """Return the last words that no reporter could know of for so many of the last seconds."""
@@ -103,6 +123,18 @@ class Feed(Chat):
         post |= {"kind": kind, "subject": post["name"], "severity": "critical"}
         post |= {"key": _key_of_event(post), "state": "firing" if is_down else "resolved"}
         self._keep(reporter, post)
+
+
+def _reporters_in_touch(site):
+    return {key for key in site.plan.reporters if site.hosts[key].is_in_touch}
+
+
+def _share(site, groups):
+    """Add to each group of reporters that know of a post those that are in touch with one."""
+    there = _reporters_in_touch(site)
+    for knowing in groups:
+        for side in (there & site.side, there - site.side):
+            knowing |= side if knowing & side else set()
 
 
 def _key_of_event(post):

@@ -82,7 +82,8 @@ class OutageRun:
         has_reporter = any(one.is_in_touch and not one.faults["receiver"] for one in reporters)
         states = self._truth.states()
         audit.take(site.now, states, has_reporter=has_reporter)
-        audit.alerts(site.alertmanager.firing())
+        site.alertmanager.tick()
+        audit.alerts(site.alertmanager.firing(), site.alertmanager.twins())
         if self.plan.chat == "judged":
             site.chat.tick()
             audit.chat(site.chat.still_open(), site.chat.unknown(BRIEF, PATIENCE))

@@ -185,6 +185,17 @@ def test_a_resource_that_works_nowhere_needs_exactly_one_warning(members, compla
     assert "".join(what.partition(":")[0] for _, what in audit.complaints) == complaint
 
 
+@pytest.mark.parametrize(("seconds", "is_fault"), [(PATIENCE - 1, False), (PATIENCE, True)])
+def test_the_warnings_of_reporters_that_had_not_met_may_overlap_for_two_minutes(seconds, is_fault):
+    audit = Audit(Shares())
+    warning = {"alertname": "SerfProblem", "kind": "owner", "subject": "owner queue", "cause": ""}
+    first, second = (warning | {"member": name} for name in ("n1", "n2"))
+    for now, firing in (0, []), (PATIENCE, [first]), (PATIENCE + seconds, [first, second]):
+        audit.take(now, {QUEUE: DOWN}, has_reporter=True)
+        audit.alerts(firing, twins=[second])
+    assert bool(audit.complaints) is is_fault
+
+
 @pytest.mark.parametrize(("stays", "complaint"), [({}, ""), ({QUEUE_STAYS: WELL}, "false alert")])
 def test_the_warning_that_a_holder_stays_needs_a_check_that_warns(stays, complaint):
     audit = Audit(Shares())
