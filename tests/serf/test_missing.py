@@ -87,6 +87,21 @@ def test_a_reboot_that_a_node_has_only_heard_of_gets_the_earliest_date(ltime, ag
     assert round(cluster.now - layer.missing.by_name["n2"].at) == away_for
 
 
+def test_hearsay_does_not_revive_a_missing_member_that_nobody_has_seen_fail():
+    cluster = Cluster(3, seed=1)
+    cluster.pause("n2", 60)
+    cluster.pass_time(20)
+    cluster.kill("n1")
+    layer = cluster.restart("n0", rejoin=False).node.layer
+    cluster.start("n3")
+    cluster.join("n0", "n3")
+    merge(layer.missing, [row(b"n1", 1, is_presumed=True)])
+    cluster.pass_time(41)
+    cluster.join("n0", "n2")
+    cluster.pass_time(10)
+    assert [name for name in ("n1", "n2") if layer.members.get(name)] == ["n2"]
+
+
 def test_an_invalid_row_or_an_unknown_field_costs_no_other_row():
     newer = {**msgspec.to_builtins(row(b"a"), builtin_types=(bytes,)), "colour": "red"}
     data = msgspec.msgpack.encode({"missing": [{"name": 7}, newer], "left": [[]], "more": 1})
