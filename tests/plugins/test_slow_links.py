@@ -80,6 +80,16 @@ def test_no_member_is_silent_in_the_first_survey_over_a_slow_link(shop, profile,
         assert not timed(site.cluster, site.agent(asker).cluster_status)[0].silent
 
 
+@pytest.mark.parametrize("tenths", range(11, 20))
+def test_no_member_is_silent_in_a_survey_during_which_a_slow_link_recovers(shop, tenths):
+    site = shop(profile="lan", seed=tenths)
+    with slow(site.cluster, "n2"):
+        site.cluster.run(20)
+        survey = Wait(site.cluster, lambda progress: site.agent("n2").cluster_status())
+        site.cluster.run(tenths / 10)
+    assert not survey.result().silent
+
+
 def test_gossip_shows_a_slow_member_to_those_that_have_not_probed_it(serf_cluster):
     cluster = serf_cluster(30)
     with slow(cluster, "n2"):
