@@ -155,8 +155,6 @@ class Site(Cluster):
         """While that link is not whole, the hosts on one of its sides."""
         self.slowed_at = -inf
         """When a link last became slow."""
-        self._has_lost_touch = False
-        """Whether all hosts have restarted without snapshots during a split, and not met yet."""
         self.deploys = Deploys(self)
         self.daemons = []
         """Those that ended too: collecting one would run the `finally` of its coroutines."""
@@ -210,19 +208,6 @@ class Site(Cluster):
             self.after(seconds, self._switch_on, host)
             if is_written_off and seconds > 120:
                 self.after(seconds / 2, self._write_off, host)
-
-    def awaits_join(self):
-        """Whether the link is back, but only the next attempt of a join list can end the split."""
-        hosts = self.hosts.values()
-        if self.link != "whole":
-            is_dark = all(host.power != "on" for host in hosts)
-            self._has_lost_touch |= is_dark and not self.plan.snapshots
-            return False
-        if self._has_lost_touch:
-            there = [host for host in hosts if host.is_in_touch]
-            views = (one.daemon.agent.member(other.name) for one in there for other in there)
-            self._has_lost_touch = None in views
-        return self._has_lost_touch
 
     def cut_power(self, seconds):
         for key in self.hosts:

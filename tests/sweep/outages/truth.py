@@ -86,7 +86,7 @@ class Truth:
                 self._unmissed.add(key)
             elif host.is_in_touch and site.link == "whole":
                 self._unmissed.discard(key)
-        if site.awaits_join() or site.link != "whole":  # the sides rightly disagree about all else
+        if site.link != "whole":  # the sides rightly disagree about all else
             is_plain = site.link == "broken" and all(it.power == "on" for it in site.hosts.values())
             is_plain &= not site.side <= self._unmissed
             self._witnesses = {service: set() for service in self._witnesses}
