@@ -52,6 +52,8 @@ class Audit:
         """Since when the chat has had each warning that is still open, by its key."""
         self._covered_at = {}
         """When the feed last had an open post about each thing that is down."""
+        self._gaps = {}
+        """For each thing, the seconds of the last two minutes in which the feed lacked a post."""
         self._single_at = -inf
         """When at most one alert about `queue` last fired."""
         self._wave_at = -inf
@@ -166,8 +168,14 @@ class Audit:
                 is_told = _tells(told, thing, spell) or self._is_in_a_wave(thing, told)
                 if is_told:
                     self._covered_at[thing] = self._now
-                is_told = self._now <= self._covered_at.get(thing, -inf) + BRIEF
+                else:
+                    is_told = self._is_brief_gap(thing)
                 self._compare(thing, spell, "post in the feed", is_told=is_told)
+
+    def _is_brief_gap(self, thing):
+        earlier = (at for at in self._gaps.get(thing, ()) if at > self._now - PATIENCE)
+        self._gaps[thing] = seconds = [*earlier, self._now]
+        return self._now <= self._covered_at.get(thing, -inf) + BRIEF and len(seconds) <= 2 * BRIEF
 
     def _may_stay(self):
         return QUEUE_STAYS in self._things and QUEUE_STAYS not in dict(self._due())

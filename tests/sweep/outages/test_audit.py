@@ -264,6 +264,16 @@ def test_the_feed_has_little_time_to_restore_the_cover_of_an_outage(gap, is_cove
     assert (not audit.complaints) is is_covered
 
 
+@pytest.mark.parametrize(("every", "is_covered"), [(10, True), (2, False)])
+def test_brief_gaps_in_the_feed_add_up(every, is_covered):
+    audit = Audit(Shares())
+    post = {"event": "problems", "kind": "service", "subject": "web"}
+    for now in range(400):
+        audit.take(now, {WEB: DOWN}, has_reporter=True)
+        audit.feed([] if now % every == 1 else [post])
+    assert (not audit.complaints) is is_covered
+
+
 @pytest.mark.parametrize(
     ("stays", "severity", "is_excused"),
     [({}, "warning", True), ({}, "critical", False), ({QUEUE_STAYS: WELL}, "warning", False)],
