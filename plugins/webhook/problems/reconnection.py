@@ -49,9 +49,14 @@ class Reconnection:
         A test gets as much time as a post, since a name server may be slow. One that takes longer
         than this call goes on in the background, where it delays neither a takeover nor a stop.
         """
-        if not (self._has_connected() or self._is_testing()):
+        if self._is_testing():
+            # TCP retries ever more slowly, so a new test notices the network's return sooner.
+            if await self._poster.can_connect():
+                self.stop()
+                self._connected_at = self._now()
+        elif not self._has_connected():
             self._test = Deferred.fromCoroutine(self._run_test())
-        await self._test_ended.until(lambda: not self._is_testing(), CONNECT_TIME)
+            await self._test_ended.until(lambda: not self._is_testing(), CONNECT_TIME)
         has_connected = self._has_connected()
         self._connected_at = -math.inf
         return has_connected

@@ -11,6 +11,7 @@ from plugins.webhook.problems.changes import changes_of
 from plugins.webhook.reports import Report
 from plugins.webhook.timing import END_DELAY, LIFETIME, REPEAT_INTERVAL, RETRY_INTERVAL
 from serfd.hooks import PASSING_TIME, ConfigError, MemberProblem, NodeProblem
+from serfd.http.client import HttpReply
 from tests.plugins.agents import Idle, agent_in
 from tests.plugins.webhook.chat_messages import sections
 from tests.plugins.webhook.firing_alerts import Firing
@@ -375,6 +376,25 @@ def test_a_problem_is_posted_if_connecting_is_slow_after_an_unanswered_post(
     monkeypatch.setattr(poster, "_request", after_a_slow_lookup)
     receiver.plug_in()
     assert ("firing", BACKUP.kind, BACKUP.subject) in [it for post in told(90) for it in post]
+
+
+def test_a_connection_that_hangs_does_not_delay_the_post_once_the_receiver_is_back(
+    cluster, receiver, table, told, monkeypatch
+):
+    async def unanswered(deadline, begin):
+        await poster._agent.sleep(min(60, deadline - poster._now()))
+        return HttpReply("timed out")
+
+    cluster.load("webhook", on="n1", **table, timeout="60s")
+    receiver.unplug()
+    cluster.load(Part, on="n4").report(BACKUP)
+    cluster.run(20)
+    poster = cluster.plugin("webhook", on="n1")._poster
+    with monkeypatch.context() as patch:
+        patch.setattr(poster, "_request", unanswered)
+        cluster.run(10)
+    receiver.plug_in()
+    assert ("firing", BACKUP.kind, BACKUP.subject) in [it for post in told(20) for it in post]
 
 
 def test_the_problem_of_a_member_that_has_yielded_is_told_and_ends(cluster, receiver, table, told):
