@@ -49,6 +49,7 @@ class Alertmanager:
             if differences == {"member"} and reporter not in knowing:
                 self._twins.add(labels)
         self._knowing[labels] = {reporter}
+        _share(self._site, [self._knowing[labels]])
 
 
 class Chat:
