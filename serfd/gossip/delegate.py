@@ -32,6 +32,9 @@ class Delegate(Protocol):
     def listed_member(self, name: str) -> Peer | None:
         """The member of that name, also if it failed so long ago that gossip has forgotten it."""
 
+    def is_missing(self, name: str) -> bool:
+        """Whether the member is known to be absent, even if nobody has seen it fail."""
+
     def members_joined(self, peers: Sequence[Peer], *, is_news: bool = True) -> None:
         """Members are present that were unknown, failed or left.
 

@@ -4,6 +4,7 @@ import msgspec
 import pytest
 
 from serfd.errors import WireError
+from serfd.events import Service
 from serfd.serf.missing import INSTANCES_MAX, LEAVES_MAX
 from serfd.sim.cluster import Cluster
 from serfd.wire.maintenance_marks import with_mark
@@ -100,6 +101,21 @@ def test_hearsay_does_not_revive_a_missing_member_that_nobody_has_seen_fail():
     cluster.join("n0", "n2")
     cluster.pass_time(10)
     assert [name for name in ("n1", "n2") if layer.members.get(name)] == ["n2"]
+
+
+def test_a_member_that_fails_again_before_its_services_arrive_keeps_its_instances():
+    cluster = Cluster(2, seed=1)
+    layer = cluster.processes["n0"].node.layer
+    merge(layer.missing, [row(b"n2", 1, instances=(InstanceRow("web", "web"),))])
+    cluster.start("n2").node.layer.services.publish([Service(id="web", name="web")])
+    cluster.join("n2", "n0")
+    cluster.run_until(lambda: "n2" in layer.services.lacking, 5, every=0.0001)
+    cluster.kill("n2")
+    stored = {row.name: row for row in layer.missing.memory(0, with_present=True).present}
+    assert [instance.id for instance in stored[b"n2"].instances] == ["web"]
+    cluster.run_until(lambda: "n2" in layer.missing.by_name, 60)
+    assert not layer.members.get("n2").services
+    assert [service.id for service in layer.missing.by_name["n2"].member.services] == ["web"]
 
 
 def test_an_invalid_row_or_an_unknown_field_costs_no_other_row():
