@@ -15,9 +15,11 @@ class Alertmanager:
         self._knowing = {}
         """For each alert that no post has resolved, the reporters that can know of it."""
         self._twins = set()
+        self._sides = ()
 
     def tick(self):
-        _share(self._site, self._knowing.values())
+        self._sides = _sides_in_touch(self._site)
+        _share(self._sides, self._knowing.values())
 
     def firing(self):
         """Return the labels of the alerts that fire now, each with the annotation `cause`."""
@@ -49,7 +51,7 @@ class Alertmanager:
             if differences == {"member"} and reporter not in knowing:
                 self._twins.add(labels)
         self._knowing[labels] = {reporter}
-        _share(self._site, [self._knowing[labels]])
+        _share(self._sides, [self._knowing[labels]])
 
 
 class Chat:
@@ -70,7 +72,7 @@ class Chat:
         for key, knowing in self._knowing.items():
             if knowing.isdisjoint(there):
                 self._unknown_at.setdefault(key, []).append(site.now)
-        _share(site, self._knowing.values())
+        _share(_sides_in_touch(site), self._knowing.values())
 
     def unknown(self, longer_than, within):
         """Return the last words that no reporter could know of for so many of the last seconds."""
@@ -130,11 +132,15 @@ def _reporters_in_touch(site):
     return {key for key in site.plan.reporters if site.hosts[key].is_in_touch}
 
 
-def _share(site, groups):
-    """Add to each group of reporters that know of a post those that are in touch with one."""
+def _sides_in_touch(site):
     there = _reporters_in_touch(site)
+    return there & site.side, there - site.side
+
+
+def _share(sides, groups):
+    """Add to each group of reporters that know of a post those that are in touch with one."""
     for knowing in groups:
-        for side in (there & site.side, there - site.side):
+        for side in sides:
             knowing |= side if knowing & side else set()
 
 
