@@ -5,6 +5,7 @@ import pytest
 
 from serfd.errors import WireError
 from serfd.events import Service
+from serfd.gossip.disputes import STREAMS_MAX
 from serfd.serf.missing import INSTANCES_MAX, LEAVES_MAX
 from serfd.sim.cluster import Cluster
 from serfd.wire.maintenance_marks import with_mark
@@ -101,6 +102,20 @@ def test_hearsay_does_not_revive_a_missing_member_that_nobody_has_seen_fail():
     cluster.join("n0", "n2")
     cluster.pass_time(10)
     assert [name for name in ("n1", "n2") if layer.members.get(name)] == ["n2"]
+
+
+def test_many_missing_members_are_believed_at_once_if_only_tcp_reaches_them():
+    cluster = Cluster(STREAMS_MAX + 4, seed=1)
+    far = list(cluster.processes)
+    layer = cluster.start("a").node.layer
+    cluster.start("b")
+    cluster.join("a", "b")
+    cluster.pass_time(2)
+    merge(layer.missing, [row(name.encode(), 1, is_presumed=True) for name in far])
+    with cluster.cut(far, "ab", packets_only=True), cluster.cut("ab", far, packets_only=True):
+        cluster.join("a", "n0")
+        cluster.run_until(lambda: all(map(layer.members.get, far)), 1.2)
+    assert not layer.missing.by_name
 
 
 def test_a_member_that_fails_again_before_its_services_arrive_keeps_its_instances():
