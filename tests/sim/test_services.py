@@ -186,7 +186,7 @@ def test_a_guessed_maintenance_ends_when_the_member_fails():
     spread(cluster, "n0", withdrawn, WEB)
     with cluster.network.without_streams("n0"):
         publish(cluster, "n0", withdrawn, replace(WEB, health="critical", has_ended=True))
-        cluster.pass_time(1)
+        cluster.pass_time(WAIT_MAX + 1)
         assert healths(cluster, "n0", "n1") == ["maint", "maint"]
         cluster.kill("n0")
     missing = cluster.processes["n1"].node.layer.missing.by_name
