@@ -13,11 +13,14 @@ class Alertmanager:
         self._site = site
         self._ends, self._causes = {}, {}
         self._knowing = {}
-        """For each alert that no post has resolved, the reporters that can know of it."""
+        """For each alert that fires, the reporters that can know of it."""
         self._twins = set()
         self._sides = ()
 
     def tick(self):
+        now = self._site.wall_clock()
+        for labels in [labels for labels in self._knowing if self._ends[labels] <= now]:
+            self._forget(labels)
         self._sides = _sides_in_touch(self._site)
         _share(self._sides, self._knowing.values())
 
@@ -40,10 +43,13 @@ class Alertmanager:
                 self._site.record.note(reporter, verb, " ".join(value for _, value in labels))
             self._ends[labels], self._causes[labels] = end, alert["annotations"]["cause"]
             if end <= now:
-                self._knowing.pop(labels, None)
-                self._twins.discard(labels)
+                self._forget(labels)
             elif labels not in self._knowing:
                 self._note_first_post(reporter, labels)
+
+    def _forget(self, labels):
+        self._knowing.pop(labels, None)
+        self._twins.discard(labels)
 
     def _note_first_post(self, reporter, labels):
         for other, knowing in self._knowing.items():
