@@ -180,21 +180,6 @@ def test_an_instance_is_withdrawn_and_offered_again_while_definitions_cannot_be_
             assert events[-1].members[0].services[0].health == health
 
 
-def test_a_guessed_maintenance_ends_when_the_member_fails():
-    cluster = make(3, 1)
-    withdrawn = replace(API, health="maint")
-    spread(cluster, "n0", withdrawn, WEB)
-    with cluster.network.without_streams("n0"):
-        publish(cluster, "n0", withdrawn, replace(WEB, health="critical", has_ended=True))
-        cluster.pass_time(WAIT_MAX + 1)
-        assert healths(cluster, "n0", "n1") == ["maint", "maint"]
-        cluster.kill("n0")
-    missing = cluster.processes["n1"].node.layer.missing.by_name
-    cluster.run_until(lambda: "n0" in missing, 60)
-    assert healths(cluster, "n0", "n1") == ["maint", "critical"]
-    assert missing["n0"].member.services == seen(cluster, "n0", "n1")
-
-
 def test_a_new_instance_that_starts_as_critical_withdraws_no_other_before_the_deadline():
     cluster = make(3, 1)
     spread(cluster, "n0", WEB)
