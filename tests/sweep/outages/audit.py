@@ -5,7 +5,6 @@ from collections import deque
 from dataclasses import dataclass
 from math import inf
 
-from serfd.agent.outages.rules import GRACE
 from tests.sweep.audits import Complaint
 from tests.sweep.outages.plan import POOL
 from tests.sweep.outages.truth import LINK, QUEUE, QUEUE_STAYS, Thing
@@ -51,9 +50,9 @@ class Audit:
         self._opened_at = {}
         """Since when the chat has had each warning that is still open, by its key."""
         self._covered_at = {}
-        """When the feed last had an open post about each thing that is down."""
+        """When the receiver last had an open post about each thing that is down."""
         self._gaps = {}
-        """For each thing, the seconds of the last two minutes in which the feed lacked a post."""
+        """For each thing, the seconds of the last two minutes in which a post was lacking."""
         self._single_at = -inf
         """When at most one alert about `queue` last fired."""
         self._wave_at = -inf
@@ -139,6 +138,9 @@ class Audit:
             if self._shares.judges(f"seconds {state}: the chat's last word", is_judged):
                 is_told = _tells(told, thing, spell) or self._is_explained(thing, told | excused)
                 is_told |= spell.is_down and self._is_in_a_wave(thing, told | excused)
+                if thing == LINK:
+                    # A side posts its ends before it repeats its own view, at the permitted rate.
+                    is_told = self._is_told_but_for_a_gap(thing, is_told=is_told)
                 if thing == QUEUE and not spell.is_down and self._may_stay():
                     # The warning that it has failed silently goes on as one that it stays.
                     outages = (it for it in still_open if it["severity"] == "critical")
@@ -166,13 +168,13 @@ class Audit:
                 and self._shares.judges("seconds down: the feed", can_post)
             ):
                 is_told = _tells(told, thing, spell) or self._is_in_a_wave(thing, told)
-                if is_told:
-                    self._covered_at[thing] = self._now
-                else:
-                    is_told = self._is_brief_gap(thing)
+                is_told = self._is_told_but_for_a_gap(thing, is_told=is_told)
                 self._compare(thing, spell, "post in the feed", is_told=is_told)
 
-    def _is_brief_gap(self, thing):
+    def _is_told_but_for_a_gap(self, thing, *, is_told):
+        if is_told:
+            self._covered_at[thing] = self._now
+            return True
         earlier = (at for at in self._gaps.get(thing, ()) if at > self._now - PATIENCE)
         self._gaps[thing] = seconds = [*earlier, self._now]
         return self._now <= self._covered_at.get(thing, -inf) + BRIEF and len(seconds) <= 2 * BRIEF
@@ -181,13 +183,10 @@ class Audit:
         return QUEUE_STAYS in self._things and QUEUE_STAYS not in dict(self._due())
 
     def _is_in_a_wave(self, thing, told):
-        """Whether a message about another instance of `pool` stands for this one.
-
-        When the last has ended, a reporter that has just restarted may still give it its `GRACE`.
-        """
+        """Whether a message about another instance of `pool` stands for this one."""
         if any(other.name in POOL for other in told):
             self._wave_at = self._now
-        return thing.name in POOL and self._now <= self._wave_at + GRACE + BRIEF
+        return thing.name in POOL and self._now <= self._wave_at + BRIEF
 
     def _is_explained(self, thing, told):
         """Whether messages about its failed voters stand for a resource that is down.
