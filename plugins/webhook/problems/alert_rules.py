@@ -107,7 +107,7 @@ class AlertRules:
         wanted = [
             outage for outage in outages if self._subscriptions[_NAMES[outage.kind]].is_wanted
         ]
-        found = [self._of_outage(outage, missing.get(outage.member)) for outage in wanted]
+        found = [self._of_outage(outage, missing.get(outage.member), told) for outage in wanted]
         found += self.of_drained_members()
         if self._as_alerts:
             return found
@@ -258,7 +258,9 @@ class AlertRules:
 
     # Outages.
 
-    def _of_outage(self, outage: Outage, missing: Member | None) -> PendingAlert:
+    def _of_outage(
+        self, outage: Outage, missing: Member | None, told: Collection[str] = ()
+    ) -> PendingAlert:
         labels = {"member": outage.member, "service": outage.service, "instance": outage.instance}
         notice = self._notice(
             _NAMES[outage.kind],
@@ -274,8 +276,10 @@ class AlertRules:
             return PendingAlert(notice, not outage.is_pending)
         now = self._agent.reactor.seconds()
         age = now - (self._seen_at or {}).get(_spell_of(outage), now)
+        # To a reporter that has just started, every instance is new. A held one has had its grace.
+        is_pending = outage.is_pending and not (age == math.inf and notice.key in told)
         # The message about a missing member stands for its instances too.
-        if outage.is_pending or notice.due_to:
+        if is_pending or notice.due_to:
             return PendingAlert(notice, is_due=False)
         if _has_event(outage) and self._subscriptions[notice.name].is_announced and age < math.inf:
             return PendingAlert(notice, not self._awaits_event(notice.name, age), has_event=True)

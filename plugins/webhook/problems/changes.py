@@ -86,13 +86,10 @@ def _released(
         if notice.name == INSTANCE and not notice.is_held and key not in ended_keys
     }
     released: Counter[str | None] = Counter()
-    for key, (notice, is_due, has_event) in found.items():
+    for key, (notice, is_due, _) in found.items():
         service = notice.labels.get("service")
         is_uncovered = key in told and told[key].is_held and service not in covered
-        # To a reporter that has just restarted, the outage is pending. But it was due when it was
-        # held, so only its event or its cause is a reason to wait.
-        must_wait = not is_due and (has_event or notice.due_to)
-        if not must_wait and is_uncovered and released[service] < PLACES_MAX:
+        if is_due and is_uncovered and released[service] < PLACES_MAX:
             released[service] += 1
             yield replace(notice, is_muted=False)
 

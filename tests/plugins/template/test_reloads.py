@@ -2,6 +2,8 @@
 
 import os
 
+import pytest
+
 from tests.plugins.template.template_host import Running, template
 
 
@@ -29,12 +31,18 @@ def test_a_reload_without_an_edit_leaves_the_file_alone(serf_cluster, tmp_path):
     assert renderings == []
 
 
-def test_a_template_that_is_replaced_with_the_same_date_is_read_again(serf_cluster, tmp_path):
+@pytest.mark.parametrize("by_link", [False, True])
+def test_a_template_that_is_replaced_with_the_same_date_is_read_again(
+    serf_cluster, tmp_path, by_link
+):
     file = Running(serf_cluster(1), tmp_path, "one")
     file.cluster.run(2)
     date = file.path.stat().st_mtime_ns
     (successor := tmp_path / "next.j2").write_text("two")
     os.utime(successor, ns=(date, date))
+    if by_link:  # as Nix does
+        (link := tmp_path / "link.j2").symlink_to(successor)
+        successor = link
     successor.replace(file.path)
     file.cluster.run(template.POLL_INTERVAL + 2)
     assert file.content == "two"

@@ -80,6 +80,23 @@ def test_further_instances_are_posted_when_the_first_five_end(cluster, table, to
     assert told(2 * END_DELAY) == ["resolved instance"] * released
 
 
+def test_a_held_instance_has_its_grace_when_its_host_returns(cluster, table, told):
+    set_health(cluster, range(PLACES_MAX), "passing")
+    cluster.set_service("n3", "shop")
+    cluster.load("webhook", on="n1", **table())
+    set_health(cluster, range(PLACES_MAX), "critical")
+    told(SOON)
+    cluster.set_service("n3", "shop", "critical")
+    assert told(PASSING_TIME) == []
+    set_health(cluster, range(PLACES_MAX), "passing")
+    cluster.fail("n3")
+    assert "firing instance" not in told(2 * END_DELAY)
+    cluster.restart("n3")
+    cluster.set_service("n3", "shop", "critical")
+    assert told(20) == []
+    assert "firing instance" in told(20)
+
+
 # Events beside problems
 
 
@@ -136,7 +153,7 @@ def test_an_accepted_event_is_not_repeated_even_if_a_later_one_is_given_up(
     assert told(2 * END_DELAY) == ["service-changed"]
 
 
-@pytest.mark.parametrize("healths", [("passing", None), ("passing", "critical", None)])
+@pytest.mark.parametrize("healths", [(), ("passing", None), ("passing", "critical", None)])
 def test_an_expected_service_without_an_instance_is_posted_beside_service_changed(
     serf_cluster, receiver, table, healths
 ):
