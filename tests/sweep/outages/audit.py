@@ -140,7 +140,7 @@ class Audit:
                 is_told |= spell.is_down and self._is_in_a_wave(thing, told | excused)
                 if thing == LINK:
                     # A side posts its ends before it repeats its own view, at the permitted rate.
-                    is_told = self._is_told_but_for_a_gap(thing, is_told=is_told)
+                    is_told = self._is_told_but_for(BRIEF / 2, thing, is_told=is_told)
                 if thing == QUEUE and not spell.is_down and self._may_stay():
                     # The warning that it has failed silently goes on as one that it stays.
                     outages = (it for it in still_open if it["severity"] == "critical")
@@ -168,16 +168,17 @@ class Audit:
                 and self._shares.judges("seconds down: the feed", can_post)
             ):
                 is_told = _tells(told, thing, spell) or self._is_in_a_wave(thing, told)
-                is_told = self._is_told_but_for_a_gap(thing, is_told=is_told)
+                is_told = self._is_told_but_for(BRIEF, thing, is_told=is_told)
                 self._compare(thing, spell, "post in the feed", is_told=is_told)
 
-    def _is_told_but_for_a_gap(self, thing, *, is_told):
+    def _is_told_but_for(self, gap, thing, *, is_told):
+        """Whether a thing lacks a post for at most `gap` seconds, and twice that in two minutes."""
         if is_told:
             self._covered_at[thing] = self._now
             return True
         earlier = (at for at in self._gaps.get(thing, ()) if at > self._now - PATIENCE)
         self._gaps[thing] = seconds = [*earlier, self._now]
-        return self._now <= self._covered_at.get(thing, -inf) + BRIEF and len(seconds) <= 2 * BRIEF
+        return self._now <= self._covered_at.get(thing, -inf) + gap and len(seconds) <= 2 * gap
 
     def _may_stay(self):
         return QUEUE_STAYS in self._things and QUEUE_STAYS not in dict(self._due())

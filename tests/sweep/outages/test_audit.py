@@ -8,7 +8,7 @@ import pytest
 from serfd.sim.truth import Shares
 from tests.sweep import plan_files
 from tests.sweep.outages.audit import BRIEF, PATIENCE, Audit
-from tests.sweep.outages.plan import OutagePlan
+from tests.sweep.outages.plan import POOL, OutagePlan
 from tests.sweep.outages.receivers import Chat, Feed
 from tests.sweep.outages.truth import LINK, QUEUE, QUEUE_STAYS, WELL, State, Thing
 
@@ -117,6 +117,26 @@ def test_the_chats_last_word_must_be_true(states, kinds, complaint):
         audit.take(now, states, has_reporter=True)
     audit.chat([{"kind": kind, "subject": "web", "severity": "warning"} for kind in kinds])
     assert "".join(what.partition(":")[0] for _, what in audit.complaints) == complaint
+
+
+@pytest.mark.parametrize(
+    ("thing", "gap", "is_fault"),
+    [
+        (LINK, 5, False),
+        (LINK, 6, True),
+        (Thing("member", "n2"), 1, True),
+        (Thing("instance", POOL[-1], "n2"), BRIEF, False),
+        (Thing("instance", POOL[-1], "n2"), BRIEF + 1, True),
+    ],
+)
+def test_the_chat_may_briefly_lack_a_link_or_the_rest_of_a_wave(thing, gap, is_fault):
+    member = {"kind": "member", "subject": "n2", "severity": "critical"}
+    first = member | {"kind": "instance", "instance": POOL[0], "name": "n2"}
+    audit = Audit(Shares())
+    for now in range(int(PATIENCE + gap) + 1):
+        audit.take(now, {thing: DOWN}, has_reporter=True)
+        audit.chat([first if thing.kind == "instance" else member] * (now <= PATIENCE))
+    assert bool(audit.complaints) is is_fault
 
 
 @pytest.mark.parametrize(
