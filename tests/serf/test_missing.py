@@ -17,7 +17,7 @@ from serfd.wire.missing_messages import (
     decode_missing,
     encode_missing,
 )
-from serfd.wire.serf_messages import encode_tags
+from serfd.wire.serf_messages import LeaveIntent, encode_tags
 
 
 @pytest.fixture
@@ -131,6 +131,17 @@ def test_a_member_that_fails_again_before_its_services_arrive_keeps_its_instance
     cluster.run_until(lambda: "n2" in layer.missing.by_name, 60)
     assert not layer.members.get("n2").services
     assert [service.id for service in layer.missing.by_name["n2"].member.services] == ["web"]
+
+
+@pytest.mark.parametrize(("is_forced_out", "names"), [(False, {"n1"}), (True, set())])
+def test_a_peer_that_misses_a_left_member_counts_only_after_a_force_leave(is_forced_out, names):
+    cluster = Cluster(3, seed=1)
+    layer = cluster.processes["n0"].node.layer
+    cluster.kill("n1")
+    cluster.run_until(layer.missing.encoded, 60)
+    if is_forced_out:  # as by a Serf agent whose clock is behind the absence's time
+        layer.membership.leave_intent(LeaveIntent(100, "n1", prune=False))
+    assert layer.missing.failed_since_reboot(["n1"], layer.missing.encoded()) == names
 
 
 def test_an_invalid_row_or_an_unknown_field_costs_no_other_row():

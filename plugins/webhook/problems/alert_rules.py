@@ -276,7 +276,7 @@ class AlertRules:
             return PendingAlert(notice, not outage.is_pending)
         now = self._agent.reactor.seconds()
         age = now - (self._seen_at or {}).get(_spell_of(outage), now)
-        # To a reporter that has just started, every instance is new. A held one has had its grace.
+        # To a reporter that has just started, every instance is new. A held one has failed before.
         is_pending = outage.is_pending and not (age == math.inf and notice.key in told)
         # The message about a missing member stands for its instances too.
         if is_pending or notice.due_to:
