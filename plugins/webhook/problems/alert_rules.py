@@ -177,7 +177,9 @@ class AlertRules:
             # The event may be outdated, so both it and the list must say that something is down.
             is_critical = change.after is not None and change.after.health == "critical"
             is_healthy = change.after is not None and change.after.is_healthy
-            for subject, is_down in (instance, is_critical), (vanished(service), not is_healthy):
+            # "0 of 0 healthy" reads as a removal. It omits a missing member that is not listed.
+            is_broken = not is_healthy and change.total > 0
+            for subject, is_down in (instance, is_critical), (vanished(service), is_broken):
                 outage = outages.get(subject.key)
                 notice = self._of_outage(outage or subject, None).notice
                 is_told = is_down and outage is not None and _has_event(outage)
