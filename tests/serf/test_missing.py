@@ -144,6 +144,21 @@ def test_a_peer_that_misses_a_left_member_counts_only_after_a_force_leave(is_for
     assert layer.missing.failed_since_reboot(["n1"], layer.missing.encoded()) == names
 
 
+@pytest.mark.slow
+def test_a_side_that_has_missed_a_members_return_does_not_end_its_failure():
+    cluster = Cluster(5, seed=1)
+    cluster.leave("n1")
+    cluster.pass_time(15)
+    with cluster.partition({"n2", "n3"}):
+        cluster.restart("n1", rejoin=False)
+        cluster.join("n1", "n0")
+        cluster.pass_time(40)
+        cluster.kill("n1")
+        cluster.pass_time(60)
+    cluster.pass_time(200)
+    assert [list(each.node.layer.missing.by_name) for each in cluster.running] == [["n1"]] * 4
+
+
 def test_an_invalid_row_or_an_unknown_field_costs_no_other_row():
     newer = {**msgspec.to_builtins(row(b"a"), builtin_types=(bytes,)), "colour": "red"}
     data = msgspec.msgpack.encode({"missing": [{"name": 7}, newer], "left": [[]], "more": 1})
