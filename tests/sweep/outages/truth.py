@@ -34,6 +34,8 @@ class State(NamedTuple):
 
 CHECK_TIME = 45.0
 """Seconds in which a broken check has failed often enough, and a reporter has heard of that."""
+WAKING_TIME = 15.0
+"""Seconds after a pause in which a daemon has run its checks again."""
 WELL = State(is_down=False)
 LINK = Thing("link", "between two sides")
 """Each side takes the other for dead, so the failure of any member tells that it is broken."""
@@ -91,7 +93,9 @@ class Truth:
             is_plain &= not site.side <= self._unmissed
             self._witnesses = {service: set() for service in self._witnesses}
             self._down_since = dict.fromkeys(self._witnesses, inf)
-            return {LINK: State(is_down=True, hosts=tuple(site.hosts))} if is_plain else {}
+            # As for a member that is cut off: a side that has rebooted is still expected back.
+            limit = min(self._time_to_return(site.hosts[key]) for key in site.side)
+            return {LINK: State(True, limit, hosts=tuple(site.hosts))} if is_plain else {}
         found = {Thing("member", key): self._member(host) for key, host in site.hosts.items()}
         for service, keys in ("app", plan.apps), ("web", plan.engines):
             hosts = [site.hosts[key] for key in keys]
@@ -230,7 +234,9 @@ class Truth:
         warns = any(host.faults["reserve"] for host in self._site.hosts.values())
         # Just after a reboot, a daemon rightly says that the check has not passed yet.
         rebooted = tuple(key for key, it in self._site.hosts.items() if self._time_to_return(it))
-        return None if failing or warns else State(is_down=False, hosts=rebooted)
+        # One that has just woken up has not run the check since its pause began.
+        woken = tuple(key for key, at in self.paused_at.items() if 0 < now - at < WAKING_TIME)
+        return None if failing or warns else State(is_down=False, hosts=rebooted + woken)
 
     def _resource(self):
         """Only its candidates know of it. If none is there, their own alerts stand for it."""
