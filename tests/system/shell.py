@@ -10,7 +10,8 @@ from pathlib import Path
 from tests.system.pages import COMMAND, SAVED, Block, comparable
 from tests.system.processes import LIMIT, until, until_is
 
-_ENDED = re.compile(r"(.*)\nexit status (\d+)\n\Z", re.DOTALL)
+# A job in the background may write after this line.
+_ENDED = re.compile(r"(.*?)\n\[exit status (\d+)\]\n", re.DOTALL)
 
 
 class Shell:
@@ -58,9 +59,9 @@ class Shell:
     def _run(self, command: str, limit: float) -> tuple[int, str]:
         start = len(self._screen.read_text())
         assert self._bash.stdin is not None
-        self._bash.stdin.write(f"{command}\nprintf '\\nexit status %d\\n' $?\n")
+        self._bash.stdin.write(f"{command}\nprintf '\\n[exit status %d]\\n' $?\n")
         self._bash.stdin.flush()
-        until(f"{command} ends", lambda: _ENDED.match(self._screen.read_text(), start), limit=limit)
-        ended = _ENDED.match(self._screen.read_text(), start)
-        assert ended
+        ended = until(
+            f"{command} ends", lambda: _ENDED.match(self._screen.read_text(), start), limit=limit
+        )
         return int(ended[2]), ended[1]
