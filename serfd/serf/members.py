@@ -60,7 +60,7 @@ class MemberRecord:
 
     __slots__ = (
         "_meta", "_tags", "joined_at", "left_at", "peer", "services", "since", "status",
-        "status_ltime", "was_forced",
+        "status_ltime",
     )  # fmt: skip
 
     def __init__(self, peer: Peer, since: float | None) -> None:
@@ -74,8 +74,6 @@ class MemberRecord:
         self.status = Status.ALIVE
         self.status_ltime = 0
         """The Lamport time of the last intent about the member."""
-        self.was_forced = False
-        """Whether it has left after it had failed, as by a `force-leave`."""
         self.joined_at = 0.0
         """When this node last saw the member join or come back; monotonic seconds."""
         self.left_at = 0.0
@@ -342,7 +340,6 @@ class Members:
         self._leave_intent_at.pop(name, None)
         if status is not record.status:
             record.since = self._date()
-        record.was_forced = record.status is Status.FAILED and status is Status.LEFT
         record.status = status
         if status is Status.FAILED:
             self.failed[name] = record

@@ -17,7 +17,7 @@ from serfd.wire.missing_messages import (
     decode_missing,
     encode_missing,
 )
-from serfd.wire.serf_messages import LeaveIntent, encode_tags
+from serfd.wire.serf_messages import encode_tags
 
 
 @pytest.fixture
@@ -133,21 +133,28 @@ def test_a_member_that_fails_again_before_its_services_arrive_keeps_its_instance
     assert [service.id for service in layer.missing.by_name["n2"].member.services] == ["web"]
 
 
-@pytest.mark.parametrize(("is_forced_out", "names"), [(False, {"n1"}), (True, set())])
-def test_a_peer_that_misses_a_left_member_counts_only_after_a_force_leave(is_forced_out, names):
+@pytest.mark.parametrize(("lag", "names"), [(1, []), (2, ["n1"])])
+def test_a_force_leave_ends_a_failure_although_its_time_is_one_behind(lag, names):
+    """Serf's clock does not move when a member leaves and returns without an intent."""
     cluster = Cluster(3, seed=1)
-    layer = cluster.processes["n0"].node.layer
+    missing = cluster.processes["n0"].node.layer.missing
+    merge(missing, leaves=[LeaveRow(b"n1", 20, 0.0)])
     cluster.kill("n1")
-    cluster.run_until(layer.missing.encoded, 60)
-    if is_forced_out:  # as by a Serf agent whose clock is behind the absence's time
-        layer.membership.leave_intent(LeaveIntent(100, "n1", prune=False))
-    assert layer.missing.failed_since_reboot(["n1"], layer.missing.encoded()) == names
+    cluster.run_until(lambda: "n1" in missing.by_name, 60)
+    missing.leave_intent("n1", missing.by_name["n1"].ltime - lag)
+    assert list(missing.by_name) == names
 
 
 @pytest.mark.slow
-def test_a_side_that_has_missed_a_members_return_does_not_end_its_failure():
+@pytest.mark.parametrize("is_forced_out", [False, True])
+def test_a_side_that_has_missed_a_members_return_does_not_end_its_failure(is_forced_out):
     cluster = Cluster(5, seed=1)
-    cluster.leave("n1")
+    if is_forced_out:
+        cluster.kill("n1")
+        cluster.pass_time(40)
+        cluster.force_leave("n0", "n1")
+    else:
+        cluster.leave("n1")
     cluster.pass_time(15)
     with cluster.partition({"n2", "n3"}):
         cluster.restart("n1", rejoin=False)
