@@ -166,6 +166,24 @@ def test_a_side_that_has_missed_a_members_return_does_not_end_its_failure(is_for
     assert [list(each.node.layer.missing.by_name) for each in cluster.running] == [["n1"]] * 4
 
 
+@pytest.mark.slow
+def test_a_prune_that_arrives_late_does_not_end_the_members_next_failure():
+    cluster = Cluster(4, seed=2)
+    cluster.kill("n1")
+    cluster.pass_time(25)
+    with cluster.partition({"n3"}):
+        cluster.force_leave("n0", "n1", prune=True)
+        cluster.pass_time(0.2)
+        cluster.pause("n2", 110)  # with the intent in its queue
+        cluster.pass_time(12)
+    cluster.restart("n1", rejoin=False)
+    cluster.join("n3", "n1")
+    cluster.pass_time(10)
+    cluster.kill("n1")
+    cluster.pass_time(280)
+    assert [list(each.node.layer.missing.by_name) for each in cluster.running] == [["n1"]] * 3
+
+
 def test_an_invalid_row_or_an_unknown_field_costs_no_other_row():
     newer = {**msgspec.to_builtins(row(b"a"), builtin_types=(bytes,)), "colour": "red"}
     data = msgspec.msgpack.encode({"missing": [{"name": 7}, newer], "left": [[]], "more": 1})
