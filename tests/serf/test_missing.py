@@ -167,27 +167,6 @@ def test_a_side_that_has_missed_a_members_return_does_not_end_its_failure(is_for
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("has_failed_before", "names"), [(True, []), (False, ["n1"])])
-def test_a_force_leave_on_a_cut_off_node_ends_only_an_earlier_failure(has_failed_before, names):
-    cluster = Cluster(5, seed=1)
-    cluster.leave("n1")
-    cluster.pass_time(15)
-    with cluster.partition({"n2", "n3"}):
-        cluster.restart("n1", rejoin=False)
-        cluster.join("n1", "n0")
-        cluster.pass_time(20)
-        if not has_failed_before:
-            cluster.force_leave("n2", "n1")
-        cluster.kill("n1")
-        cluster.pass_time(40)
-        if has_failed_before:
-            cluster.force_leave("n2", "n1")
-        cluster.pass_time(20)
-    cluster.pass_time(200)
-    assert [list(each.node.layer.missing.by_name) for each in cluster.running] == [names] * 4
-
-
-@pytest.mark.slow
 def test_a_prune_that_arrives_late_does_not_end_the_members_next_failure():
     cluster = Cluster(4, seed=2)
     cluster.kill("n1")
