@@ -39,7 +39,7 @@ def code_for_children(path):
         ("from plugins.hosts import (\n    Plugin,\n    _block,\n)", True),
         ("from serfd.hooks._bundled import may_act", True),
         ("import serfd.hooks._bundled", True),
-        ("from serfd.testing_pytest import serf_cluster; _ = os._exit", False),
+        ("from serfd.testing import SerfCluster; _ = os._exit", False),
         ("from serfd import __version__", False),
     ],
 )

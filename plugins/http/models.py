@@ -184,7 +184,7 @@ class Problem(Struct):
     """What the client or the operator can do about it."""
 
 
-# A base class with the fields of `Service` that older releases lack.
+# A base class with the later fields of `Service`; see `config/instance_fields.py`.
 _LaterFields: Any = later_fields(Service)
 
 

@@ -1,8 +1,8 @@
 """Who answers at `/v1/NAME/...` if both serfd and a user's plugin called NAME could.
 
-Since 0.2.0, every path that serfd does not use belongs to the plugin of that name. A path that a
-later release adds must not take that away: there, the plugin is asked first, and serfd answers only
-if the plugin returns None.
+Every path that serfd does not use belongs to the plugin of that name. A path that a later release
+adds must not take that away: there, the plugin is asked first, and serfd answers only if the plugin
+returns None.
 """
 
 import os

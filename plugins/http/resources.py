@@ -42,7 +42,7 @@ class ResourceList(Struct):
     silent: Sequence[str]
     """The living members that did not answer."""
     older: Sequence[str]
-    """The members that cannot be asked: Serf's agents, and serfd up to 0.3.0."""
+    """The members that cannot be asked: Serf's agents."""
 
 
 class MoveBody(Struct, kw_only=True, forbid_unknown_fields=True):

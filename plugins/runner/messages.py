@@ -60,10 +60,7 @@ class Start(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 class Excepting(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A request for a deploy that leaves some members out, as `serfctl run -except` sends it.
-
-    Releases before 0.9.0 refuse this message, but can catch up with the request inside it.
-    """
+    """A request for a deploy that leaves some members out, as `serfctl run -except` sends it."""
 
     members: Annotated[tuple[str, ...], Meta(min_length=1)] = msgspec.field(name="except")
     request: str
@@ -104,7 +101,7 @@ class Progress(Struct, frozen=True, kw_only=True, omit_defaults=True):
     members: tuple[str, ...] = ()
     total: int | None = None
     at: str = ""
-    """The `Step` of the deploy that the member is at. Releases before 0.6.0 send only `state`."""
+    """The `Step` of the deploy that the member is at. Empty if another member reports."""
     author: str = ""
 
 

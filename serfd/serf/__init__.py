@@ -17,7 +17,7 @@ apply here too. In addition:
     definitions   the names, ports and so on of a member's instances. Its tag `svc~` has only their
                   digest and health; the definitions are fetched, and until then are lacking.
     publisher     a member whose tag announces that digest
-    later fields  the fields of definitions that serfd 0.5.0 does not know
+    later fields  the fields of definitions that travel by name, in a map at the end of a row
     signs         a hidden tag with a digest of a member's problems, and who listens for problems
     trailer       bytes after a member's tags that say which services it reads, that is, routes
                   requests to, so that their drains wait for it

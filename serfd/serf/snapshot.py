@@ -313,7 +313,7 @@ def _keep_lost(lost: dict[str, str], name: str, address: str, lost_max: int) -> 
 
 
 class _Digests:
-    """The digests in a snapshot. Serf and older versions move its clocks on without adding any."""
+    """The digests in a snapshot. Serf moves its clocks on without adding any."""
 
     def __init__(self) -> None:
         self._digests: dict[str, list[bytes]] = {}

@@ -34,7 +34,7 @@ def test_only_a_listed_cause_that_is_as_severe_explains_a_problem(listed, asked,
     assert Causes([*listed, asked]).explain(asked) is is_explained
 
 
-def test_the_digest_tells_a_new_cause_and_is_that_of_0_6_0_without_one():
+def test_the_digest_tells_a_new_cause_and_is_fixed_without_one():
     def digest(due_to):
         return digest_of([AgedProblem(problem(due_to=due_to), 0.0)])
 

@@ -714,19 +714,6 @@ def test_the_holder_confirms_no_change_that_it_has_not_seen(held, outside):
     assert [why for why, *_ in answers] == ["the change has not reached it", ""]
 
 
-def test_the_holder_tells_0_6_0_that_a_failing_list_of_members_need_not_be_awaited(web, outside):
-    outside.error, answers = OSError("503"), []
-    with web.errors_allowed():
-        asker = web.load(outside.plugin(quorum=QUORUM), on=web.names)[0].agent
-        web.run(15)
-        question = ["n2", "web", True, crc32(b"True"), 0, 0]
-        asked = asker.ask(outside.caller, Topic("in-step members", list, list), question)
-        asked.addCallback(answers.append)
-        web.run(1)
-    outside.error = None
-    assert [why for why, *_ in answers] == [""]
-
-
 def test_members_that_are_no_voters_find_the_holder_for_a_drain(serf_cluster, outside):
     cluster = serf_cluster(8)
     cluster.load(outside.plugin(quorum=2), on=cluster.names)

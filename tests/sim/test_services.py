@@ -30,7 +30,7 @@ def served(cluster):
 
 
 def only_acks(process):
-    """Let a node treat fetches as Serf and serfd 0.2.0 do."""
+    """Let a node treat fetches as Serf does."""
     exchanges = process.machine._exchanges
     exchanges._answer_fetch = lambda it, _: exchanges._write(
         it.stream, encode(Ack(0)), calling=False
@@ -121,19 +121,6 @@ def test_a_member_that_has_missed_many_changes_gets_all_instances():
         for port in range(service_store.UNUSED_MAX + 2):
             publish(cluster, "n0", *many, replace(API, port=port))
     spread(cluster, "n0", *many, API, limit=10)
-
-
-@pytest.mark.parametrize(("size", "is_listed"), [(600, False), (1000, True)])
-def test_a_node_names_the_older_members_that_lack_some_of_its_instances(size, is_listed):
-    cluster = make(3, 1)
-    older = cluster.processes["n2"].node
-    older.layer.tags.meta = older.layer.tags.meta.removesuffix(wire.READS_WHOLE)
-    older.memberlist.update_meta(None)
-    spread(cluster, "n0", *(replace(WEB, id=f"w{n:02}", tags=("x" * size,)) for n in range(100)))
-    cluster.pass_time(1)
-    causes = [it.cause for it in ProblemList(cluster.processes["n0"].node, 7946, int).current([])]
-    cause = "members with a serfd before 0.5.0 lack 37 instances of this node, from 'w63' on: n2"
-    assert causes == ([cause] if is_listed else [])
 
 
 def test_updates_show_the_services_before_and_after():

@@ -237,7 +237,7 @@ class Fleet(Cluster):
         return [key for key, one in self.machines.items() if one.holding and one.takes_orders]
 
     def note_ballot(self, key, ballot):
-        if len(ballot.key) != 8:  # a `Backlog` sends ballots too
+        if len(ballot.key) != 8:  # the webhook's `FalseAlarms` sends ballots too
             return
         # With `rank`, the winner of the lease is about to start until it has heard the scores.
         is_comparing = self.plan.scores and not self.machines[key].holding

@@ -6,7 +6,6 @@ import pytest
 
 from serfd.errors import ArgumentError
 from serfd.hooks import (
-    Backlog,
     FileSettings,
     GeneratedFile,
     Holder,
@@ -43,7 +42,6 @@ def agent(serf_cluster):
         (lambda it: OwnedResource(it, "db", {}, print, start_max=1), "settings is of type dict"),
         (lambda it: OwnedThings(print, ["db1"]), "settings is of type list, expected a dict"),
         (lambda it: Rendezvous(it, "role=web"), "Rendezvous(): tags is 'role=web'"),
-        (lambda it: Backlog(it, 1), "Backlog(): answered is 1, expected a function"),
     ],
 )
 def test_the_error_names_the_value_at_fault(agent, call, message):

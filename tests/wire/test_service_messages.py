@@ -57,7 +57,7 @@ def test_of_two_instances_with_one_id_the_first_counts():
 
 @given(st.text(st.sampled_from("␛{}a0 é\xa0\u200d\U000efffd"), min_size=1, max_size=20))
 @example("␛{a0}")
-def test_printable_text_arrives_unchanged_in_a_form_that_0_3_0_accepts(text):
+def test_printable_text_arrives_unchanged_and_travels_escaped(text):
     sent = Service(id=text, name=text, tags=(text,), meta={text: text}, checks=(text,))
     data = wire.encode_definitions([sent])
     assert wire.decode_definitions(data) == ({0: sent}, [])

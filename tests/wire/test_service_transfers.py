@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from serfd.errors import WireError
-from serfd.wire.older_releases import DEFINITIONS_MAX
+from serfd.wire.excerpts import DEFINITIONS_MAX
 from serfd.wire.service_messages import WHOLE_MAX, digest_of
 from serfd.wire.service_transfers import (
     NO_BASE,
@@ -30,16 +30,15 @@ def by_digest(*definitions):
     return {digest_of(each): each for each in definitions}
 
 
-def test_a_request_names_its_bases_so_that_an_older_node_finds_none():
+def test_a_request_names_its_bases_in_reverse():
     wanted, base = b"w" * 15, bytes(range(15))
     request = encode_request({wanted: base})
     assert request == wanted + b"\xff" * 15 + base[::-1]
     assert decode_request(request) == TransferRequest({wanted: base})
-    assert decode_request(wanted) == TransferRequest({wanted: NO_BASE}, is_plain=True)
 
 
-@pytest.mark.parametrize("size", [14, 129 * 15])
-def test_a_request_has_whole_digests_and_a_limit(size):
+@pytest.mark.parametrize("size", [14, 15, 129 * 15])
+def test_a_request_has_whole_digests_a_separator_and_a_limit(size):
     with pytest.raises(WireError):
         decode_request(bytes(size))
 
@@ -64,25 +63,21 @@ def test_any_definitions_arrive_unchanged_from_any_base(old, new, has_base):
     assert decode_answer(answer, by_digest(old)) == by_digest(new)
 
 
-def test_an_older_node_gets_an_excerpt_which_a_newer_one_does_not_take_for_the_whole():
+def test_long_definitions_arrive_whole_and_have_the_digest_of_an_excerpt():
     rows = [row(number, 1000) for number in range(100)]
     whole = msgpack.packb(rows)
     wanted = {digest_of(whole): NO_BASE}
-    answer = encode_answer(TransferRequest(wanted, is_plain=True), by_digest(whole))
-    [excerpt] = msgpack.unpackb(answer)
     last = row(63, 1000, {"serfd~whole": sha256(whole).hexdigest()[:30]})
-    assert excerpt == msgpack.packb([*rows[:63], last])
+    excerpt = msgpack.packb([*rows[:63], last])
     assert sha256(excerpt).digest()[:15] == digest_of(whole)
-    assert decode_answer(answer, {}) == {}
     assert decode_answer(encode_answer(TransferRequest(wanted), by_digest(whole)), {}) == by_digest(
         whole
     )
 
 
-@pytest.mark.parametrize("is_plain", [False, True])
-def test_an_answer_leaves_out_what_does_not_fit(is_plain):
+def test_an_answer_leaves_out_what_does_not_fit():
     large = [b"a" * 40_000, b"b" * 40_000, b"c"]
-    request = TransferRequest(dict.fromkeys(by_digest(*large), NO_BASE), is_plain)
+    request = TransferRequest(dict.fromkeys(by_digest(*large), NO_BASE))
     assert [*decode_answer(encode_answer(request, by_digest(*large)), {}).values()] == large[::2]
 
 

@@ -63,7 +63,7 @@ function sectionsOf({ services, unknown, silent }, down) {
       "This tab lists only rolling deploys, which update one host at a time. No member that has answered has such a job, one with drain. ",
       "For a deploy that you send as an event, see Problems, or run serfctl deliveries -all."),
     unheard.length && section("Not known", [
-      finding("left", members(unheard), "They are down or silent, lack the job, or run an older serfd.")]),
+      finding("left", members(unheard), "They are down or silent, lack the job, or run Serf.")]),
   ].filter(Boolean);
 }
 

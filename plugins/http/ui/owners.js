@@ -41,7 +41,7 @@ export class OwnerList extends FilteredList {
       this.#error = "";
       this.unasked.textContent = [
         silent.length && `No answer from ${some(silent).join("")}.`,
-        older.length && `Not listed: resources known only to members with Serf or serfd before 0.4.0 (${some(older).join("")}).`,
+        older.length && `Members that run Serf hold no resources: ${some(older).join("")}.`,
       ].filter(Boolean).join(" ");
     } catch (error) {
       [this.#resources, this.#error, this.unasked.textContent] = [[], error.message, ""];

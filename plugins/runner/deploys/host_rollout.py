@@ -398,7 +398,7 @@ class HostRollout:
             self._leave_after_failure(last)
         outcome = dict(self._program_outcome)
         if why := why.encode()[:ERROR_MAX].decode(errors="ignore"):
-            outcome.pop("exit", None)  # serfctl 0.3.0 would take a 0 for success
+            outcome.pop("exit", None)  # a reader takes a 0 for the success of the whole part
             outcome["skipped" if step is Step.SKIPPED else "error"] = why
             agent.logger.warning(
                 "Job %r (%s) stops the deploy: %s", self.run.name, self.run.id, why

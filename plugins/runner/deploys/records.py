@@ -39,7 +39,7 @@ class Entry(Struct, frozen=True, kw_only=True, omit_defaults=True):
     text: str = ""
     """For people: what the member is doing, or why it has failed."""
     is_older: bool = False
-    """Whether the member runs a serfd that keeps no records, and so will not remember its part."""
+    """Whether only another member has noted the part as done; see `adopt_noted_parts`."""
 
     @property
     def is_under_way(self) -> bool:

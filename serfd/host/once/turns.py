@@ -9,8 +9,7 @@ the claimed one. It does not name older events behind that, since it cannot hand
 nobody holds up the oldest of all members' next events, and queues in different orders cannot
 deadlock.
 
-A change of a member has no Lamport time, nor has a claim from serfd 0.12.0; such an event is not
-ordered.
+A change of a member has no Lamport time, and is not ordered.
 """
 
 from collections.abc import Container, Iterable, Iterator

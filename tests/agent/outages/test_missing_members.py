@@ -1,14 +1,11 @@
 """A member stays missing across restarts of the others, until it is back or is given up."""
 
 import json
-from contextlib import closing
 
 import pytest
 
 from serfd.agent.outages.rules import GRACE
-from serfd.problems import HistoryEntry
 from serfd.serf import missing
-from serfd.storage.history_file import HistoryFile
 from tests.agent.outages.conftest import SHOP_ON_N3, Follower
 
 pytestmark = pytest.mark.slow
@@ -132,27 +129,6 @@ def test_the_file_is_written_for_a_new_instance_but_not_for_a_change_of_health(s
     shop.cluster.set_service("n3", "cart", port=81)
     shop.cluster.run(2)
     assert b'"cart"' in file.read_bytes()
-
-
-@pytest.mark.parametrize(
-    ("starts", "is_missed"),
-    [({"0.6.0": 1e10, "0.5.0": 1.0}, False), ({"0.5.0": 1e10, "0.6.0": 1.0}, True)],
-)
-def test_the_file_is_no_evidence_if_a_release_has_run_since_that_does_not_know_it(
-    shop, tmp_path, starts, is_missed
-):
-    shop = shop(2, owner="n2", state_dir=tmp_path)
-    shop.cluster.fail("n2")
-    shop.cluster.stop("n1")
-    stored = (tmp_path / "members.json").read_bytes()
-    with closing(HistoryFile(tmp_path / "history.sqlite")) as history:
-        for release, date in starts.items():
-            history.append([HistoryEntry(date, "start", "n1", f"serfd {release} started")])
-    shop.cluster.restart("n1")
-    assert bool(shop.agent("n1").missing_members()) is is_missed
-    assert [it.read_bytes() for it in tmp_path.glob("*.outdated")] == (
-        [] if is_missed else [stored]
-    )
 
 
 def test_a_file_whose_date_is_too_old_is_kept_as_a_copy(shop, tmp_path, caplog):

@@ -3,7 +3,6 @@
 import pytest
 
 from serfd.agent.outages.rules import GRACE
-from serfd.ctl.cluster_output import strict_faults
 from serfd.hooks import NodeProblem, ProvidedInstance
 from tests.agent.outages.conftest import SHOP_ON_N3
 
@@ -104,11 +103,6 @@ def test_an_outage_that_a_member_reports_fails_strict_and_a_warning_does_not(sho
         "Down: n2: backup failed",
     ]
     assert (faults, strict) == ([], ["1 other outage(s)"])
-
-
-def test_strict_judges_the_answer_of_an_older_agent_by_its_failed_members():
-    status = {"problems": [], "silent": [], "failed": ["n3"], "services": {}}
-    assert strict_faults(status) == ["1 failed member(s)"]
 
 
 def test_a_member_that_a_person_has_taken_out_may_stay_away(shop):

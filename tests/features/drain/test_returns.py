@@ -174,7 +174,7 @@ def test_a_shutdown_does_not_shorten_lasting_maintenance(checked):
     assert web.maintenance("n1") == {"": "bad disk"}
 
 
-def test_it_is_stored_where_0_3_0_does_not_take_it_for_lasting(site):
+def test_it_is_stored_apart_from_lasting_maintenance(site):
     web = site()
     web.drain("n1", "", until_restart=True, reason="reboot").result()
     state = json.loads(next(state_dir(web).rglob("services.json")).read_text())["state"]

@@ -91,7 +91,7 @@ def test_a_rolling_deploy_is_listed_from_its_first_step_to_its_last(site):
 
 
 def test_silent_older_and_failed_members_are_named(site):
-    site = site(5, webs=2)  # the others have no daemon, and answer as 0.4.0 does
+    site = site(5, webs=2)  # the others have no daemon, and answer as Serf does
     site.cluster.update_tags("n3", health="maint")
     site.cluster.fail("n5")
     site.cluster.simulation.stop("n4")

@@ -14,7 +14,7 @@ from serfd.features.services.withdrawals import Withdrawal
 TEXT = "10\xa0GB 👩\u200d💻 \U000efffd"
 
 
-def test_spaces_and_joiners_are_stored_in_a_form_that_0_3_0_accepts():
+def test_spaces_and_joiners_are_stored_as_printable_text():
     settings = ServiceSettings(
         tags=(TEXT,), meta={TEXT: TEXT}, check=ServiceCheck(ttl=Seconds(5.0))
     )
@@ -35,19 +35,19 @@ def test_a_name_must_fit_with_its_escapes():
 
 
 @pytest.mark.parametrize(
-    ("check", "older"),
+    "check",
     [
-        ({"http": "http://db/", "complete_body": False}, {"http": "http://db/"}),
-        ({"http": "http://db/", "show_body": True}, {"http": "http://db/"}),
-        ({"grpc": "db:1/a.B", "tls": True, "server_name": "db"}, {"tcp": "db:1"}),
-        ({"tcp": "db:1", "tls": True}, {"tcp": "db:1"}),
+        {"http": "http://db/", "complete_body": False},
+        {"http": "http://db/", "show_body": True},
+        {"grpc": "db:1/a.B", "tls": True, "server_name": "db"},
+        {"tcp": "db:1", "tls": True},
     ],
 )
-def test_keys_that_0_3_0_lacks_are_stored_where_it_ignores_them(check, older):
+def test_a_check_is_stored_once_with_all_its_keys(check):
     instances = {"a": ServiceSettings(name="a", warning_weight=0)}
     checks = [("c", "a", ServiceCheck(**check))]
     registered = Definitions(instances).with_checks(checks, are_stored=True)
     stored = json.loads(msgspec.json.encode(as_json(registered, StoredMaintenance())))
     assert stored["instances"]["a"].keys() == {"name", "meta"}
-    assert stored["checks"]["c"]["check"] == older
+    assert stored["checks"]["c"] == {"instance": "a", "check": check}
     assert from_json(stored)[0] == registered

@@ -127,14 +127,14 @@ def test_what_is_no_usable_path_is_refused(cluster, http, why):
         registry(cluster).register("web", {"port": 8080, "check": {"http": http}})
 
 
-def test_older_releases_find_the_current_url_in_every_stored_form(cluster, asked, tmp_path):
+def test_a_stored_check_has_the_current_url(cluster, asked, tmp_path):
     registry(cluster).register("web", {"port": 8080, "check": {**PATH, "show_body": True}})
     for ip in (cluster.member("n1").ip, "192.0.2.7"):
         move(cluster, ip)
         asked()
         forms = stored(tmp_path)
         assert forms.pop("path") == "/health?deep"
-        assert forms["check"]["http"] == forms["whole"]["http"] == f"http://{ip}:8080/health?deep"
+        assert forms["check"]["http"] == f"http://{ip}:8080/health?deep"
 
 
 def test_a_stored_check_takes_the_address_that_the_node_has_after_a_restart(
@@ -163,7 +163,7 @@ def provide_lasting(cluster, table):
     ],
     ids=["one", "list", "named"],
 )
-def test_older_releases_find_the_current_url_in_a_provided_instance(cluster, asked, tmp_path, form):
+def test_a_stored_provided_instance_has_the_current_url(cluster, asked, tmp_path, form):
     table = {"port": 8080, **form(dict(PATH))}
     provide_lasting(cluster, table)
     for ip in (cluster.member("n1").ip, "192.0.2.7"):

@@ -3,7 +3,7 @@
 import pytest
 
 from serfd.hooks import CommandError, ProvidedInstance
-from serfd.wire.older_releases import DEFINITIONS_MAX
+from serfd.wire.excerpts import DEFINITIONS_MAX
 from serfd.wire.service_messages import WHOLE_MAX
 from serfd.wire.service_rows import INSTANCES_MAX
 from tests.plugins.agents import agent_in

@@ -108,19 +108,6 @@ def test_the_plugin_works_in_a_process_of_its_own(cluster):
     assert tag(cluster) == "warning"
 
 
-def test_a_plugin_of_0_3_0_that_follows_the_registered_checks_keeps_the_tag_to_itself(cluster):
-    registry, heard = agent_in(cluster).registry, []
-    unfollow = registry.follow_node_checks(heard.append)
-    registry.register_check("", TTL | {"id": "disk"})
-    registry.report("disk", "warning")
-    cluster.run(1)
-    assert (heard, tag(cluster)) == (["", "critical", "warning"], None)
-    unfollow()
-    registry.report("disk", "passing")
-    cluster.run(1)
-    assert tag(cluster) == "passing"
-
-
 # Reload
 
 

@@ -153,7 +153,7 @@ def test_a_reload_moves_the_limit(host):
     assert [*host.outages(after=6)] == [("return", "web")]
 
 
-@pytest.mark.parametrize("since", [{}, {"shutdown node": 1e12}], ids=["0.5.0", "future"])
+@pytest.mark.parametrize("since", [{}, {"shutdown node": 1e12}], ids=["none", "future"])
 def test_without_a_usable_date_the_limit_counts_from_the_start(host, since):
     host.registry.set_maintenance("", enable=True, until_restart=True)
     host.cluster.run(LIMIT)

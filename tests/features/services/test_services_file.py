@@ -1,14 +1,10 @@
 """What a daemon makes of a `services.json` that a later release has written."""
 
 import json
-from unittest.mock import ANY
 
 import pytest
 
-from serfd.config.durations import Seconds
 from serfd.config.services import ServiceCheck
-from serfd.features.services.definitions import DefinedCheck
-from serfd.features.services.stored_checks import stored_check
 from serfd.storage.open_files import LOOK_INTERVAL
 from tests.plugins.agents import Idle
 
@@ -167,15 +163,3 @@ def test_unknown_results_of_checks_go_stale_with_the_known_ones(host):
 class LaterCheck(ServiceCheck, frozen=True, kw_only=True, omit_defaults=True):
     icmp: str = ""
     later_key: int = 0
-
-
-@pytest.mark.parametrize(
-    ("later", "older"),
-    [
-        ({"tcp": "db:1", "later_key": 1}, ServiceCheck(tcp="db:1")),
-        ({"icmp": "db", "deregister_after": Seconds(5)}, ServiceCheck(ttl=Seconds(1), notes=ANY)),
-    ],
-)
-def test_a_later_key_or_kind_of_check_is_stored_only_where_0_5_0_ignores_it(later, older):
-    stored = stored_check(DefinedCheck("db", LaterCheck(**later), None))
-    assert (stored.check, stored.exact, stored.whole) == (older, None, LaterCheck(**later))

@@ -142,7 +142,7 @@ def test_their_number_has_a_limit():
 # Other releases.
 
 
-def test_0_4_0_finds_each_covered_instance_even_before_its_plugin_has_provided_it(host):
+def test_each_covered_instance_is_stored_even_before_its_plugin_has_provided_it(host):
     host.registry.withdraw(DEPLOY)
     host.has("a")
     host.restart()

@@ -325,7 +325,7 @@ def test_crashed_containers_leave_room_for_those_that_run(host, engine):
     assert host.health(after=3)["web-1"] == "passing"
 
 
-def test_it_is_no_last_resort_not_even_for_an_older_member(serf_cluster, engine):
+def test_it_is_no_last_resort_and_is_announced_as_in_maintenance(serf_cluster, engine):
     host = Host(serf_cluster(2, serve_when_all_fail=True), engine)
     engine.run("a-sick", WEB, health="unhealthy")
     engine.run("b-crashed", WEB)

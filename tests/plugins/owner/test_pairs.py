@@ -17,7 +17,7 @@ from tests.features.resources.lamps import (
     result,
     starts,
 )
-from tests.plugins.runner.jobs import Runner, as_release_0_2_0
+from tests.plugins.runner.jobs import Runner, as_serf_agent
 
 __all__ = ["lamps"]
 pytestmark = pytest.mark.slow
@@ -71,7 +71,7 @@ def test_a_follower_is_listed_with_the_witness_of_its_leader(serf_cluster):
 
 def test_a_witness_that_knows_no_ballots_does_not_count(lamps):
     cluster = lamps(2, **WITNESSED)
-    as_release_0_2_0(cluster, "n3")
+    as_serf_agent(cluster, "n3")
     cluster.run(15)
     assert problems(cluster, "n1") == ["lamp lamp: the witness n3 cannot vote"]
     with cluster.simulation.cut(["n1"], ["n2"]), cluster.simulation.cut(["n2"], ["n1"]):

@@ -51,7 +51,7 @@ def answers(cluster, payload, **options):
     }
 
 
-def as_release_0_2_0(cluster, name):
-    """Let a member answer ballots with a plain ack, as one that knows no leases does."""
+def as_serf_agent(cluster, name):
+    """Let a member answer ballots with a plain ack, as Serf does."""
     memberlist = cluster.simulation.processes[name].node.memberlist
     memberlist.votes.answer = memberlist._prober.answer_ping

@@ -154,19 +154,6 @@ def test_a_missed_deploy_is_a_problem_until_the_member_has_caught_up(site):
     assert site.problems("n4") == []
 
 
-@pytest.mark.slow
-def test_a_member_that_has_run_the_deploy_with_an_older_serfd_has_not_missed_it(site):
-    site = site(2, converge=True, healthy_min=0)
-    site.cluster.fail("n3")
-    run = json.loads(site.deploy(1)[65:])["id"]
-    report = {"id": run, "node": "n3", "step": 4, "state": "done"}
-    gate = site.cluster.plugin("runner", on="n2")._gate
-    site.cluster.user_event("run-progress", gate.seal(report))
-    site.cluster.restart("n3")
-    site.cluster.run(15)
-    assert (site.runs, site.states()["n3"]) == ([("n2", 1)], ("v1", "current"))
-
-
 # converge
 
 

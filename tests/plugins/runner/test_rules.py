@@ -89,28 +89,25 @@ def test_for_whom_a_member_waits_that_serves_or_is_critical(
 
 
 @pytest.mark.parametrize(
-    ("state", "report", "at_first", "in_the_end"),
+    ("state", "at_first", "in_the_end"),
     [
-        (DeployState.WAITING, None, PollVerdict.AT_WORK, PollVerdict.AT_WORK),
-        (DeployState.WORKING, None, PollVerdict.AT_WORK, PollVerdict.AT_WORK),
-        (DeployState.REPAIRING, None, PollVerdict.AT_WORK, PollVerdict.AT_WORK),
-        (DeployState.DONE, False, PollVerdict.DONE, PollVerdict.DONE),
-        (DeployState.FAILED, None, PollVerdict.FAILED, PollVerdict.FAILED),
-        (DeployState.OLD, None, PollVerdict.AT_WORK, PollVerdict.AT_WORK),
-        (DeployState.OLD, True, PollVerdict.DONE, PollVerdict.DONE),
-        (DeployState.OLD, False, PollVerdict.FAILED, PollVerdict.FAILED),
-        (DeployState.ABSENT, None, PollVerdict.DOUBTED, PollVerdict.LOST),
-        (DeployState.UNAWARE, None, PollVerdict.DOUBTED, PollVerdict.LOST),
-        (None, None, PollVerdict.DOUBTED, PollVerdict.LOST),
+        (DeployState.WAITING, PollVerdict.AT_WORK, PollVerdict.AT_WORK),
+        (DeployState.WORKING, PollVerdict.AT_WORK, PollVerdict.AT_WORK),
+        (DeployState.REPAIRING, PollVerdict.AT_WORK, PollVerdict.AT_WORK),
+        (DeployState.DONE, PollVerdict.DONE, PollVerdict.DONE),
+        (DeployState.FAILED, PollVerdict.FAILED, PollVerdict.FAILED),
+        (DeployState.ABSENT, PollVerdict.DOUBTED, PollVerdict.LOST),
+        (DeployState.UNAWARE, PollVerdict.DOUBTED, PollVerdict.LOST),
+        (None, PollVerdict.DOUBTED, PollVerdict.LOST),
     ],
 )
-def test_what_follows_from_the_status_poll(state, report, at_first, in_the_end):
-    found = [judge(state, report=report, doubted_for=it, patience=10) for it in (9.9, 10)]
+def test_what_follows_from_the_status_poll(state, at_first, in_the_end):
+    found = [judge(state, doubted_for=it, patience=10) for it in (9.9, 10)]
     assert found == [at_first, in_the_end]
 
 
 @pytest.mark.parametrize("step", Step)
-def test_an_event_carries_each_step_and_an_older_one_at_least_the_end(step):
+def test_an_event_carries_each_step_and_one_about_another_member_at_least_the_end(step):
     assert step_of_event(event_state(step), step) is step
     assert step_of_event(event_state(step), "") is (step if step.is_final else Step.RUNNING)
 

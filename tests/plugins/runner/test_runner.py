@@ -21,7 +21,7 @@ from serfd.hooks import ConfigError, ProcessResult, Seconds
 from serfd.subprocesses.pid_file import remember
 from serfd.testing.virtual_machine import VirtualAgent
 from tests.plugins.http.http_clients import TOKENS, ask, get
-from tests.plugins.runner.jobs import JOB_TIME, SECRET, Runner, answers, as_release_0_2_0, signed
+from tests.plugins.runner.jobs import JOB_TIME, SECRET, Runner, answers, signed
 
 ENDED = ProcessResult(0, b"", b"", False, Seconds(0.0))
 OLD_OWNERS_JOB = "backup"
@@ -599,27 +599,6 @@ def test_a_member_that_never_ran_the_job_reports_what_was_missed(serf_cluster, m
     cluster.restart(standby)
     cluster.run(3)
     assert "occurrence of 1970-01-01T00:01:00Z" in cluster.log
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("standbys", [["n1"], ["n1", "n3"]])
-def test_the_successor_of_an_owner_without_leases_repeats_and_conceals_nothing(
-    serf_cluster, monkeypatch, standbys
-):
-    cluster = serf_cluster(len(standbys) + 1)
-    as_release_0_2_0(cluster, "n2")
-    turns = noted_turns(monkeypatch)
-    monkeypatch.setattr(Runner, "_pretend", lambda *_, **__: succeed(ENDED))
-    jobs = {OLD_OWNERS_JOB: {"command": ["true"], "every": "1s", "once": True}}
-    cluster.load(Runner, jobs=jobs, on=standbys)
-    cluster.run(60.5 - cluster.now)
-    assert turns == []
-    cluster.fail("n2")
-    cluster.run(90.5 - cluster.now)
-    first = round(turns[0][0])
-    assert 61 <= first <= 63
-    assert [at for at, _ in turns] == list(range(first, 91))
-    assert f"00:01:{first - 61:02}Z: n2 may have run it" in cluster.log
 
 
 @pytest.mark.slow

@@ -73,11 +73,3 @@ def test_later_renderings_do_not_wait(cluster, tmp_path):
     cluster.set_service("n2", "c", name="web", port=82)
     cluster.run(2)
     assert file.content == "80 82 "
-
-
-@pytest.mark.usefixtures("resolver")
-def test_the_plugin_works_with_the_toolkit_of_an_older_daemon(cluster, tmp_path, monkeypatch):
-    monkeypatch.delattr(backends.Backends, "_lacks_answers")
-    file = Running(cluster, tmp_path, TEXT)
-    cluster.run(2)
-    assert file.content == "80 "

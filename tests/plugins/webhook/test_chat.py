@@ -116,7 +116,6 @@ def test_a_program_still_gets_the_consequences_and_learns_their_cause(
     trio.run(3 * PASSING_TIME)
     posted = {(it["kind"], it.get("due_to")) for ps in receiver.posts() for it in ps["problems"]}
     assert posted == {("member", None), ("fail_after", "member n3"), ("quorum", "member n3")}
-    assert "due_to" not in str(trio.plugin("webhook")._rounds.told.kept())  # 0.6.0 reads the file
 
 
 @pytest.mark.slow

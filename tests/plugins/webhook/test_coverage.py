@@ -178,29 +178,3 @@ def test_the_end_is_posted_after_a_reload_has_removed_service_changed(cluster, t
     assert told(LATE) == []
     cluster.set_service("n4", "shop", "passing")
     assert told(2 * END_DELAY) == ["resolved instance", "resolved service"]
-
-
-@pytest.mark.parametrize("event", ["member-failed", "service-changed"])
-@pytest.mark.parametrize("upgraded", REPORTERS)
-def test_an_event_that_an_older_release_posts_is_not_repeated(
-    cluster, table, told, event, upgraded
-):
-    if event == "member-failed":
-        cluster.set_service("n4", "shop", None)
-    plugins = cluster.load("webhook", on=REPORTERS, **table(event))
-    for name, plugin in zip(REPORTERS, plugins, strict=True):
-        if name != upgraded:
-            act_as_0_15_0(plugin)
-    told(SOON)
-    if event == "member-failed":
-        cluster.fail("n4")
-    else:
-        cluster.set_service("n4", "shop", "critical")
-    assert told(LATE) == [event]
-
-
-def act_as_0_15_0(plugin):
-    """That release takes each event as told, and tells nobody that its own post was accepted."""
-    plugin._poster.on_accepted = lambda _: None
-    plugin._rounds._rules._awaits_event = lambda *_: True
-    plugin._agent._topics._end_by_topic["webhook announces"]()

@@ -120,11 +120,3 @@ def test_a_new_member_does_not_replace_events_that_were_not_coalesced(
     cluster.restart("n1")
     cluster.run(30)
     assert {post["text"] for post in receiver.posts()} >= {"v2", "v3"}
-
-
-def test_an_event_is_posted_if_the_others_know_no_replacements(cluster, receiver):
-    """Releases up to 0.12.0 take the question for one about an event that they have not seen."""
-    for plugin in cluster.plugin(on=["n1", "n2"]):
-        plugin._peers.questions._sources.remove(plugin._once._replacements.answer)
-    kill_n3_and_send(cluster, "deploy", b"v2", coalesce=True)
-    assert sorted(posted_after_restart(cluster, receiver)) == ["v1", "v2"]
