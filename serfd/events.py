@@ -198,6 +198,12 @@ class Member(Struct, frozen=True):
         }
 
 
+def is_declared(member: Member, service: Service) -> bool:
+    """Whether a service from the `Catalog` is one of `member.services`, and not implied by tags."""
+    # The catalog may have changed its health, or marked it as a last resort.
+    return any((own.id, own.name) == (service.id, service.name) for own in member.services)
+
+
 class Instance(Struct, frozen=True):
     """An instance of a service, together with the member that runs it."""
 

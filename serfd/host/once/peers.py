@@ -14,6 +14,11 @@ SILENCES_MAX = 15
 REPEATS_MAX = 2
 """How many silences of a member in a row are taken for lost packets: after each, the poll repeats
 its question at once."""
+BYSTANDERS_MIN = 64
+"""A poll leaves out the members that lack the plugin only if there are more than this."""
+BYSTANDER_TIME = 60.0
+"""Seconds after which a poll asks such a member again. One that gets the plugin asks this node
+before its first call, so this matters only if it has taken this node for failed."""
 
 
 class Peers:
@@ -22,6 +27,8 @@ class Peers:
     def __init__(self) -> None:
         self.known: set[str] = set()
         """The living members that have turned out to have the plugin with `once`."""
+        self._lacking_since: dict[str, float] = {}
+        """When each living member has last said that it lacks the plugin or the option."""
         self._declining: set[str] = set()
         """Those of them that were last heard to stop, or to lack the event that this node has."""
         self._silences_in_a_row: Counter[str] = Counter()
@@ -35,6 +42,24 @@ class Peers:
         )
         self.known &= living
         self._declining &= living
+        self._lacking_since = {
+            name: since for name, since in self._lacking_since.items() if name in living
+        }
+
+    def bystanders(self, now: float) -> set[str]:
+        """Return the members that a poll need not ask, because they have just lacked the plugin."""
+        names = {
+            name for name, since in self._lacking_since.items() if now - since < BYSTANDER_TIME
+        }
+        return names if len(names) > BYSTANDERS_MIN else set()
+
+    def note_lacking(self, member: str, now: float) -> None:
+        """Note that a member has answered that it lacks the plugin or the option."""
+        self._lacking_since[member] = now
+
+    def note_asking(self, member: str) -> None:
+        """Note that a member has asked this node a question, and so has the plugin now."""
+        self._lacking_since.pop(member, None)
 
     def heirs(self, living: Set[str]) -> set[str]:
         """Return the members that will probably handle the events that wait on this node."""
@@ -46,6 +71,7 @@ class Peers:
         self._may_be_cut_off = False
         if has_plugin:
             self.known.add(member)
+            self._lacking_since.pop(member, None)
         else:
             self.known.discard(member)
 
