@@ -71,7 +71,7 @@ class Report(Struct, frozen=True, array_like=True):
     """If the member's start has failed: when that becomes an outage, on the member's own clock."""
     condition: str = WORKS
     """`fails` if the resource has failed on the member, and has worked on none since. Otherwise
-    `untested` until a holder that watches it has seen it work. Releases before 0.11.0 omit this."""
+    `untested` until a holder that watches it has seen it work."""
     fault: NodeProblem | None = None
     """What the member finds wrong with the resource that it holds. Other members do not get it."""
 
@@ -114,7 +114,7 @@ class ResourceList(Struct, frozen=True):
     silent: list[str]
     """The living members that did not answer."""
     older: list[str]
-    """The members that cannot be asked: Serf's agents, and those whose serfd is too old."""
+    """The members that cannot be asked: Serf's agents."""
 
 
 Reports: TypeAlias = dict[str, Report]
@@ -147,8 +147,8 @@ def by_resource(reports: Mapping[str, Iterable[Report]]) -> list[Reports]:
 def conclude(reports: Reports, date: float) -> Resource:
     """Return what the reports about one resource say; `date` is now, in seconds since 1970."""
     running = [name for state in _STATES for name in reports if reports[name].state == state]
-    # Hearsay names a holder that has sent no report, because it runs an older release or is out of
-    # reach. What others say about a member that has reported is ignored, since it may be outdated.
+    # Hearsay names a holder that has sent no report, because it is out of reach. What others say
+    # about a member that has reported is ignored, since it may be outdated.
     hearsay = [
         report for report in reports.values() if report.holder and report.holder not in reports
     ]

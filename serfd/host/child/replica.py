@@ -5,7 +5,7 @@ fetches an `Update` at its next read. The node's trust comes in the same update,
 agree.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from threading import RLock
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -55,6 +55,14 @@ class MemberFeed(Watch):
 
         self.start(changed)
         self._trust_watch.start(changed)
+
+    def apply(self, changed: Mapping[str, Member | None], trust: object) -> None:
+        """Also pass on a member that looks the same, as when serfd has replaced Serf on it."""
+        super().apply(changed, trust)
+        for name, member in changed.items():
+            if member is not None and self._changes is not None and name not in self._changes:
+                self._changes[name] = member, member
+                self.report_change()
 
     def fetch(self) -> Update:
         """Return what the child does not know yet."""

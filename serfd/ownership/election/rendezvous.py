@@ -15,7 +15,7 @@ from hashlib import sha256
 
 from serfd.agent.view.selection import Selection
 from serfd.arguments import checked, checks_arguments
-from serfd.events import Status
+from serfd.events import Member, Status
 from serfd.host.api.plugin_agent import PluginAgent
 
 _MIX = 0x9E3779B97F4A7C15
@@ -47,10 +47,10 @@ class Rendezvous:
 
     @checked
     def __init__(self, agent: PluginAgent, tags: Mapping[str, str]) -> None:
-        """Only members with matching `tags` are sorted. Raises ValueError."""
+        """Only members that run serfd and have matching `tags` are sorted. Raises ValueError."""
         self._selection = Selection(statuses=[Status.ALIVE], tags=tags)
         self._agent = agent
-        self._watch = agent.watch(self._selection, trusted=False)
+        self._watch = agent.watch(self._is_ranked, trusted=False)
         self._hashes: dict[str, int] = {}
 
     @property
@@ -67,3 +67,6 @@ class Rendezvous:
                 self._hashes[name] = hash_of(name)
         names = self._hashes.keys() - {besides}
         return sorted(names, key=rank(key, (), self._hashes), reverse=True)
+
+    def _is_ranked(self, member: Member) -> bool:
+        return self._selection(member) and not self._agent.resources.runs_serf(member.name)

@@ -30,6 +30,7 @@ class VoterIndex:
         """`changed` is called for each member that has changed in a way that concerns ownership."""
         self._rules = rules
         self._changed = changed
+        self._runs_serf = agent.resources.runs_serf
         other_tags = {tag: pattern for tag, pattern in rules.tags.items() if tag != HEALTH}
         self._matches_but_health = Selection(statuses=_VOTING, tags=other_tags)
         self._matches_witness = Selection(statuses=_VOTING)
@@ -79,7 +80,9 @@ class VoterIndex:
         has_tags = self._rules.has_tags
         # A member with the wrong `health` still votes, so that failed checks and maintenance do not
         # cost the quorum. One without that tag votes only if it matches `tags` all the same.
-        return self._matches_but_health(member) and (HEALTH in member.tags or has_tags(member))
+        matches = self._matches_but_health(member) and (HEALTH in member.tags or has_tags(member))
+        # Serf's agents would be elected, or take the voters' places, and then do nothing.
+        return matches and not self._runs_serf(member.name)
 
     def _facts(self, name: str) -> object:
         """Return what the index knows about a member, to compare before and after a change."""

@@ -17,7 +17,8 @@ from tests.features.resources.lamps import (
     result,
     starts,
 )
-from tests.plugins.runner.jobs import Runner, as_serf_agent
+from tests.plugins.runner.jobs import Runner
+from tests.serf_agents import as_serf_agent
 
 __all__ = ["lamps"]
 pytestmark = pytest.mark.slow
@@ -73,7 +74,7 @@ def test_a_witness_that_knows_no_ballots_does_not_count(lamps):
     cluster = lamps(2, **WITNESSED)
     as_serf_agent(cluster, "n3")
     cluster.run(15)
-    assert problems(cluster, "n1") == ["lamp lamp: the witness n3 cannot vote"]
+    assert problems(cluster, "n1") == ["lamp lamp: the witness n3 runs Serf, which cannot vote"]
     with cluster.simulation.cut(["n1"], ["n2"]), cluster.simulation.cut(["n2"], ["n1"]):
         cluster.run(20)
         assert (RUNNING, starts()) == (set(), [])

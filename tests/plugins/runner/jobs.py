@@ -49,9 +49,3 @@ def answers(cluster, payload, **options):
         name: json.loads(answer)
         for name, answer in cluster.query("run", payload, **options).items()
     }
-
-
-def as_serf_agent(cluster, name):
-    """Let a member answer ballots with a plain ack, as Serf does."""
-    memberlist = cluster.simulation.processes[name].node.memberlist
-    memberlist.votes.answer = memberlist._prober.answer_ping

@@ -24,8 +24,6 @@ from tests.plugins.http.http_clients import TOKENS, ask, get
 from tests.plugins.runner.jobs import JOB_TIME, SECRET, Runner, answers, signed
 
 ENDED = ProcessResult(0, b"", b"", False, Seconds(0.0))
-OLD_OWNERS_JOB = "backup"
-"""A job for which n2 ranks first."""
 
 
 def most_at_once(runners):
