@@ -24,7 +24,7 @@ from .values import (
 
 _LABEL = re.compile(r"serfd\.(?:([0-9]+)\.)?(.*)", re.DOTALL)
 _LATER = {field.name: field.type for field in msgspec.structs.fields(later_fields(ServiceSettings))}
-"""By name, the type of each instance field that older releases lack. Its label has that name."""
+"""By name, the type of each of the `later_fields` of an instance. Its label has that name."""
 _KEYS = ("service", "port", "id", "address", "tags", "weight", "warning_weight", *_LATER)
 _KINDS = ("http", "https", "tcp", "grpc", "ttl")
 _FREE_TEXT = ("meta.", "check.headers.", "check.body", "check.expect")

@@ -35,7 +35,7 @@ class OutcomeState(StrEnum):
     DOWN = "down"
     """The member has failed, or is expected back."""
     OLDER = "older"
-    """The member runs Serf, or a serfd that is too old to tell outcomes."""
+    """The member runs Serf, which tells no outcomes."""
     JOINED = "joined"
     """The member is new, and never got the event."""
 

@@ -286,7 +286,7 @@ class Resources(Value):
         self.silent: list[str] = fields["Silent"]
         """The living members that did not answer."""
         self.older: list[str] = fields["Older"]
-        """The members that cannot be asked: Serf's agents, and serfd up to 0.3.0."""
+        """The members that cannot be asked: Serf's agents."""
 
 
 def event(fields: Mapping[str, Any], connection: object) -> MemberEvent | UserEvent | Query:

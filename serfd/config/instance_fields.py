@@ -1,9 +1,9 @@
 """`InstanceFields`: the one declaration of what users can say about an instance of a service.
 
 The configuration (`ServiceSettings`) and the catalog (`Service`) inherit these fields. The *first*
-fields are those of serfd 0.5.0, and the formats of files and messages name each of them in their
-code. Any *later* field is carried generically, by its name, with the help of this module. So a new
-field needs no further code to reach other members and clients.
+fields are those that the formats of files and messages name in their code. Any *later* field is
+carried generically, by its name, with the help of this module. So a new field needs no further
+code to reach other members and clients.
 """
 
 from collections.abc import Iterator, Mapping
@@ -18,7 +18,7 @@ class InstanceFields(Struct, frozen=True, kw_only=True, gc=False):
     """The settings of an instance that every member learns.
 
     A new field needs a default, and a type that JSON has: text, a number, a boolean, or a tuple or
-    mapping of these. Members with an older release get the instance without that field.
+    mapping of these. Members that do not know it get the instance without that field.
     """
 
     port: Annotated[int, Meta(ge=0, le=65_535)] = 0
@@ -41,7 +41,7 @@ _FIRST = frozenset(
     {"id", "name", "port", "address", "tags", "meta", "weight", "warning_weight", "check",
      "checks", "health", "is_last_resort"}
 )  # fmt: skip
-"""The fields that `ServiceSettings` and `Service` had in 0.5.0. Never add to them."""
+"""The first fields of `ServiceSettings` and `Service`. Never add to them."""
 
 
 def declared_fields(instance: InstanceFields) -> dict[str, Any]:
@@ -51,9 +51,9 @@ def declared_fields(instance: InstanceFields) -> dict[str, Any]:
 
 @cache
 def later_fields(kind: type[InstanceFields]) -> type[Struct]:
-    """Return a struct with the fields of `ServiceSettings` or `Service` that older releases lack.
+    """Return a struct with the later fields of `ServiceSettings` or `Service`.
 
-    serfd stores and sends these fields apart, so that those releases can read the rest.
+    serfd stores and sends these fields apart, so that a member that lacks one can read the rest.
     """
     fields = [
         (

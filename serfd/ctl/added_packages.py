@@ -102,7 +102,7 @@ class Change:
         requested = self.old.requested()
         with TemporaryDirectory() as fetched:
             given = dict(self._fetch(source, Path(fetched)) for source in sources)
-            # A script for an earlier release may still ask for a package that now comes with serfd.
+            # A script may ask for a package that comes with serfd.
             # That is accepted if the present version satisfies the request, unless the package is
             # serfd itself.
             for name in given.keys() & self._pip.own.keys():

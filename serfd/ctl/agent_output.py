@@ -39,7 +39,7 @@ def info_json(stats: Mapping[str, Mapping[str, str]]) -> str:
 
 
 def report_of(client: Connection, stats: Mapping[str, Mapping[str, str]]) -> Any:
-    """Return the agent's reply to `problems`; empty for Serf and serfd up to 0.2.0."""
+    """Return the agent's reply to `problems`; empty for Serf."""
     # Only agents that know this command have the key `trust`.
     return client.call("problems") if "trust" in stats["serf"] else {}
 

@@ -52,7 +52,7 @@ class Deploy:
         self._unhealthy: dict[str, str] = {}
         """What is wrong with the instances of members that had finished, by the members' names."""
         self._service = ""
-        """The service being deployed; empty if the first member runs a serfd before 0.7.0."""
+        """The service being deployed; empty until the first member has named it."""
         self._rollback_target = ""
         """Such as `version 1.2`; empty unless there is an automatic rollback."""
         self._blocking_service = ""

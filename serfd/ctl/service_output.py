@@ -26,7 +26,7 @@ _HEALTHS = ("passing", "warning", "critical", "maint")
 
 
 def instances_of(client: Connection, stats: Mapping[str, Mapping[str, str]]) -> Any:
-    """Return all instances; none for Serf and serfd up to 0.2.0, or if they are too many."""
+    """Return all instances; none for Serf, or if they are too many."""
     if "trust" not in stats["serf"]:  # only agents that know `services` have this key
         return []
     try:

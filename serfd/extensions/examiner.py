@@ -141,7 +141,7 @@ class Examiner:
             case Way.TCP | Way.TCP_LARGE | Way.QUESTION:
                 if test_ping.way is Way.QUESTION:
                     ping = ping._replace(exam=_QUESTION)
-                elif test_ping.way is Way.TCP_LARGE:  # up to 0.12.0, the ack compresses zeros away
+                elif test_ping.way is Way.TCP_LARGE:  # random, or compression would shrink it
                     ping = ping._replace(exam=self._context.rng.randbytes(STREAM_PADDING))
                 purpose = StreamTest(ping, partial(self._stream_over, seq))
                 self._exchanges.test(test_ping.to, purpose, STREAM_TIMEOUT)

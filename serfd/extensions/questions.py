@@ -1,8 +1,8 @@
 """Questions of a plugin to the plugin of the same name on one other member.
 
 Unlike a query, a question is not gossiped: it travels in an extra field of a ping, and the answer
-in its ack. A member without that plugin sends an empty answer. Serf and serfd up to 0.3.0 ignore
-the field and send an ordinary ack, which tells them from a member that is cut off.
+in its ack. A member without that plugin sends an empty answer. Serf ignores the field and sends an
+ordinary ack, which tells it from a member that is cut off.
 """
 
 from functools import partial

@@ -308,16 +308,15 @@ class OneCaller:
 
     def _reply(self, _: str, question: _Question) -> _Answer:
         answer = self._judge(question)
-        # An asker that runs 0.6.0 would keep waiting for a stuck holder even in an optional drain.
-        # So the holder sends an empty answer: 0.6.0 takes that for a confirmation, and later
-        # releases see from the missing session that it is none.
+        # An optional drain does not wait for a stuck holder, which so sends an empty answer. The
+        # asker sees from the missing session that it is no confirmation.
         is_excused = answer.is_stuck and self._progress.is_optional(question.instance)
         return _Answer("") if is_excused else answer
 
     def _judge(self, question: _Question) -> _Answer:
         """Answer a question from this node's own calls; only the holder's calls can confirm."""
         if not self._progress.can_change(question.member):
-            # The member lacks the list's `tags`. 0.6.0 asks about such a drain all the same.
+            # The member lacks the list's `tags`. The asker may have seen other tags.
             return _Answer("")
         if not self.is_held:
             return _Answer(f"{self._name} is being handed over")

@@ -1,8 +1,7 @@
-"""Text of services in a form that serfd 0.3.0 accepts, on the wire and in `services.json`.
+"""Text of services as it is on the wire and in `services.json`.
 
-That release accepts only what `str.isprintable` does, and discards all instances of a node if one
-of them has, say, a no-break space. So such a character is written as `␛{a0}`. Later releases read
-the character, and 0.3.0 shows the escape. Text that 0.3.0 accepts is written as it is.
+That form has only characters that `str.isprintable` accepts. Any other, such as a no-break space,
+is written as `␛{a0}`.
 """
 
 import re
@@ -17,7 +16,7 @@ _ESCAPE_PATTERN = r"␛\{((?:10|[0-9a-f])?[0-9a-f]{2,4})\}"
 
 
 def escaped(value: Any) -> Any:
-    """Return a string, or lists and mappings of strings, in the form that 0.3.0 accepts."""
+    """Return a string, or lists and mappings of strings, with escapes."""
     return _with_each_string(value, _escape)
 
 

@@ -4,8 +4,8 @@ n1 and n2 can hold an address, and n3 posts `service-changed` to Alertmanager. n
 for their resources, and remembers these two candidates. When both fail, no answer names the address
 any more, so n3 raises the alert from what it remembers.
 
-Living candidates report the lack of a holder as a problem. n3 cannot rely on that: members before
-0.6.0 never announce their problems, and later ones only if some webhook has `problems` in `events`.
+Living candidates report the lack of a holder as a problem. n3 cannot rely on that: members
+announce their problems only if some webhook has `problems` in `events`.
 """
 
 from collections.abc import Collection, Mapping

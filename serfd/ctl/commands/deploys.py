@@ -56,7 +56,7 @@ def deploys_text(found: Mapping[str, Any]) -> str:
     blocks = [_service_text(service) for service in found["services"]]
     blocks = blocks or ["No member that has answered has a job with drain for such a service.\n"]
     if names := sorted({*found["unknown"], *found["silent"]}):
-        why = "they are down or silent, lack the job, or run an older serfd"
+        why = "they are down or silent, lack the job, or run Serf"
         blocks.append(escape_line(f"Not known: the versions on {some_names(names)}; {why}") + "\n")
     return "\n".join(blocks)
 

@@ -114,7 +114,7 @@ def _request(given: Parsed) -> Request[Any, Any]:
         )
     else:
         request = commands.undrain(instance, timeout=timeout, delay=given.seconds("delay", 0.0))
-    if node := given.text("node"):  # a command of its own, which an older agent cannot mistake
+    if node := given.text("node"):
         user = os.environ.get("SUDO_USER") or os.environ.get("USER", "")
         fields = {"By": user, "Enable": enable, "Node": node, "Wait": given.flag("wait")}
         command = "member-maintenance" + ("-until-gone" if given.flag("until-gone") else "")

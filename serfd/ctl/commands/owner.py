@@ -36,7 +36,7 @@ def owner(given: Parsed) -> str:
     except RpcError as error:
         if UNSUPPORTED_COMMAND in str(error):
             raise CommandFailure(
-                "This agent cannot tell: ask one with serfd 0.4.0 or newer."
+                "This agent is Serf, which knows no resources: ask a serfd."
             ) from None
         raise
 
@@ -122,13 +122,10 @@ def _voters(resource: Mapping[str, Any]) -> str:
 
 
 def _unasked(found: Mapping[str, Any]) -> str:
-    """Return notes on the members that have not answered, or are too old to be asked."""
+    """Return notes on the members that have not answered, or run Serf."""
     notes = (
         ("Silent", "No answer from {}."),
-        (
-            "Older",
-            "Not listed: resources known only to members with Serf or serfd before 0.4.0 ({}).",
-        ),
+        ("Older", "Members that run Serf hold no resources: {}."),
     )
     return "".join([note.format(_some(found[key])) + "\n" for key, note in notes if found[key]])
 

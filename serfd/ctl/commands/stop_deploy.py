@@ -27,7 +27,7 @@ _TEXT_BY_STATE = {
     "finishing": "has begun, and finishes its part",
     "ended": "has ended its part",
 }
-_SILENT = "no answer; with a serfd before 0.7.0, it stops when another member does"
+_SILENT = "no answer; it stops when another member does"
 
 
 def stop_deploy(given: Parsed) -> str:

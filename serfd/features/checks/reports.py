@@ -31,7 +31,7 @@ class Report(NamedTuple):
 
 
 class _StoredReport(Struct, frozen=True):
-    """A report in the file. serfd 0.3.0 writes and reads only the first three fields."""
+    """A report in the file. Format 3 has only the first three fields."""
 
     health: Health
     note: str

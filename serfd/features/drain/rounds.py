@@ -41,7 +41,7 @@ class PeerRound:
         self._healthy_by_gossip = listed
 
     def answered(self, member: str, answer: Message | NoAnswer | None) -> None:
-        """Take a peer's answer. For a peer that is too old to count, use the number from gossip."""
+        """Take a peer's answer. For a peer that cannot count, use the number from gossip."""
         self._open_questions.discard(member)
         if isinstance(answer, Counted):
             self._answers[member] = answer
@@ -142,7 +142,7 @@ class ReaderRound:
                 continue
             if reads is None:
                 if status is Status.ALIVE:
-                    self.unconfirmed[name] = "it runs Serf, or a serfd before 0.4.0"
+                    self.unconfirmed[name] = "it runs Serf"
             elif status is Status.ALIVE:
                 self.waiting[name] = before.get(name, SILENT)
                 self._ever_awaited.add(name)

@@ -65,6 +65,6 @@ class ClusterDeploys(Struct, frozen=True):
     services: list[ServiceDeploys]
     unknown: list[str]
     """Members that the listed deploys were for, and that have not said what they have installed:
-    they are silent, have failed, or run an older serfd."""
+    they are silent, have failed, or run Serf."""
     silent: list[str]
     """Members that count as alive, but have not answered."""

@@ -156,7 +156,7 @@ class Provisions:
     def outlasting_restart(self, member_ip: str) -> dict[str, dict[str, ProvidedInstance]]:
         """Return the admitted instances that outlast a restart, by plugin and id.
 
-        A check that has only a path gets its full URL, which releases up to 0.8.0 need.
+        A check that has only a path is stored with its full URL.
         """
         found: dict[str, dict[str, ProvidedInstance]] = {}
         for (plugin, instance), definitions in self._admitted.items():

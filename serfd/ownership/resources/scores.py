@@ -241,7 +241,7 @@ class Scores:
         _ = asked.addCallback(partial(self._answered, comparison, member))
 
     def _answered(self, comparison: _Comparison, member: str, answer: bytes | NoAnswer) -> None:
-        """Record a candidate's score. It has none with an older release, or no program."""
+        """Record a candidate's score. It has none if it runs Serf, or has no program."""
         del comparison.questions[member]
         # The program still runs, a packet was lost, or the member's plugin has yet to start.
         # Without an entry, `_go_on` asks again.

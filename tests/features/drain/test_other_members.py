@@ -67,10 +67,10 @@ def test_by_default_a_member_obeys_only_its_own_operator(site):
 
 
 def test_a_member_that_cannot_be_asked_is_named_with_the_cause(site):
-    site = site(4, webs=1)  # the others have no daemon, and answer as 0.4.0 does
+    site = site(4, webs=1)  # the others have no daemon, and answer as Serf does
     site.cluster.fail("n3")
     site.cluster.simulation.stop("n4")
-    causes = {"n4": "does not answer", "n3": "not alive", "n2": "older serfd", "x": "no member"}
+    causes = {"n4": "does not answer", "n3": "not alive", "n2": "runs Serf", "x": "no member"}
     for member, cause in causes.items():
         with pytest.raises(CommandError, match=cause):
             change(site, member, on="n1", enable=True).result()

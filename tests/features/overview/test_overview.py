@@ -99,7 +99,7 @@ def test_silent_older_and_failed_members_are_named(site):
     assert (status.answered, status.older, status.silent) == (2, ["n3"], ["n4"])
     assert status.failed == ["n5"]
     assert [line.split(": ")[:2] for line in lines(status)[1:]] == [
-        ["Silent", "n4"], ["Failed", "n5"], ["Older", "n3"], ["Maintenance", "n3"],
+        ["Silent", "n4"], ["Failed", "n5"], ["Serf", "n3"], ["Maintenance", "n3"],
     ]  # fmt: skip
     assert cluster_faults(msgspec.to_builtins(status)) == ["1 silent member(s)"]
 

@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from serfd.config.services import ServiceCheck
 from serfd.storage.open_files import LOOK_INTERVAL
 from tests.plugins.agents import Idle
 
@@ -158,8 +157,3 @@ def test_unknown_results_of_checks_go_stale_with_the_known_ones(host):
     assert host.unknown() == ""
     host.cluster.stop()
     assert "later status" not in path.read_text()
-
-
-class LaterCheck(ServiceCheck, frozen=True, kw_only=True, omit_defaults=True):
-    icmp: str = ""
-    later_key: int = 0
