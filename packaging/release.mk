@@ -1,8 +1,8 @@
 # The packages, their tests, and the files of a release; docs/internals/releases.md describes them.
 # The Makefile includes this file, so paths are relative to the repository.
 
-# The releases that `make test-deb` upgrades. A plugin may need a directory that 0.4.0 did not create.
-UPGRADED ?= 1c5f72d9 $(RELEASE)
+# The releases that `make test-deb` upgrades.
+UPGRADED ?= $(RELEASE)
 # Where the Debian package gets its Python libraries: `own` or `debian`.
 LIBRARIES ?= own
 VERSION = $(shell sed -n 's/^__version__ = "\(.*\)"/\1/p' serfd/__init__.py)

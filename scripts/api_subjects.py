@@ -9,8 +9,8 @@ SUBJECTS = {
     "Services and checks": """Instance Service Health ServiceChange ServiceEvent Catalog Registry
         ProvidedInstance ServiceRule""",
     "Maintenance and drains": "DrainState LastInstance MaintenanceChange",
-    "Files made from members and services": """FilePlugin FileSettings GeneratedFile FollowedFile
-        RenderError CannotMake""",
+    "Files made from members and services": """FilePlugin FileSettings GeneratedFile
+        RenderError""",
     "Resources that one member holds": """Owners Lease OwnedSettings ResourceSettings Holder
         HolderError Resources Resource ResourceList argv_of run_command""",
     "Problems": "NodeProblem ProblemSet ProblemSlot",
@@ -22,7 +22,7 @@ SUBJECTS = {
 }
 """The subjects of the page for advanced use, and the names under each."""
 
-COMPONENTS = """AnswerTooLong Backend Backends Backlog BoundedMap Bucket CheckPlan CheckResult
+COMPONENTS = """AnswerTooLong Backend Backends BoundedMap Bucket CheckPlan CheckResult
     CheckSettings CheckStatus ClusterDeploy ClusterDeploys ClusterMaintenance ClusterProblem
     ClusterStatus Coordinate DeployRecord differences DiskDeadline DrainIncomplete HistoryEntry
     HttpLimits HttpPeer HttpPost HttpReply HttpServer HttpStream HttpTarget is_litter last_lines

@@ -18,7 +18,6 @@ from tests.system.processes import LIMIT
 
 ROOT = Path(__file__).parents[1]
 START = ROOT / "docs/README.md"
-MOVED = [ROOT / f"docs/concepts/{name}.md" for name in ("deploys", "maintenance", "ownership")]
 INDEXES = {START: "-", ROOT / "docs/internals/README.md": "|", ROOT / "docs/spec/README.md": "|"}
 """The pages that list pages, each with the character that begins its entries."""
 
@@ -108,12 +107,7 @@ def test_the_start_page_leads_to_every_page() -> None:
         for target in re.findall(rf"^[{line}] \[.*?\]\((.*?)\)", index.read_text(), re.MULTILINE)
     }
     written = {*ROOT.glob("*.md"), *ROOT.glob("[a-z]*/README.md"), *ROOT.glob("docs/**/*.md")}
-    assert written - linked == {START, *MOVED}, "add a line for each page to docs/README.md"
-
-
-@pytest.mark.parametrize("page", MOVED, ids=lambda page: page.stem)
-def test_a_page_that_has_moved_has_only_a_link_below_each_heading(page: Path) -> None:
-    assert re.fullmatch(r"(#+ .*\n\n(This page )?\[.*\]\(\S+\)\.\n+)+", page.read_text())
+    assert written - linked == {START}, "add a line for each page to docs/README.md"
 
 
 @pytest.mark.slow

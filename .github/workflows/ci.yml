@@ -23,7 +23,7 @@ jobs:
         # A change gets `make ci`. Each night, the long targets run beside it.
         target: >-
           ${{ fromJSON(github.event_name == 'schedule'
-          && '["ci", "test-nightly", "test-system", "test-release", "wheel", "test-systemd", "test-site"]'
+          && '["ci", "test-nightly", "test-system", "wheel", "test-systemd", "test-site"]'
           || '["ci"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ github.event_name == 'schedule' && 300 || 45 }}
@@ -40,7 +40,7 @@ jobs:
           git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v6
         with:
-          fetch-depth: 0  # the tests of mixed releases take the earlier releases from the history
+          fetch-depth: 0  # the tests of a mixed cluster take the last release from the history
           persist-credentials: false
       # With it, .ci/run also tests the newest Python.
       - uses: mamba-org/setup-micromamba@v3

@@ -1,23 +1,23 @@
-"""Start daemons of earlier releases, and run their serfctl."""
+"""Start daemons of the last release, and run serfctl."""
 
 import sys
 
 import pytest
 
-from tests.releases.sources import code_of
+from tests.releases.sources import LAST, last_release_in
 from tests.system.processes import SERFCTL, run
 
 
 @pytest.fixture
 def start_release(agents, tmp_path):
-    def start(version, name, *options, config=None):
-        source = code_of(version, tmp_path / version)
+    def start(name, *options, config=None):
+        source = last_release_in(tmp_path / LAST)
         agent = agents.prepare(
             "serfd", name, *options, config=config, env={"PYTHONPATH": str(source)},
             command=[sys.executable, "-m", "serfd.daemon"],
         )  # fmt: skip
         agents.launch(agent)
-        assert version in agent.log()
+        assert LAST in agent.log()
         return agent
 
     return start

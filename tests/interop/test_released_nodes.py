@@ -1,4 +1,4 @@
-"""One cluster of Serf, each release of serfd as git has it, and today's code."""
+"""One cluster of Serf, the last release of serfd as git has it, and today's code."""
 
 import json
 import signal
@@ -15,35 +15,9 @@ pytestmark = [pytest.mark.interop, pytest.mark.long]
 KEY = "-encrypt=" + "A" * 32
 
 
-def test_old_nodes_carry_services_and_events_and_accept_a_fast_verdict(agents, start_release):
-    others = agents.cluster({"go": "serf", "a": "serfd", "b": "serfd"}, KEY)
-    for version in "0.1.0", "0.2.0":
-        others[version] = start_release(version, version, KEY)
-        others[version].join(others["go"])
-    config = {"fail_after": "2s", "services": {"web": {"port": 8080}}}
-    member = agents.start("serfd", "w", KEY, config=config)
-    member.join(others["0.2.0"])
-    all_see_exactly([*others.values(), member], dict.fromkeys([*others, "w"], "alive"))
-
-    until("the service is listed", lambda: "web" in serfctl(others["a"], "services").stdout)
-    for sender, receiver in (member, others["0.1.0"]), (others["0.2.0"], member):
-        with sender.client() as client:
-            client.event(f"from-{sender.name}", b"", coalesce=False)
-        receiver.wait_for_log(f"user-event: from-{sender.name}")
-    assert serfctl(member, "doctor").returncode == 0
-
-    until("it is watched", lambda: "watched by a, b\n" in serfctl(member, "status").stdout)
-    member.signal(signal.SIGKILL)
-    all_see(others.values(), w="failed")
-    assert "fail_after reached" in others["a"].log() + others["b"].log()
-    assert not any("Traceback" in agent.log() for agent in agents.all)
-
-
-def test_the_doctor_passes_between_nodes_that_compress_its_pings_and_nodes_that_do_not(
-    agents, start_release
-):
+def test_the_doctor_passes_on_both_releases(agents, start_release):
     members = agents.cluster({"go": "serf", "new": "serfd"}, KEY)
-    members["old"] = start_release("0.12.0", "old", KEY)
+    members["old"] = start_release("old", KEY)
     members["old"].join(members["new"])
     all_see_exactly(members.values(), dict.fromkeys(members, "alive"))
     for name in "new", "old":
@@ -56,7 +30,7 @@ def test_old_and_new_nodes_watch_old_and_new_members_together(agents, start_rele
     # With this profile, ordinary detection takes over half a minute.
     options, config = (KEY, "-profile=wan"), {"fail_after": "2s"}
     others = agents.cluster({"go": "serf", "new": "serfd"}, *options)
-    others["old"] = start_release("0.3.0", "old", *options)
+    others["old"] = start_release("old", *options)
     others["old"].join(others["go"])
     all_see_exactly(others.values(), dict.fromkeys(others, "alive"))
 
@@ -70,7 +44,7 @@ def test_old_and_new_nodes_watch_old_and_new_members_together(agents, start_rele
         assert verdict in others["old"].log() + others["new"].log()
 
     watch_and_kill(agents.start("serfd", "w-new", *options, config=config | {"zone": "a"}))
-    watch_and_kill(start_release("0.3.0", "w-old", *options, config=config))
+    watch_and_kill(start_release("w-old", *options, config=config))
     assert not any("Traceback" in agent.log() for agent in agents.all)
 
 
@@ -85,7 +59,7 @@ def test_a_rolling_upgrade_has_one_holder_after_each_step(agents, start_release,
     def holders():
         return [mark.stem for mark in tmp_path.glob("*.holds")]
 
-    nodes = {name: start_release("0.2.0", name, config=config(name)) for name in "abc"}
+    nodes = {name: start_release(name, config=config(name)) for name in "abc"}
     for name in "bc":
         nodes[name].join(nodes["a"])
     until_is("the holders", holders, ["a"])
@@ -120,7 +94,7 @@ def test_a_member_catches_up_with_a_deploy_that_an_old_one_was_asked_for(
     def runs():
         return {each.stem: each.read_text().split() for each in tmp_path.glob("*.runs")}
 
-    old = start_release("0.5.0", "old", config=config("old"))
+    old = start_release("old", config=config("old"))
     present, away = start("present"), start("away")
     all_see_exactly([old, present, away], dict.fromkeys(["old", "present", "away"], "alive"))
     away.kill()
@@ -134,6 +108,6 @@ def test_a_member_catches_up_with_a_deploy_that_an_old_one_was_asked_for(
     away = start("away")
     until_is("the runs", runs, {"old": ["2"], "present": ["2"], "away": ["2"]})
     until("it is recorded", lambda: "; away caught up" in serfctl(present, "deploys").stdout)
-    assert "Not known: the versions on old" in serfctl(present, "deploys").stdout
+    assert "Not known" not in serfctl(present, "deploys").stdout
     assert runs() == {"old": ["2"], "present": ["2"], "away": ["2"]}
     assert not any("Traceback" in agent.log() for agent in agents.all)

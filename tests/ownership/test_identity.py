@@ -1,7 +1,7 @@
 """The bytes by which members of different releases recognize a lease and compare its settings.
 
 If a key changes, an old and a new member ask for different leases, and both hold. The expected
-values are those that 0.9.0 sends; never update them.
+values are those that the last release sends; never update them.
 """
 
 import pytest

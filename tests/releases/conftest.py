@@ -2,30 +2,23 @@ from pathlib import Path
 
 import pytest
 
-
-def version_of(release):
-    """Return the numbers of a release's folder; as text, 0.10.0 would come before 0.2.0."""
-    return tuple(map(int, release.name.split(".")))
-
-
-RELEASES = sorted(
-    (path.parent for path in Path(__file__).parent.glob("*/surface.json")), key=version_of
-)
+HERE = Path(__file__).parent
+SAMPLES = {number: f"0.{number}.0" for number in range(1, 15)} | {15: "0.16.0"}
+"""For each format of the stored files, the release whose files stand for it."""
+NEWEST = max(SAMPLES)
 
 
-@pytest.fixture(params=RELEASES, ids=lambda path: path.name)
-def release(request):
-    """The folder in which `record.py` recorded a release."""
+@pytest.fixture(params=SAMPLES)
+def stored_format(request):
     return request.param
 
 
-def only(*versions):
-    """Run a test with these releases alone."""
-    folders = [Path(__file__).parent / version for version in versions]
-    return pytest.mark.parametrize("release", folders, ids=versions)
+@pytest.fixture
+def sample(stored_format):
+    """The folder with the files that `record.py` has let a release store."""
+    return HERE / SAMPLES[stored_format] / "stored"
 
 
-def since(version):
-    """Run a test with this release and all later ones."""
-    versions = [release.name for release in RELEASES]
-    return only(*versions[versions.index(version) :])
+def formats(first, last=NEWEST):
+    """Run a test with the samples of these formats and of all between them."""
+    return pytest.mark.parametrize("stored_format", range(first, last + 1))

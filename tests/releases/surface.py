@@ -1,4 +1,7 @@
-"""What programs and configurations can rely on, read from whichever serfd is imported."""
+"""What programs and configurations can rely on, read from whichever serfd is imported.
+
+Defaults are no part of it: a release may choose better ones.
+"""
 
 import dis
 import enum
@@ -8,7 +11,6 @@ import re
 from collections import defaultdict
 from functools import cache
 from importlib import import_module
-from importlib.util import find_spec
 from itertools import pairwise
 from pathlib import Path
 from typing import Literal, get_args, get_origin
@@ -16,17 +18,32 @@ from typing import Literal, get_args, get_origin
 import msgspec
 
 import serfd
-from serfd.hooks import METRICS, hookimpl
+from serfd.config import serf_json
+from serfd.config.settings import Config
+from serfd.ctl import command_table
+from serfd.daemon.main import OPTIONS
+from serfd.features import rpc_commands
+from serfd.features.resources.resources import Resources
+from serfd.features.services.registry import Registry
+from serfd.hooks import METRICS, NodeProblem, hookimpl
+from serfd.host.api.specs import HOOKS
 from serfd.testing import SerfCluster
 
 ROOT = Path(serfd.__file__).parents[1]
-MODULES = ["hooks", "testing", "testing_pytest", "aio", "tx", "client", "client.aio", "client.tx"]
+MODULES = ["hooks", "testing", "aio", "tx", "client", "client.aio", "client.tx"]
 BUILT_BY_SERFD = {"Agent", "Answers", "Client", "Events", "LogLines", "View"}
 """Programs get instances of these classes, but never call their constructors."""
 FOR_THE_HOST = {f"serfd.hooks.Agent.{name}" for name in ("serve", "use_ports", "follow")}
 PROTOCOLS = re.compile(r"__(a?(enter|exit|iter|next)|await|call|len|contains)__")
 REQUIRES = "requires "
 """Starts the only kind of fact that may disappear, but must not appear."""
+REMOVED = {
+    "serfd.hooks.Backlog is gone",
+    "serfd.hooks.CannotMake is gone",
+    "serfd.hooks.FollowedFile is gone",
+    "serfd.hooks.Lease: .witnesses",
+}
+"""What this release breaks on purpose. Each needs a step in docs/upgrading.md."""
 
 
 @cache
@@ -39,35 +56,53 @@ def surface():
     return dict(found)
 
 
-def wherever(name, *modules):
-    """Return something that has had another home in each release."""
-    for module in modules:
-        try:
-            return getattr(import_module(f"serfd.{module}"), name)
-        except (ImportError, AttributeError):
-            continue
-    raise LookupError(f"{name} is in none of {modules}")
+def users_pages():
+    """Return the text of each page for users, by its path."""
+    paths = ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))
+    pages = {str(path.relative_to(ROOT)): path.read_text() for path in paths}
+    for_developers = "docs/internals/", "docs/spec/"
+    return {name: text for name, text in pages.items() if not name.startswith(for_developers)}
+
+
+def documented(found):
+    """Return a surface without the Python names that no page for users has in code or a heading.
+
+    If a class has a section in the reference, an attribute must be named in that section.
+    """
+    text = "\n".join(users_pages().values())
+    everywhere = words_in_code(text)
+    sections = re.findall(r"^### (\w+)\n(.*?)(?=^#{1,3} )", text, re.M | re.S)
+    by_class = {name: words_in_code(section) for name, section in sections}
+
+    def is_named(path):
+        *_, owner, name = path.split(".")
+        return name.startswith("__") or name in by_class.get(owner, everywhere)
+
+    kept = {}
+    for subject, facts in found.items():
+        if not subject.startswith("serfd."):
+            kept[subject] = facts
+        elif everywhere.issuperset(subject.split(".")) and is_named(subject):
+            kept[subject] = {fact for fact in facts if fact[0] != "." or is_named(subject + fact)}
+    return kept
+
+
+def words_in_code(text):
+    code = re.findall(r"^```.*?^```|`[^`]+`|^#+ [^\n]*", text, re.M | re.S)
+    return set(re.findall(r"\w+", " ".join(code)))
 
 
 def names():
     for name in MODULES:
-        if find_spec(f"serfd.{name.partition('.')[0]}") is None:
-            continue
         module = import_module(f"serfd.{name}")
-        if name == "testing_pytest":
-            yield module.__name__, *{"serf_cluster"} & vars(module).keys()
-            continue
         for each in getattr(module, "__all__", None) or " ".join(module._HOMES.values()).split():
             yield from described(f"{module.__name__}.{each}", getattr(module, each))
-    yield from described("serfd.sim.cluster.Cluster", wherever("Cluster", "sim.cluster"))
     # Plugins reach these through the agent. Only the methods in the reference are public.
-    # They are recorded from 0.5.0 on, which is the first release with `permissions`.
     reference = "".join(page.read_text() for page in ROOT.glob("docs/reference/plugin-api*.md"))
-    homes = {"Registry": "agent.services.registry", "Resources": "agent.resources.resources"}
-    for kind, home in homes.items() if find_spec("serfd.permissions") else ():
-        for name in re.findall(rf"^#+ {kind}\.(\w+)", reference, re.M):
-            yield from described(f"{kind}.{name}", getattr(wherever(kind, home), name))
-    for hook, passed in wherever("HOOKS", "host.api.specs", "host.specs", "hooks.specs").items():
+    for kind in Registry, Resources:
+        for name in re.findall(rf"^#+ {kind.__name__}\.(\w+)", reference, re.M):
+            yield from described(f"{kind.__name__}.{name}", getattr(kind, name))
+    for hook, passed in HOOKS.items():
         yield f"hook {hook}", *passed
 
 
@@ -126,20 +161,13 @@ def arguments(function):
             yield f"{place}:{each.name}"
         if each.kind is not each.POSITIONAL_ONLY:
             yield each.name
-        is_required = each.default is each.empty
-        yield REQUIRES + each.name if is_required else f"{each.name}={shown(each.default)}"
-
-
-def shown(value):
-    """Return a default as text that a new field or another kind of sequence does not change."""
-    if isinstance(value, msgspec.Struct) or hasattr(value, "_fields") or callable(value):
-        return "..."
-    return re.sub(" at 0x[0-9a-f]+", "", repr(list(value) if isinstance(value, tuple) else value))
+        if each.default is each.empty:
+            yield REQUIRES + each.name
 
 
 def settings():
-    yield from table("setting ", wherever("Config", "config.settings", "config"))
-    yield "keys of Serf's JSON", *wherever("KEYS", "config.serf_json", "serf_config")
+    yield from table("setting ", Config)
+    yield "keys of Serf's JSON", *serf_json.KEYS
     for path in ROOT.glob("plugins/[a-z]*"):
         module = import_module(f"plugins.{path.stem}")
         kind = getattr(getattr(module, "Plugin", module), "Settings", None)
@@ -152,10 +180,10 @@ def table(prefix, kind):
         yield subject, *map(repr, get_args(kind))
     elif isinstance(kind, type) and issubclass(kind, msgspec.Struct):
         for field in msgspec.structs.fields(kind):
-            name, default = field.encode_name, field.default
-            if field.default_factory is not msgspec.NODEFAULT:
-                default = field.default_factory()
-            yield subject, name, REQUIRES + name if field.required else f"{name}={shown(default)}"
+            name = field.encode_name
+            yield subject, name
+            if field.required:
+                yield subject, REQUIRES + name
             yield from table(f"{prefix}{name}.", field.type)
     else:
         for inner in get_args(kind):
@@ -163,10 +191,10 @@ def table(prefix, kind):
 
 
 def commands():
-    yield "command serfd", *flags(wherever("OPTIONS", "daemon.main", "daemon"))
-    for name, command in wherever("COMMANDS", "ctl.command_table", "ctl").items():
+    yield "command serfd", *flags(OPTIONS)
+    for name, command in command_table.COMMANDS.items():
         yield f"command serfctl {name}", *flags(command.options)
-    yield "RPC", *wherever("COMMANDS", "features.rpc_commands", "rpc.commands")
+    yield "RPC", *rpc_commands.COMMANDS
 
 
 def flags(options):
@@ -189,13 +217,11 @@ class Bystander:
 def served():
     for name, description in METRICS.items():
         yield f"metric {name}", description.kind
-    if not (ROOT / "plugins/http").exists():
-        return
     with SerfCluster(1) as cluster:
         cluster.load("http", consul={})
         api = json.loads(get(cluster, "127.0.0.1:7380", "/openapi.json")[1])
-        if problem := getattr(serfd.hooks, "NodeProblem", None):  # or its metric has no value
-            cluster.load(Bystander).agent.report_problem(problem("file", "cause", "remedy"))
+        # Without a problem, its metric has no value.
+        cluster.load(Bystander).agent.report_problem(NodeProblem("file", "cause", "remedy"))
         cluster.load("metrics", listen="127.0.0.1:7381")
         for path in ("/metrics", "/health", "/ready"):
             yield f"route of metrics {path}", str(get(cluster, "127.0.0.1:7381", path)[0])

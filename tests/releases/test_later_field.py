@@ -94,15 +94,14 @@ def test_it_outlasts_a_restart_and_reaches_rpc_http_and_templates(start_later, t
 def test_older_members_get_the_instance_without_it(agents, start_later, start_release):
     origin, today = start_later("origin"), agents.start("serfd", "today")
     register(origin, zones=["a"])
-    older = [start_release(version, version) for version in ("0.3.0", "0.4.0", "0.5.0")]
+    old = start_release("old")
     serf = agents.start("serf", "go")
-    for each in (*older, today, serf):
+    for each in (old, today, serf):
         each.join(origin)
-    for each in (*older, today):
+    for each in (old, today):
         until_is("the instance", seen_by(each), {"web": ({"a": "b"}, {})})
-    for each in (*older, serf):
+    for each in (old, serf):
         assert each.tags_of("origin") == today.tags_of("origin") == origin.tags_of("origin")
-        assert "Ignoring" not in each.log()
     assert "services of origin have parts that this serfd does not know" in ctl(today, "status")
     register(origin)
     until("the problem ends", lambda: "does not know" not in ctl(today, "status"))
@@ -125,4 +124,4 @@ def test_a_rollback_opens_the_file_and_today_s_code_keeps_the_field(
     later = start_later("later-again", **config)
     assert seen_by(later)()["web"][1] == {"zones": ["a"]}
     stop(later)
-    until_is("after a rollback", seen_by(start_release("0.5.0", "old", config=config)), plain)
+    until_is("after a rollback", seen_by(start_release("old", config=config)), plain)

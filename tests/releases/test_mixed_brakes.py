@@ -1,4 +1,4 @@
-"""Stopping a deploy and going back, on real daemons of releases and of today."""
+"""Stopping a deploy and going back, on real daemons of the last release and of today."""
 
 import json
 import os
@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from serfd import client
-from tests.releases.sources import ROOT, code_of
+from tests.releases.sources import ROOT, last_release_in
 from tests.system.processes import SERFCTL, agents, until, until_is
 
 __all__ = ["agents"]
@@ -46,9 +46,9 @@ def serfctl(agent, command, *words):
     return subprocess.Popen(words, env=os.environ | {"SERFD_RUNNER_SECRET": SECRET})
 
 
-@pytest.mark.parametrize("new", ["n1", "n2", "n3"])
-def test_one_newer_member_stops_a_deploy_and_all_go_back(agents, tmp_path, new):
-    old, log, go_on = code_of("0.6.0", tmp_path / "old"), tmp_path / "log", tmp_path / "go-on"
+@pytest.mark.parametrize("new", ["n2", "n3"])
+def test_either_release_stops_a_deploy_and_all_go_back(agents, tmp_path, new):
+    old, log, go_on = last_release_in(tmp_path / "old"), tmp_path / "log", tmp_path / "go-on"
     running = []
     for name in "n1", "n2", "n3":
         wait = f"[ {name}$0 != n22 ] || until [ -e {go_on} ]; do sleep 0.1; done"
@@ -68,15 +68,14 @@ def test_one_newer_member_stops_a_deploy_and_all_go_back(agents, tmp_path, new):
             is_stopped = serfctl(running[2], "deploys", "-stop", "web").wait() == 0
         finally:
             go_on.touch()
-    # A member that has finished cannot stop the older ones, and serfctl says so.
-    assert (is_stopped, deploy.returncode) == ((False, 0) if new == "n1" else (True, 1))
-    runs = ["n1:2", "n2:2", *(["n1:1", "n2:1"] if is_stopped else ["n3:2"])]
+    assert (is_stopped, deploy.returncode) == (True, 1)
+    runs = ["n1:2", "n2:2", "n1:1", "n2:1"]
     until_is("the runs", lambda: sorted(log.read_text().split()), sorted(runs))
     wait_until_all_serve(running)
 
 
 def test_members_of_both_releases_wait_for_the_rollback_of_the_one_at_fault(agents, tmp_path):
-    old, log, broken = code_of("0.7.0", tmp_path / "old"), tmp_path / "log", tmp_path / "broken"
+    old, log, broken = last_release_in(tmp_path / "old"), tmp_path / "log", tmp_path / "broken"
     running = []
     for name, code in ("n1", ROOT), ("n2", old), ("n3", ROOT):
         script = f"echo {name}:$0 >> {log}; [ {name} != n3 ] || [ ! -e {broken} ]"
@@ -84,8 +83,7 @@ def test_members_of_both_releases_wait_for_the_rollback_of_the_one_at_fault(agen
             "command": ["sh", "-c", script, "{version}"], "arguments": {"version": "[12]"},
             "drain": "web", "drain_delay": "0s", "healthy_for": "0s", "converge": True,
         }  # fmt: skip
-        retry = {"converge_retry": True} if code == ROOT else {}
-        start(agents, tmp_path / name, job | retry, code, running)
+        start(agents, tmp_path / name, job | {"converge_retry": True}, code, running)
     wait_until_all_serve(running)
     assert serfctl(running[1], "run", "-timeout=60s", "deploy", "version=1").wait() == 0
     log.write_text("")
@@ -131,28 +129,21 @@ def deploys(agent):
     return [deploy for each in services for deploy in each["deploys"]]
 
 
-def test_an_older_member_can_be_excepted_and_catches_up_but_cannot_take_part(agents, tmp_path):
-    old, log = code_of("0.8.0", tmp_path / "old"), tmp_path / "log"
+def test_both_releases_take_part_in_a_deploy_with_exceptions(agents, tmp_path):
+    old, log = last_release_in(tmp_path / "old"), tmp_path / "log"
     running = []
     for name, code in ("n1", old), ("n2", ROOT), ("n3", ROOT):
         start(agents, tmp_path / name, logging_job(name, log), code, running)
     wait_until_all_serve(running)
 
-    refused = deploy_without(running[0], "n3", 1)
-    assert refused.returncode == 1
-    assert "n1: refused: its serfd is too old for -except" in refused.stdout
-    assert "n2: refused: n1 would take part, and its serfd is too old" in refused.stdout
-    assert not log.exists()
-    assert deploys(running[2]) == []
-
-    done = deploy_without(running[0], "n1", 2)
+    done = deploy_without(running[0], "n3", 2)
     assert done.returncode == 0, done.stdout + done.stderr
-    until_is("the runs", lambda: log.read_text().split(), ["n2:2", "n3:2", "n1:2"])
+    until_is("the runs", lambda: log.read_text().split(), ["n1:2", "n2:2", "n3:2"])
     wait_until_all_serve(running)
 
 
-def test_an_older_release_reads_the_stored_record_of_a_deploy_with_exceptions(agents, tmp_path):
-    old, log = code_of("0.8.0", tmp_path / "old"), tmp_path / "log"
+def test_the_last_release_reads_the_stored_record_of_a_deploy_with_exceptions(agents, tmp_path):
+    old, log = last_release_in(tmp_path / "old"), tmp_path / "log"
     running, jobs = [], {}
     for name in "n1", "n2", "n3":
         jobs[name] = logging_job(name, log)

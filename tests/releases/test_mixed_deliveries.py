@@ -1,7 +1,4 @@
-"""What `serfctl deliveries` does and stores, beside daemons of earlier releases.
-
-0.13.0 is the last release that lacks the command.
-"""
+"""What `serfctl deliveries` does and stores, beside daemons of the last release."""
 
 import json
 import re
@@ -11,16 +8,11 @@ import pytest
 
 from serfd.client import connect
 from tests.interop.released_nodes import serfctl, start_release
-from tests.releases.sources import LAST
 from tests.system.processes import agents, all_see_exactly, until, until_is
 
 __all__ = ["agents", "start_release"]
 
-pytestmark = [
-    pytest.mark.daemon,
-    pytest.mark.long,
-    pytest.mark.parametrize("release", sorted({"0.13.0", LAST})),
-]
+pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
 DEPLOYER = """
 from pathlib import Path
@@ -59,10 +51,10 @@ def rows(agent):
 
 
 def test_an_older_member_does_not_repeat_an_event_that_another_has_skipped(
-    agents, start_release, tmp_path, release
+    agents, start_release, tmp_path
 ):
     config = configuration(tmp_path, once=True, event_retries=2, hook_timeout="10m")
-    old = start_release(release, "n1", config=config)  # the first name has the first turn
+    old = start_release("n1", config=config)  # the first name has the first turn
     new = agents.start("serfd", "n2", config=config)
     new.join(old)
     all_see_exactly([old, new], {"n1": "alive", "n2": "alive"})
@@ -82,8 +74,8 @@ def test_an_older_member_does_not_repeat_an_event_that_another_has_skipped(
     assert later in (["rollback on n1"], ["rollback on n2"])
 
 
-def test_an_older_release_is_healthy_with_the_failures_that_today_has_stored(
-    agents, start_release, tmp_path, release
+def test_the_last_release_is_healthy_with_the_failures_that_today_has_stored(
+    agents, start_release, tmp_path
 ):
     state = tmp_path / "state"
     config = configuration(tmp_path, durable=True) | {"state_dir": str(state)}
@@ -96,7 +88,7 @@ def test_an_older_release_is_healthy_with_the_failures_that_today_has_stored(
     stored = [each.read_text() for each in files]
     assert all("no such image" in each for each in stored)
 
-    old = start_release(release, "n1", config=config)
+    old = start_release("n1", config=config)
     until_is("the state", lambda: re.findall("State: +(.*)", status_of(old)), ["healthy"])
     send(old, "next")
     until("the plugin works", lambda: "next" in (tmp_path / "calls").read_text())

@@ -1,11 +1,11 @@
-"""Rolling deploys on real daemons of a release and of today, with a rollback and an upgrade."""
+"""Rolling deploys on daemons of the last release and today, with a rollback and an upgrade."""
 
 import subprocess
 
 import pytest
 
 from serfd import client
-from tests.releases.sources import LAST, ROOT, code_of
+from tests.releases.sources import ROOT, last_release_in
 from tests.system.processes import SERFCTL, agents, until_is
 
 __all__ = ["agents"]
@@ -13,9 +13,8 @@ __all__ = ["agents"]
 pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
 
-@pytest.mark.parametrize("release", ["0.4.0", LAST])
-def test_each_release_repairs_what_a_deploy_of_the_other_has_left(agents, tmp_path, release):
-    old = code_of(release, tmp_path / "old")
+def test_each_release_repairs_what_a_deploy_of_the_other_has_left(agents, tmp_path):
+    old = last_release_in(tmp_path / "old")
     running = {}
 
     def start(name, code):

@@ -1,10 +1,9 @@
-"""`keep_in_step` on real daemons, of which one runs an older release."""
+"""`keep_in_step` on real daemons, of which one runs the last release."""
 
 import pytest
 
 from serfd.client import connect
 from tests.interop.released_nodes import start_release
-from tests.releases.sources import LAST
 from tests.system.processes import SERFCTL, agents, run, until, until_is
 
 __all__ = ["agents", "start_release"]
@@ -29,17 +28,14 @@ class Plugin:
 @pytest.mark.parametrize(
     "options", [{}, {"quorum": 0, "holder_tags": {"mirror": "yes"}}], ids=["alone", "lease"]
 )
-@pytest.mark.parametrize("release", ["0.5.0", LAST])
-def test_a_drain_on_the_older_member_waits_for_the_call(
-    agents, start_release, tmp_path, options, release
-):
+def test_a_drain_on_the_older_member_waits_for_the_call(agents, start_release, tmp_path, options):
     (target := tmp_path / "outside").touch()
     (folder := tmp_path / "mirror").mkdir()
     (folder / "mirror.py").write_text(MIRROR.format(target=target, options=options))
     web = {"services": {"web": {"port": 80}}}
     mirror = {"plugin_dirs": [str(folder)], "plugins": {"mirror": {}}, "tags": {"mirror": "yes"}}
     new = agents.start("serfd", "new", config=web | mirror)
-    old = start_release(release, "old", config=web)
+    old = start_release("old", config=web)
     old.join(new)
     until_is("both instances", target.read_text, "new old")
 
@@ -68,7 +64,7 @@ class Plugin:
 """
 
 
-def test_a_failing_holder_lets_a_drain_of_0_6_0_pass_and_then_hands_over_to_it(
+def test_a_failing_holder_lets_a_drain_of_the_last_release_pass_and_then_hands_over_to_it(
     agents, start_release, tmp_path
 ):
     (calls := tmp_path / "calls").touch()
@@ -77,7 +73,7 @@ def test_a_failing_holder_lets_a_drain_of_0_6_0_pass_and_then_hands_over_to_it(
     config = {"services": {"web": {"port": 80}}, "plugin_dirs": [str(folder)]}
     config["plugins"] = {"inventory": {}}
     new = agents.start("serfd", "new", config=config)  # it ranks first for this name of the lease
-    old = start_release("0.6.0", "old", config=config)
+    old = start_release("old", config=config)
     old.join(new)
     until("the new member holds", lambda: "new" in calls.read_text())
     before = len(calls.read_text())
@@ -89,21 +85,3 @@ def test_a_failing_holder_lets_a_drain_of_0_6_0_pass_and_then_hands_over_to_it(
     until("the old member holds", lambda: "old" in calls.read_text()[before:])
     status = SERFCTL, "status", f"-rpc-addr={new.rpc_addr}"
     until("the problem ends", lambda: "out of step" not in run(*status).stdout)
-
-
-def test_no_newer_member_confirms_for_a_holder_of_0_7_0(agents, start_release, tmp_path):
-    (calls := tmp_path / "calls").touch()
-    (folder := tmp_path / "inventory").mkdir()
-    (folder / "inventory.py").write_text(INVENTORY)
-    config = {"services": {"web": {"port": 80}}, "plugin_dirs": [str(folder)]}
-    config["plugins"] = {"inventory": {}}
-    new = agents.start("serfd", "n2", config=config)
-    old = start_release("0.7.0", "n1", config=config)
-    old.join(new)
-    until("a member holds", calls.read_text)
-    moved = run(SERFCTL, "owner", f"-rpc-addr={new.rpc_addr}", "-move=inventory", "-to=n1")
-    assert moved.returncode == 0, moved.stdout + moved.stderr
-
-    words = "-enable", "-wait", "-service=web", "-delay=0s"
-    drained = run(SERFCTL, "maint", f"-rpc-addr={new.rpc_addr}", *words)
-    assert "n2 (inventory: n1, which holds inventory, cannot confirm)" in drained.stdout

@@ -1,10 +1,10 @@
-"""Many leases on real daemons of today, the last release, and 0.4.0, which reads no bundles."""
+"""Many leases on real daemons of today and of the last release."""
 
 import re
 
 import pytest
 
-from tests.releases.sources import LAST, ROOT, code_of
+from tests.releases.sources import ROOT, last_release_in
 from tests.system.processes import agents, all_see, until_is
 
 __all__ = ["agents"]
@@ -28,11 +28,8 @@ def holders(log):
     return found
 
 
-@pytest.mark.parametrize("release", ["0.4.0", LAST])
-def test_a_voter_that_is_rolled_back_renews_all_leases_and_takes_them_over(
-    agents, tmp_path, release
-):
-    old, log, running = code_of(release, tmp_path / "old"), tmp_path / "log", {}
+def test_a_voter_that_is_rolled_back_renews_all_leases_and_takes_them_over(agents, tmp_path):
+    old, log, running = last_release_in(tmp_path / "old"), tmp_path / "log", {}
     log.touch()
 
     def start(name, code):

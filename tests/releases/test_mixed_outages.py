@@ -1,4 +1,4 @@
-"""What is missing and what is expected, beside real daemons of earlier releases."""
+"""What is missing and what is expected, beside real daemons of the last release."""
 
 import json
 import signal
@@ -19,10 +19,7 @@ def status_of(agent):
     return json.loads(serfctl(agent, "status -all -format=json").stdout)
 
 
-@pytest.mark.parametrize(("release", "missed"), [("0.5.0", []), ("0.6.0", ["retired"])])
-def test_only_a_release_that_keeps_the_stored_members_up_leaves_them_valid(
-    agents, start_release, tmp_path, release, missed
-):
+def test_the_stored_members_outlast_a_rollback_and_an_upgrade(agents, start_release, tmp_path):
     """The host goes while no daemon sees it, so nothing but the file could make it missing."""
     config = {"state_dir": str(tmp_path / "state")}
     first, retired = (
@@ -33,21 +30,21 @@ def test_only_a_release_that_keeps_the_stored_members_up_leaves_them_valid(
     until("it is stored", (tmp_path / "state/members.json").exists)
     first.kill()
     retired.kill()
-    old = start_release(release, "n1", LOCAL, config=config)
+    old = start_release("n1", LOCAL, config=config)
     old.signal(signal.SIGTERM)
     old.exit_code()
     first.restart()
-    assert status_of(first)["failed"] == missed
+    assert status_of(first)["failed"] == ["retired"]
 
 
-def test_0_6_0_counts_towards_an_expectation_and_shows_that_it_is_not_met(agents, start_release):
+def test_the_last_release_counts_towards_an_expectation_and_shows_it(agents, start_release):
     new = agents.start("serfd", "new", LOCAL, config={"expected_instances": {"web": 2, "db": 1}})
-    old = start_release("0.6.0", "old", LOCAL)
+    old = start_release("old", LOCAL)
     old.join(new)
     with connect(old.rpc_addr) as client:
         client.register("web", port=80)
     until_is(
-        "what 0.6.0 shows",
+        "what the last release shows",
         lambda: [(it["cause"], it["is_outage"]) for it in status_of(old)["problems"]],
         [("db has no healthy instance", True), ("web has 1 of 2 expected instances", False)],
         limit=STARTING_TIME + LIMIT,

@@ -1,4 +1,4 @@
-"""Questions to one member, and their answers, have the bytes that 0.4.0 sends."""
+"""Questions to one member, and their answers, have the bytes that the last release reads."""
 
 from unittest.mock import Mock
 
@@ -31,7 +31,7 @@ RESOURCES = resources.ResourceQuestions(Mock(), Mock())._topic._topic
         (
             RESOURCES, "/resources",
             resources.Ask("p", "n\udcff", 2.0, 7),
-            b"\x96\xa1p\xa2n\xff\xcb\x40" + bytes(7) + b"\x07\x00\x00",
+            b"\x97\xa1p\xa2n\xff\xcb\x40" + bytes(7) + b"\x07\x00\x00\xc0",
             surveys._Part(1, b"\x90"), b"\x92\x01\xc4\x01\x90",
         ),
         (
@@ -46,3 +46,8 @@ def test_a_topic_keeps_its_bytes(topic, name, question, asked, answer, answered)
     assert topic.name == name
     assert (topic.question.encode(question), topic.question.decode(asked)) == (asked, question)
     assert (topic.answer.encode(answer), topic.answer.decode(answered)) == (answered, answer)
+
+
+def test_a_question_about_resources_may_end_before_its_last_field():
+    asked = b"\x96\xa1p\xa1n\xcb\x40" + bytes(7) + b"\x07\x00\x00"
+    assert RESOURCES.question.decode(asked) == resources.Ask("p", "n", 2.0, 7)

@@ -1,4 +1,4 @@
-"""Five real daemons are upgraded from a release one by one, and one of them goes back.
+"""Five real daemons are upgraded from the last release one by one, and one of them goes back.
 
 The release's code comes from git. Everything is written and read through RPC, HTTP, the log, or
 the files that the daemons make for their users: never through the files in which they store it.
@@ -18,7 +18,7 @@ import pytest
 import serfd
 from serfd import client
 from tests.releases.job_runs import runs_in
-from tests.releases.sources import COMMITS, ROOT, code_of
+from tests.releases.sources import LAST, ROOT, last_release_in
 from tests.system.processes import agents, all_see_exactly, free_port, until, until_is
 
 __all__ = ["agents"]
@@ -102,29 +102,24 @@ def lines_of(path):
 class Node:
     """A machine with both versions installed, and what it has been told to keep."""
 
-    def __init__(self, agents, name, folder, old, old_code):
+    def __init__(self, agents, name, folder, old_code):
         self.name, self.folder, self.http_port = name, folder, free_port()
         folder.mkdir()
         (folder / "hosts").write_text(OWN_HOSTS)
         (folder / "tags").write_text(json.dumps({"name": name}))
-        self.code = {old: old_code, NEW: ROOT}
+        self.code = {LAST: old_code, NEW: ROOT}
         config = configuration(name, folder, self.http_port)
         self.installed = {
             version: agents.prepare("serfd", name, config=config, env={"PYTHONPATH": str(code)})
             for version, code in self.code.items()
         }
-        self.version = old
-        self.starts = [f"serfd {old} started"]
+        self.version = LAST
+        self.starts = [f"serfd {LAST} started"]
         self.tags = {"name": name}
         self.instances = {"web": ("web", 8080, {}, "passing")}
         self.notes = {}
         self.health = "passing"
         self.history = []
-        self.repeatable = set()
-        """The runs that this node may repeat, because 0.3.0 may have stopped without storing them.
-
-        test_stop_during_a_turn.py shows that, and that today's code stores every run.
-        """
 
     @property
     def agent(self):
@@ -147,9 +142,6 @@ class Node:
         self.check_history()
         before.signal(signal.SIGTERM)
         assert before.exit_code() == 1
-        if self.version == "0.3.0":
-            own = [run for run in runs_in(before.log()) if run[0] == f"only-{self.name}"]
-            self.repeatable.update(own[-1:])
         next_turn = (time.time() // TURN + 1) * TURN
         until("a turn passes while the node is down", lambda: time.time() > next_turn)
         log_end = len(before.log())
@@ -230,12 +222,12 @@ class Node:
 
 
 class Cluster:
-    def __init__(self, agents, folder, old):
-        old_code = code_of(old, folder / old)
+    def __init__(self, agents, folder):
+        old_code = last_release_in(folder / LAST)
         self.folder = folder
         (folder / "plugin_dir").mkdir()
         (folder / "plugin_dir/inbox.py").write_text(INBOX)
-        self.nodes = [Node(agents, name, folder / name, old, old_code) for name in NAMES]
+        self.nodes = [Node(agents, name, folder / name, old_code) for name in NAMES]
         self.key = KEYS[0]
         self.events = []
 
@@ -294,8 +286,7 @@ class Cluster:
             until(f"{node.name} has run every turn of its job", node.has_run_every_turn)
         until_is("the keys", self.nodes[0].seen_keys, {self.key: len(NAMES)})
         until_is("the holders", self.holders, {"n2"})
-        allowed = Counter(run for node in self.nodes for run in node.repeatable)
-        assert [run for run, count in (self.runs() - allowed).items() if count > 1] == []
+        assert [run for run, count in self.runs().items() if count > 1] == []
 
     def runs(self):
         return Counter(run for node in self.nodes for run in runs_in(node.agent.log()))
@@ -311,9 +302,8 @@ class Cluster:
             until_is(f"the events that {node.name} handled", handled, self.events)
 
 
-@pytest.mark.parametrize("old", list(COMMITS)[2:])
-def test_a_rolling_upgrade_with_a_rollback_of_one_node_loses_nothing(agents, tmp_path, old):
-    cluster = Cluster(agents, tmp_path, old)
+def test_a_rolling_upgrade_with_a_rollback_of_one_node_loses_nothing(agents, tmp_path):
+    cluster = Cluster(agents, tmp_path)
     n1, n2, _, _, n5 = cluster.nodes
     cluster.start()
     cluster.rotate_key(n1, KEYS[1])
@@ -332,7 +322,7 @@ def test_a_rolling_upgrade_with_a_rollback_of_one_node_loses_nothing(agents, tmp
     n2.write("new")
     cluster.send_event(n2, "before-the-rollback")
     cluster.check()
-    n2.switch_to(old)
+    n2.switch_to(LAST)
     cluster.check()
 
     n2.write("back")

@@ -13,8 +13,8 @@ from itertools import count
 
 from serfd.client.errors import SerfError
 from serfd.sim.faults import Network
-from tests.releases.sources import ROOT, code_of
-from tests.system.delivery_history import COALESCING, OLD, Fault, History, Problem, Sent, note
+from tests.releases.sources import LAST, ROOT, last_release_in
+from tests.system.delivery_history import COALESCING, Fault, History, Problem, Sent, note
 from tests.system.lossy_links import LossyLinks
 from tests.system.processes import SERFCTL, SERFD, AgentProcess, toml, until
 
@@ -34,7 +34,7 @@ import time
 from pathlib import Path
 from serfd.hooks import hookimpl
 
-PLUGIN, FOLDER = Path(__file__).stem, Path(__file__).parents[1]
+PLUGIN, FLASTER = Path(__file__).stem, Path(__file__).parents[1]
 
 @hookimpl
 async def user_event(event, agent):
@@ -42,12 +42,12 @@ async def user_event(event, agent):
 
     def note(step):
         line = f"{time.time()} {step} {PLUGIN} {agent.name} {number} {event.ltime}\\n"
-        with (FOLDER / "calls").open("a") as calls:
+        with (FLASTER / "calls").open("a") as calls:
             calls.write(line)
 
     note("begins")
     await agent.sleep(0.05)
-    if (failure := FOLDER / f"fail-{PLUGIN}-{number}").exists():
+    if (failure := FLASTER / f"fail-{PLUGIN}-{number}").exists():
         failure.unlink()
         note("fails")
         raise RuntimeError("a planned failure")
@@ -112,7 +112,7 @@ class Node:
 
 
 class Cluster:
-    """The daemons, their network, and the faults. The members in `old` run 0.12.0."""
+    """The daemons, their network, and the faults. The members in `old` run the last release."""
 
     def __init__(self, folder, seed, old):
         self._folder, self._old = folder, old
@@ -137,9 +137,9 @@ class Cluster:
             (folder / "hooks" / f"{plugin}.py").write_text(PLUGIN)
         (folder / "deploy.sh").write_text(SCRIPT)
         (folder / "deploy.sh").chmod(0o755)
-        old_code = folder / OLD
+        old_code = folder / LAST
         if self._old:
-            compileall.compile_dir(code_of(OLD, old_code), quiet=1)
+            compileall.compile_dir(last_release_in(old_code), quiet=1)
         self._links.start()
         for name, host in self._links.hosts.items():
             self._nodes.append(Node(name, host, folder, old_code if name in self._old else ROOT))
@@ -150,7 +150,7 @@ class Cluster:
                 for node in group:
                     node.wait_until_ready()
         for node in self._nodes:
-            assert (f"serfd {OLD} running" in node.agent.log()) == (node.name in self._old)
+            assert (f"serfd {LAST} running" in node.agent.log()) == (node.name in self._old)
         for thread in self._threads:
             thread.start()
 
@@ -179,7 +179,7 @@ class Cluster:
             self._send(self._nodes[0], name)
 
     def history(self):
-        return History.read(self._folder, self._old)
+        return History.read(self._folder)
 
     def close(self):
         self._end_threads()

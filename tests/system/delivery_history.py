@@ -6,8 +6,6 @@ import time
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-OLD = "0.12.0"
-"""The last release that promises neither *Kept* nor *In order*."""
 COALESCING = ("deploy-api", "deploy-web")
 """The names of the coalescing events. Each other event has a name of its own."""
 
@@ -65,8 +63,6 @@ def note(folder, record):
 class History:
     """The events by number, the calls in the order of their beginnings, and their circumstances."""
 
-    old: frozenset[str] = frozenset()
-    """The members that run `OLD`."""
     sent: dict[int, Sent] = field(default_factory=dict)
     calls: list[Call] = field(default_factory=list)
     faults: list[Fault] = field(default_factory=list)
@@ -74,8 +70,8 @@ class History:
     log: list[Problem] = field(default_factory=list)
 
     @classmethod
-    def read(cls, folder, old):
-        history = cls(frozenset(old))
+    def read(cls, folder):
+        history = cls()
         for kind, *fields in map(json.loads, _whole_lines(folder / "history")):
             if kind == "Sent":
                 event = Sent(*fields)

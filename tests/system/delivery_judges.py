@@ -8,7 +8,7 @@ import re
 from collections import Counter, defaultdict
 from typing import NamedTuple
 
-from tests.system.delivery_history import COALESCING, OLD, Fault
+from tests.system.delivery_history import Fault
 
 ONCE = ("tickets", "deploy")
 DURABLE = ("deploy", "journal")
@@ -41,16 +41,13 @@ def lost(history):
     for plugin in ONCE:
         for event in _unhandled(history, plugin):
             cause = ""
-            if plugin not in DURABLE or event.sender in history.old:
+            if plugin not in DURABLE:
                 cause = _sender_ended(history, event)
             yield Finding("lost", f"{plugin}: {_shown(event)}", cause)
     for member in sorted({event.sender for event in history.sent.values()}):
         for event in _unhandled(history, "journal", member):
             if _has_accepted(history, member, event):
-                cause = ""
-                if member in history.old and _fault(history, ENDS, event.at, member, before=10):
-                    cause = f"{OLD} does not keep the events of its last seconds"
-                yield Finding("lost", f"journal on {member}: {_shown(event)}", cause)
+                yield Finding("lost", f"journal on {member}: {_shown(event)}", "")
 
 
 def repeated(history):
@@ -76,7 +73,7 @@ def overlapping(history):
             running = [it for it in running if it.ended and it.ended > call.began]
             for other in running:
                 cause = _killed(history, other) or _outlasted_stop(history, other)
-                cause = cause or _apart(history, other, call) or _unordered(history)
+                cause = cause or _apart(history, other, call)
                 yield Finding("overlapping", _pair(history, other, call), cause)
             running.append(call)
 
@@ -94,7 +91,7 @@ def misordered(history):
             if is_judged and ahead and history.sent[ahead.number].ltime > event.ltime:
                 cause = _apart(history, ahead, call) or _came_late(history, event)
                 kind = "replaced" if event.coalesces else "misordered"
-                yield Finding(kind, _pair(history, ahead, call), cause or _unordered(history))
+                yield Finding(kind, _pair(history, ahead, call), cause)
             handled.add(event.number)
             for key in ("", event.name):
                 if key not in newest or history.sent[newest[key].number].ltime < event.ltime:
@@ -113,8 +110,6 @@ def given_up(history):
             cause = ""
             if any(it.coalesces and it.name == name for it in events):
                 cause = "it failed there, and the others had replaced it"
-            elif name in COALESCING and line.member in history.old:
-                cause = f"{OLD} does not wait for members that are still coalescing"
             yield Finding("given up", f"{plugin} on {line.member}: {name}", cause)
 
 
@@ -282,10 +277,6 @@ def _came_late(history, event):
     if not event.coalesces:
         cause = cause or _fault(history, ["loss"], event.at) or _sender_ended(history, event)
     return cause
-
-
-def _unordered(history):
-    return f"members of {OLD} take no turns" if history.old else ""
 
 
 def _shown(event):

@@ -29,7 +29,6 @@ BACKLOG_MAX = 120.0
 
 @pytest.mark.parametrize("old", [(), ("n2", "n4")], ids=["upgraded", "mixed"])
 def test_no_call_is_lost_repeated_or_out_of_order_without_a_cause(tmp_path, old):
-    """Beside members of 0.12.0, order is not promised; all else is."""
     with closing(Cluster(tmp_path, SEED, old)) as cluster:
         cluster.start()
         cluster.suffer(MINUTES * 60)

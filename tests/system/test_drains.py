@@ -1,4 +1,4 @@
-"""Drains on real daemons: through serfctl and the clients, beside 0.3.0, and over a rollback."""
+"""Drains on real daemons: through serfctl and the clients, and beside the last release."""
 
 import asyncio
 import json
@@ -11,10 +11,9 @@ import pytest
 from serfd import client
 from serfd.client import aio
 from serfd.ctl.main import main as serfctl
-from tests.releases.sources import code_of, old_code
+from tests.releases.sources import last_release_in
 from tests.system.processes import LOCAL, all_see, until_is
 
-__all__ = ["old_code"]
 pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
 WEB = {"services": {"web": {"port": 80, "check": {"command": "true"}}}}
@@ -100,12 +99,12 @@ def test_another_member_obeys_once_a_reload_has_allowed_it(agents, tmp_path, cap
     until_is("a's view", lambda: healthy(a), ["a", "b"])
 
 
-def test_until_gone_reaches_the_member_in_each_way_and_0_5_0_refuses_it(agents, tmp_path, capsys):
+def test_until_gone_reaches_the_member_in_each_way_and_in_each_release(agents, tmp_path):
     def stored():
         state = json.loads((tmp_path / "state" / "services.json").read_text())["state"]
         return [each.get("until_gone") for each in state["withdrawals"]["entries"]]
 
-    code_of("0.5.0", tmp_path / "old")
+    last_release_in(tmp_path / "old")
     config = {**WEB, "remote_maint": True}
     a = agents.start("serfd", "a", LOCAL, config={**config, "state_dir": str(tmp_path / "state")})
     b = agents.start("serfd", "b", LOCAL, config=config, env={"PYTHONPATH": f"{tmp_path}/old"})
@@ -117,41 +116,14 @@ def test_until_gone_reaches_the_member_in_each_way_and_0_5_0_refuses_it(agents, 
         assert stored() == [True]
         assert serfctl([*maint, f"-rpc-addr={a.rpc_addr}"]) == 0
         assert stored() == [None]
-        assert serfctl([*maint, *way, "-until-gone", f"-rpc-addr={b.rpc_addr}"]) == 1
     with client.connect(a.rpc_addr) as serf:
         assert serf.drain("web", force=True, delay=0, until_gone=True).stage == "done"
     assert stored() == [True]
-    assert serfctl([*maint, "-until-gone", "-node=b", f"-rpc-addr={a.rpc_addr}"]) == 1
-    assert "b runs serfd 0.5.0" in capsys.readouterr().err
-    assert healthy(b) in (["b"], ["a", "b"])
-
-
-def test_0_3_0_is_named_and_opens_what_a_drain_until_restart_has_stored(
-    agents, tmp_path, old_code, capsys
-):
-    stored = {"state_dir": str(tmp_path / "state"), "tags_file": str(tmp_path / "tags")}
-    old = {"PYTHONPATH": str(old_code)}
-    a = agents.start("serfd", "a", LOCAL, config=stored)
-    b = agents.start("serfd", "b", LOCAL, config=WEB, env=old)
-    b.join(a)
-    all_see([a, b], a="alive", b="alive")
-    with client.connect(a.rpc_addr) as serf:
-        serf.register("web", check={"ttl": "1h", "status": "critical"})
-        serf.report("web")
-        serf.register("db")
-        serf.maintenance("db", enable=True)
-    until_is("a's view", lambda: healthy(a), ["a", "b"])
-    maint = ["maint", "-enable", "-wait", "-until-restart", "-delay=0s"]
     assert serfctl([*maint, f"-rpc-addr={a.rpc_addr}"]) == 0
-    assert "b (it runs Serf, or a serfd before 0.4.0) cannot confirm" in capsys.readouterr().out
-    until_is("b's view", lambda: healthy(b), ["b"])
-
-    a.signal(signal.SIGUSR2)
-    assert a.exit_code() == 0
-    a = agents.start("serfd", "a", LOCAL, config=stored, env=old)
-    with client.connect(a.rpc_addr) as serf:
-        found = {each.id: each.health for each in serf.services(stale=True)}
-    assert found == {"web": "passing", "db": "maint"}
+    assert serfctl([*maint, "-until-gone", "-node=a", f"-rpc-addr={b.rpc_addr}"]) == 0
+    assert stored() == [True]
+    assert serfctl([*maint, "-until-gone", "-node=b", f"-rpc-addr={a.rpc_addr}"]) == 0
+    until_is("b's view", lambda: healthy(b), [])
 
 
 def test_maintenance_without_a_drain_names_the_resources_that_stay(agents, capsys):

@@ -128,21 +128,20 @@ def test_a_wrong_option_is_refused_before_anything_is_sent(command, error):
 
 @pytest.mark.long
 @pytest.mark.interop("serf")
-def test_serf_and_an_older_release_run_the_event_but_cannot_tell(agents, start_release, tmp_path):
+def test_the_last_release_tells_its_outcome_and_serf_cannot(agents, start_release, tmp_path):
     (tmp_path / "deploy.sh").write_text(DEPLOY)
     today = agents.start("serfd", "n1", config=HANDLER)
-    older = start_release("0.14.0", "n2", config=HANDLER)
+    older = start_release("n2", config=HANDLER)
     serf = agents.start("serf", "n3", config=HANDLER)
     for agent in older, serf:
         agent.join(today)
     all_see_exactly([today, older, serf], dict.fromkeys(["n1", "n2", "n3"], "alive"))
-    for agent in older, serf:
-        assert wait(agent, "deploy never").returncode == 1
+    assert wait(serf, "deploy never").returncode == 1
     assert not list(tmp_path.glob("began.*"))
     answer = wait(today, "-format=json deploy v1")
     states = [row["state"] for row in json.loads(answer.stdout)["members"]]
-    assert (answer.returncode, states) == (3, ["handled", "older", "older"])
-    assert "n2, n3: Serf, or a serfd that is too old" in serfctl(today, "deliveries -all").stdout
+    assert (answer.returncode, states) == (3, ["handled", "handled", "older"])
+    assert "n3: runs Serf, which cannot tell" in serfctl(today, "deliveries -all").stdout
     until("all have run the script", lambda: len(list(tmp_path.glob("began.*"))) == 3)
     assert not (tmp_path / "queried").exists()
 

@@ -1,4 +1,4 @@
-"""`serfctl owner` and `serfctl status`, with real daemons: a pair, its witness, and 0.3.0."""
+"""`serfctl owner` and `serfctl status`, with real daemons: a pair and its witness."""
 
 import json
 import re
@@ -6,10 +6,7 @@ import re
 import pytest
 
 from serfd import client
-from tests.releases.sources import old_code
-from tests.system.processes import LOCAL, SERFCTL, all_see, run, until, until_is
-
-__all__ = ["old_code"]
+from tests.system.processes import LOCAL, SERFCTL, run, until, until_is
 
 pytestmark = [pytest.mark.daemon, pytest.mark.long]
 
@@ -88,23 +85,3 @@ def test_the_machine_that_returns_with_its_snapshot_acts_alone_only_if_it_may(ag
     n2.restart()
     warns(n2, "owner careful has no holder: n2 has not met its cluster")
     until_is("both", lambda: backup(n2), [("n2", "held", ["n2"]), (None, "unheld", ["n2"])])
-
-
-def test_a_candidate_of_0_3_0_is_listed_and_takes_over_in_a_drain(agents, tmp_path, old_code):
-    new = agents.start("serfd", "n1", config=config("n1"))
-    old = agents.start(
-        "serfd",
-        "n2",
-        config=config("n2") | {"start_join": [new.bind]},
-        env={"PYTHONPATH": str(old_code)},
-    )
-    all_see([new, old], n1="alive", n2="alive")
-    until_is("backup", lambda: backup(new), [("n1", "held", ["n1", "n2"])])
-    assert "n2 runs a release before 0.4.0" in ctl(new, "owner", "-move=backup", "-to=n2").stderr
-    assert "ask one with serfd 0.4.0" in ctl(old, "owner").stderr
-
-    assert ctl(new, "maint", "-enable", "-wait", "-delay=0").returncode == 0
-    story = tmp_path / "story"
-    until_is("the story", lambda: story.read_text().split()[-2:], ["-n1", "+n2"])
-    listed = json.loads(ctl(new, "owner", "-format=json").stdout)
-    assert (listed["resources"][0]["holder"], listed["older"]) == ("n2", ["n2"])

@@ -10,7 +10,7 @@ import pytest
 
 from plugins.vip.conntrack import forwarded
 from serfd import __version__
-from tests.releases.sources import code_of
+from tests.releases.sources import LAST, last_release_in
 from tests.system.hosts import Host, Watch, switch
 from tests.system.processes import LIMIT, until
 from tests.system.vip_nodes import ADDRESS, ADDRESS_6, Node, holders, launch, nodes, start
@@ -98,12 +98,12 @@ def test_by_default_an_address_lingers_although_its_lease_has_expired(nodes, tmp
     until("the address is gone", lambda: not first.has())
 
 
-@pytest.mark.parametrize(("is_moving", "voters"), [(False, ""), (True, ""), (True, "0.5.0")])
+@pytest.mark.parametrize(("is_moving", "voters"), [(False, ""), (True, ""), (True, LAST)])
 def test_with_linger_needs_lease_an_address_lingers_while_its_lease_is_renewed_and_no_longer(
     nodes, switch, tmp_path, is_moving, voters
 ):
     if voters:
-        code = str(code_of(voters, tmp_path / voters))
+        code = str(last_release_in(tmp_path / voters))
         nodes[1:] = [Node(nodes[at].host, at + 1, tmp_path, PYTHONPATH=code) for at in (1, 2)]
     first, _, client = nodes
     asked = tmp_path / "asked"

@@ -4,14 +4,13 @@ import json
 
 import pytest
 
-from serfd.hooks._bundled import expect_service, expected_instances, may_act, situation_of
-from tests.child_programs import imports_of
 from tests.system.processes import until
 
-PLUGIN = f"""
+PLUGIN = """
 import json
 from serfd.hooks import hookimpl
-{imports_of(may_act.may_take_turns, situation_of)}
+from serfd.agent.view.may_act import may_take_turns
+from serfd.hooks._bundled import situation_of
 
 class Plugin:
     def __init__(self, agent):
@@ -38,9 +37,9 @@ def test_a_plugin_in_its_own_process_learns_the_situation(agents, tmp_path):
     assert json.loads((tmp_path / "state/probe/found.json").read_text()) == ["trusted", False, True]
 
 
-EXPECTING = f"""
+EXPECTING = """
 from serfd.hooks import hookimpl
-{imports_of(expect_service, expected_instances)}
+from serfd.hooks._bundled import expect_service, expected_instances
 
 class Plugin:
     def __init__(self, agent):

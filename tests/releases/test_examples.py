@@ -1,0 +1,126 @@
+"""The plugins, tests and configurations of the last release's manual work unchanged."""
+
+import os
+import re
+import subprocess
+import sys
+import tomllib
+
+import pytest
+from twisted.internet.defer import succeed
+
+from serfd.config.load import load
+from serfd.ctl import skeleton
+from serfd.errors import ConfigError
+from serfd.hooks import (
+    Agent,
+    ProcessResult,
+)
+from tests.host.conftest import both_modes
+from tests.releases.sources import LAST, ROOT
+
+__all__ = ["both_modes"]
+
+
+@pytest.fixture
+def examples():
+    return tomllib.loads((ROOT / "tests/releases" / LAST / "examples.toml").read_text())
+
+
+@pytest.fixture
+def example(examples, tmp_path):
+    """Save the example that contains some words as a plugin; return its path."""
+
+    def save(name, words):
+        (code,) = (each["code"] for each in examples["plugins"] if words in each["code"])
+        (tmp_path / f"{name}.py").write_text(code)
+        return tmp_path / f"{name}.py"
+
+    return save
+
+
+@pytest.fixture
+def commands(monkeypatch):
+    """The commands that plugins run, of which none is started."""
+    seen = []
+
+    def run(self, argv, **options):
+        seen.append(" ".join(argv))
+        return succeed(ProcessResult(status=0, stdout=b"", stderr=b"", timed_out=False, seconds=0))
+
+    monkeypatch.setattr(Agent, "run", run)
+    return seen
+
+
+@pytest.mark.slow
+def test_the_tests_of_the_manual_pass(examples, example, tmp_path):
+    example("pool", "def put_pool")
+    example("journal", "journal.txt")
+    (tmp_path / "casualties.py").write_text(skeleton.files("casualties")["casualties.py"])
+    code = "\n".join(each["code"] for each in examples["tests"])
+    (tmp_path / "test_manual.py").write_text(code)
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", "-q", "-p", "serfd.testing.pytest_plugin"],
+        cwd=tmp_path, capture_output=True, text=True,
+        env=os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+    )  # fmt: skip
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert f"\n{code.count('def test_')} passed" in done.stdout, done.stdout + done.stderr
+
+
+@pytest.mark.usefixtures("both_modes")
+def test_the_example_deploys(example, serf_cluster, commands):
+    cluster = serf_cluster(2)
+    cluster.load(example("deploy", "deploy-report"))
+    cluster.update_tags("n1", role="web")
+    cluster.user_event("deploy", "1.2")
+    cluster.user_event("deploy-report")
+    assert commands == ["/usr/local/bin/deploy 1.2"]
+    assert "n1 has 1.2: exit status 0" in cluster.log
+
+
+@pytest.mark.usefixtures("both_modes")
+def test_the_example_keeps_a_file(example, serf_cluster, tmp_path):
+    cluster = serf_cluster(2)
+    cluster.update_tags("n1", port="80")
+    with cluster.errors_allowed():
+        cluster.load(example("servers", "Keep the addresses"), target=tmp_path / "servers")
+        cluster.run(1)
+    assert "n2 has no tag `port`" in cluster.log
+    cluster.update_tags("n2", port="81")
+    cluster.run(1)
+    assert (tmp_path / "servers").read_text() == "10.0.0.1:80\n10.0.0.2:81\n"
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("both_modes")
+def test_the_examples_listen_and_own(example, serf_cluster, commands):
+    cluster = serf_cluster(3)
+    for name in cluster.names:
+        cluster.update_tags(name, role="db")
+    cluster.load(example("count", "listen_udp"))
+    cluster.load(example("backup", "backup.timer"), on=cluster.names)
+    cluster.run(60)
+    assert cluster.send_udp("127.0.0.1:7999", b"?") == [b"3\n"]
+    assert commands.count("systemctl start backup.timer") == 1
+
+
+@pytest.mark.slow
+def test_each_example_finds_the_names_that_it_imports(examples):
+    code = "\n".join(each["code"] for each in examples["plugins"])
+    imports = re.findall(r"^from serfd\S* import [\w, ]+$", code, re.M)
+    assert len(imports) > 5
+    exec("\n".join(imports), {})
+
+
+@pytest.mark.slow
+def test_each_example_of_a_configuration_is_accepted(examples, tmp_path):
+    assert len(examples["configs"]) > 100
+    refused = []
+    for each in examples["configs"]:
+        (tmp_path / "serfd.toml").write_text(each["code"])
+        try:
+            load([tmp_path / "serfd.toml"])
+        except ConfigError as error:
+            refused.append(f"{each['page']}: {error}")
+    assert refused == []
