@@ -14,9 +14,6 @@ from .values import TRUTH, LabelError, printable, service_name, split_tags, unqu
 
 _NAME = re.compile("SERVICE_(?:([0-9]+)_)?(.+)", re.DOTALL)
 _OWN_KEYS = ("name", "id", "tags")
-_SECRET_NAME = re.compile("pass|pwd|secret|token|key|credential|auth|private|cert|salt|dsn", re.I)
-_SECRET_VALUE = re.compile("://[^/]*@")
-"""A URL with a user."""
 
 
 def declared_for_registrator(container: Container, ports: Ports) -> list[Declared]:
@@ -53,6 +50,12 @@ def declared_for_registrator(container: Container, ports: Ports) -> list[Declare
     return found
 
 
+def ignored_variables(container: Container) -> list[str]:
+    """Return the names of the variables that registrator would have made meta."""
+    matches = filter(None, map(_NAME.fullmatch, container.variables))
+    return sorted(found[0] for found in matches if not _is_read_from_variables(found[2].lower()))
+
+
 def _values_by_port(container: Container) -> dict[str, dict[str, str]]:
     """Return the values by port, empty for all ports, and key; a label replaces a variable."""
     by_port: dict[str, dict[str, str]] = {}
@@ -62,12 +65,15 @@ def _values_by_port(container: Container) -> dict[str, dict[str, str]]:
             if found is None:
                 continue
             key = found[2].lower()
-            # Programs have variables like SERVICE_PASSWORD, and all members can read meta.
-            is_secret = _SECRET_NAME.search(key) or _SECRET_VALUE.search(value)
-            if source is container.labels or _is_declaration(key) or not is_secret:
+            if source is container.labels or _is_read_from_variables(key):
                 text = unquoted(value) if _is_declaration(key) else value
                 by_port.setdefault(found[1] or "", {})[key] = text
     return by_port
+
+
+def _is_read_from_variables(key: str) -> bool:
+    # Programs have variables like SERVICE_DATABASE, and all members can read meta.
+    return _is_declaration(key) or key == "ignore"
 
 
 def _is_declaration(key: str) -> bool:

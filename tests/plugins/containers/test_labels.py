@@ -258,7 +258,7 @@ def test_registrators_names(host, engine, env, ports, expected):
     assert (described(host), host.agent.problems()) == (expected, [])
 
 
-def test_a_label_replaces_a_variable_and_variables_that_look_secret_are_not_spread(host, engine):
+def test_a_label_replaces_a_variable_and_only_labels_become_meta(host, engine):
     env = [
         "SERVICE_NAME=old", r"SERVICE_TAGS=a,b\,c", "SERVICE_REGION=us2", "SERVICE_80_REGION=eu",
         "SERVICE_PASSWORD=hunter2", "SERVICE_DB=postgres://app:hunter2@db/app", "OTHER=hunter2",
@@ -266,7 +266,12 @@ def test_a_label_replaces_a_variable_and_variables_that_look_secret_are_not_spre
     engine.run("c", {"SERVICE_NAME": "new", "SERVICE_AUTH": "oidc"}, env=env)
     found = host.instances()["c:80"]
     assert (found.name, found.tags) == ("new", ("a", "b,c"))
-    assert found.meta == {"auth": "oidc", "region": "eu"}
+    assert found.meta == {"auth": "oidc"}
+    engine.run("d", env=["SERVICE_NAME=hidden", "SERVICE_IGNORE=1"])
+    assert host.instances().keys() == {"c:80"}
+    names = "'SERVICE_80_REGION', 'SERVICE_DB', 'SERVICE_PASSWORD', 'SERVICE_REGION'"
+    assert host.cluster.log.count(f"ignoring the variables {names}") == 1
+    assert "hunter2" not in host.cluster.log
 
 
 def test_registrators_labels_can_be_switched_off(host, engine):
