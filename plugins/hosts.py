@@ -30,6 +30,9 @@ class Plugin(FilePlugin):
         target: str = "/etc/hosts"
         """The hosts file, an absolute path."""
 
+        exclude: tuple[str, ...] = ()
+        """Leave out members with one of these tags, such as `health=critical`."""
+
         domain: str = ""
         """Write each name with this domain, then without it; empty: only without."""
 

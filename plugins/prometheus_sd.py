@@ -14,17 +14,20 @@ Except `port` and `port_tag`, the settings are those of all plugins that write f
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from typing import Annotated
+from typing import Annotated, ClassVar, Literal
 
 import msgspec
 
 from serfd.hooks import (
+    Agent,
     Catalog,
     FilePlugin,
     FileSettings,
     Member,
     Meta,
     RenderError,
+    Status,
+    Watch,
     prometheus_group,
     prometheus_instances,
 )
@@ -36,14 +39,47 @@ class Plugin(FilePlugin):
     class Settings(FileSettings, frozen=True, kw_only=True):
         """The table [plugins.prometheus_sd]."""
 
+        _is_for_monitoring: ClassVar[bool] = True
+
+        statuses: Annotated[
+            tuple[Literal["alive", "leaving", "left", "failed"], ...], Meta(min_length=1)
+        ] = ("alive", "failed")
+        """Only members with one of these statuses. A failed one stays, with `up == 0`."""
+
+        exclude: tuple[str, ...] = ("health=maint",)
+        """Leave out members with one of these tags. `health=critical` also leaves out critical
+        instances."""
+
         port: Annotated[int, Meta(ge=1, le=65_535)] | None = None
         """The port of each member's target; none: members without `port_tag` are left out."""
 
         port_tag: str = ""
         """A tag with the member's own port, or several separated by commas."""
 
+    def __init__(self, agent: Agent, settings: Settings) -> None:
+        self._living: frozenset[tuple[bytes, int]] = frozenset()
+        """The addresses of the living members, whether or not the settings select them."""
+        super().__init__(agent, settings)
+        watch = agent.watch(_is_alive, self._living_changed, trusted=False)
+        self._living = _addresses(watch.members)
+
     def renderer(self, settings: Settings) -> "Targets":
-        return Targets(settings, self.agent.logger, lambda: self.agent.catalog)
+        agent = self.agent
+        return Targets(settings, agent.logger, lambda: agent.catalog, lambda: self._living)
+
+    def _living_changed(self, watch: Watch) -> None:
+        living = _addresses(watch.members)
+        if living != self._living:
+            self._living = living
+            self.file.changed()
+
+
+def _is_alive(member: Member) -> bool:
+    return member.status is Status.ALIVE
+
+
+def _addresses(members: Sequence[Member]) -> frozenset[tuple[bytes, int]]:
+    return frozenset((member.addr, member.port) for member in members)
 
 
 class Targets:
@@ -54,7 +90,9 @@ class Targets:
         settings: Plugin.Settings,
         log: logging.Logger,
         catalog: Callable[[], Catalog] = Catalog,
+        living: Callable[[], frozenset[tuple[bytes, int]]] = frozenset,
     ) -> None:
+        self._living = living
         self._catalog = catalog
         self._settings = settings
         self._log = log
@@ -64,8 +102,17 @@ class Targets:
         """Return a group for each member or instance, as JSON. Raises RenderError."""
         groups: list[Mapping[str, object]] = []
         left_out: dict[str, str] = {}
+        # A dead host whose address has passed to another would be scraped, and seem to be up.
+        living = self._living()
+        members = [
+            member
+            for member in members
+            if _is_alive(member) or (member.addr, member.port) not in living
+        ]
         if self._settings.port is None and not self._settings.port_tag:
             instances = self._catalog().instances(members, self._settings.service)
+            if "health=critical" in self._settings.exclude:
+                instances = [instance for instance in instances if instance.service.is_healthy]
             groups = [*prometheus_instances(instances)]
             members = ()  # the instances are the targets, so the loop below adds none
         for member in members:

@@ -53,6 +53,8 @@ class FileMembers:
         runs: Runs,
         disk: FileOnDisk,
         changed: Callable[[], None],
+        *,
+        is_for_monitoring: bool,
     ) -> None:
         """Begin to follow the members.
 
@@ -62,12 +64,15 @@ class FileMembers:
             runs: the file's runs, which are told when the selected members may have changed.
             disk: the file as it is.
             changed: asks for a run, although the selected members are the same.
+            is_for_monitoring: whether a critical instance counts for `service`, unless `exclude`
+                has `health=critical`.
         """
         self._agent = agent
         self._settings = settings
         self._runs = runs
         self._disk = disk
         self._request_run = changed
+        self._is_for_monitoring = is_for_monitoring
         self._problem = ProblemSlot(agent.report_problem)
         self._objection = ""
         """Why the selected members may be wrong for the file, as last logged; else empty."""
@@ -162,7 +167,12 @@ class FileMembers:
         needs_trust = not settings.allow_empty
         # With `trusted`, the watch keeps its last trusted members while the list is not trusted.
         self._watch = watch_served(
-            agent, self._selection, follow, service=service, trusted=needs_trust
+            agent,
+            self._selection,
+            follow,
+            service=service,
+            trusted=needs_trust,
+            counts_critical=self._is_for_monitoring and "health=critical" not in settings.exclude,
         )
         has_failed = "failed" in settings.statuses
         self._remembered = Remembered(agent, follow) if has_failed else None

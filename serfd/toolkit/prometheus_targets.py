@@ -31,11 +31,18 @@ def prometheus_group(
 
 
 def prometheus_instances(instances: Iterable[Instance]) -> list[dict[str, object]]:
-    """Return a group of targets for each instance that has a port and passes its own checks."""
+    """Return a group of targets for each instance that has a port and is not in maintenance.
+
+    An instance whose container has ended is left out if another one has its address.
+    """
     groups: list[dict[str, object]] = []
+    instances = list(instances)
+    in_use = {instance.address for instance in instances if not instance.service.has_ended}
     for instance in instances:
         service = instance.service
-        if service.port and service.is_healthy and len(instance.member.addr) in (4, 16):
+        if service.health == "maint" or (service.has_ended and instance.address in in_use):
+            continue
+        if service.port and len(instance.member.addr) in (4, 16):
             own = {"": service.name, "_id": service.id, "_tags": f",{','.join(service.tags)},"}
             own |= {
                 f"_meta_{_NO_LABEL.sub('_', key)}": value for key, value in service.meta.items()

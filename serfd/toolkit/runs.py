@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 from serfd.agent.view.selection import Selection
 from serfd.agent.view.watches import Watch
 from serfd.config.durations import Seconds
-from serfd.events import Member
+from serfd.events import Member, Service
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
 from serfd.toolkit.run_progress import RunProgress, service_names
@@ -233,21 +233,26 @@ def watch_served(
     *,
     service: str | Sequence[str],
     trusted: bool,
+    counts_critical: bool = False,
 ) -> Watch:
     """Like `agent.watch`, but a member that is served as a last resort counts as healthy.
 
-    With several services, a member is selected if it has a healthy instance of any of them.
+    With several services, a member is selected if it has a healthy instance of any of them. With
+    `counts_critical`, any instance will do that is not in maintenance.
     """
     names = service_names(service)
 
     def is_served(member: Member) -> bool:
         return selection(agent.catalog.as_served(member))
 
+    def counts(instance: Service) -> bool:
+        return instance.health != "maint" if counts_critical else instance.is_healthy
+
     def offers_any(member: Member) -> bool:
         catalog = agent.catalog
         return any(
             selection(catalog.as_served(member, name))
-            and any(instance.is_healthy for instance in catalog.services_of(member, name))
+            and any(map(counts, catalog.services_of(member, name)))
             for name in names
         )
 
