@@ -16,7 +16,7 @@ from pkgutil import resolve_name
 
 import msgspec
 
-from serfd.config.durations import Seconds
+from serfd.config.durations import AUTO_SECONDS, Seconds
 
 _DOCS = Path(__file__).parents[1] / "docs"
 _TABLE = re.compile(r"^(<!-- make reference: (\S+)(?: without (\S+))? -->\n\n)(?:\|.*\n)*", re.M)
@@ -79,6 +79,8 @@ def _default(field: msgspec.structs.FieldInfo) -> str:
 
 
 def _toml(value: object) -> str:
+    if value is AUTO_SECONDS:
+        return '"auto"'
     if isinstance(value, Seconds):
         return f'"{value * 1000:g}ms"' if 0 < value < 1 else f'"{value:g}s"'
     if isinstance(value, Mapping) and value:

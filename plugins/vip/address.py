@@ -67,13 +67,13 @@ class AddressSettings(ResourceSettings, frozen=True, kw_only=True):
     """The kernel removes the address when serfd has not renewed it for this long, in whole
     seconds."""
 
-    label: bool = True
+    label: bool = False
     """Give an IPv4 address the label `INTERFACE:serfd`."""
 
     linger: Seconds = Seconds(0.0)
     """Before it moves, take no new TCP connections and wait this long for the others to end."""
 
-    linger_needs_lease: bool = False
+    linger_needs_lease: bool = True
     """Linger only while the voters renew the lease, so that `linger` does not delay the move after
     a crash."""
 
@@ -94,6 +94,12 @@ class AddressSettings(ResourceSettings, frozen=True, kw_only=True):
             raise ValueError(f"linger is {self.linger:g} s, expected at most half of lifetime")
         if self.close_connections and not self.linger:
             raise ValueError("close_connections needs linger")
+
+
+class _OwnedAddress(OwnedResource):
+    """Moves more readily than other resources do."""
+
+    _is_address = True
 
 
 class VirtualAddress:
@@ -119,7 +125,7 @@ class VirtualAddress:
         self._missing_interface = ProblemSlot(agent.report_problem)
         # The longest that a release takes: `Linger` may run two more programs after its wait.
         linger = settings.linger + 2 * PROGRAM_TIME_MAX if settings.linger else 0.0
-        self._resource = OwnedResource(
+        self._resource = _OwnedAddress(
             agent,
             name,
             settings,

@@ -22,11 +22,23 @@ class SignedSeconds(Seconds):
     __slots__ = ()
 
 
+class SecondsOrAuto(Seconds):
+    """A duration, or `"auto"` for a setting whose default is more than a time."""
+
+    __slots__ = ()
+
+
+AUTO_SECONDS = SecondsOrAuto(-1.0)
+"""What `"auto"` becomes. No written duration equals it."""
+
+
 def decode_duration(kind: type, value: object) -> Seconds:
     """Return a duration of a table as `kind`; this is msgspec's `dec_hook`. Raises ValueError."""
     assert issubclass(kind, Seconds), kind
     if isinstance(value, Seconds):
         return kind(value)
+    if kind is SecondsOrAuto and value == "auto":
+        return AUTO_SECONDS
     if not isinstance(value, str):
         raise ValueError('must be a duration, such as "5s"')
     return kind(parse_duration(value, signed=kind is SignedSeconds))

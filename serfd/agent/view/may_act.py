@@ -43,6 +43,11 @@ def may_be_cut_off(trust: Trust) -> bool:
     return trust in (Trust.ISOLATED, Trust.RECOVERING)
 
 
+def has_lost_several(situation: Situation) -> bool:
+    """Whether the member has lost all others, and several at once, so that it is likely cut off."""
+    return situation.trust is Trust.ISOLATED and not situation.is_survivor
+
+
 def is_usual_distrust(trust: Trust) -> bool:
     """Whether every start or leave passes through this state, so that it is no problem."""
     return trust in (Trust.JOINING, Trust.FETCHING, Trust.LEFT)
@@ -89,8 +94,8 @@ def may_take_lease(trust: Trust, *, quorum: int, acts_alone: bool) -> bool:
     """Whether the member may begin to hold a resource.
 
     With a quorum, the voters decide, so the list need not be right. Without one, the list says who
-    is gone. An isolated member takes over all the same, even if it is no survivor: the operator has
-    chosen a holder on each side of a partition.
+    is gone. An isolated member may take over all the same, or a pair would never fail over.
+    `Owners` restricts that with `has_lost_several`.
     """
     if acts_alone:
         return True

@@ -28,6 +28,8 @@ class NodePosition(NamedTuple):
     acts_alone: bool = False
     """Whether this node has met nobody since its start, and `alone_after` has passed."""
     is_booting: bool = False
+    is_cut_off: bool = False
+    """Whether this node has lost several voters at once, and so leaves the key to them."""
     population: int = 0
     """The number of candidates and witnesses if the quorum is meant to be a majority; otherwise 0.
     The lease reports a problem if they are too many for that."""
@@ -60,11 +62,13 @@ def lease_view(view: View, own: NodePosition, *, has_given_up: bool, lacks_unfit
         # Only a settled candidate replaces a holder by its place, so this node counts as unsettled.
         # n1 comes first but cannot start the resource: it must not keep taking it away from n2.
         settled = {name for name in order if name != own.name and name in settled}
+    may_begin = may_take_lease(own.trust, quorum=own.quorum, acts_alone=own.acts_alone)
     return view._replace(
         order=order,
         settled=settled,
         has_joined=own.has_joined,
-        may_begin=may_take_lease(own.trust, quorum=own.quorum, acts_alone=own.acts_alone),
+        may_begin=may_begin and not own.is_cut_off,
+        is_cut_off=own.is_cut_off,
         population=own.population,
         lacks_unfit_tag=lacks_unfit_tag,
         has_given_up=has_given_up,

@@ -10,7 +10,7 @@ and the resource would run nowhere.
 import math
 from collections.abc import Callable, Collection, Iterator, Sequence
 
-from serfd.events import Member, health_in
+from serfd.events import UNFIT, Member, health_in
 from serfd.features.checks.verdict import Health
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
@@ -20,6 +20,8 @@ from serfd.ownership.leases.lease_problems import subject_of
 from serfd.ownership.protocol.values import View
 from serfd.problems import NodeProblem, ProblemSlot
 
+GIVE_UP_AFTER = 60.0
+"""Seconds for which a holder may fail if `give_up_after` is not set."""
 REST = 60.0
 """Seconds for which a node stays unfit after it has given up, as `give_up_after` demands."""
 TURN_GROWTH = 4
@@ -109,6 +111,13 @@ class Fitness:
         self._unknown: list[str] = []
         self._silent_check = ""
         """A required check that passes only by exiting with 1 in silence; empty if none does."""
+        self._has_old_tag = agent.tags.get(UNFIT + name) == "1"
+        """Whether the tag remains from before a restart or a reload, and may have to be deleted."""
+        self._critical_since = math.inf
+        """Since when this node has held the resource while it is critical and another is not."""
+        self._critical_timer = Timer.in_plugin(agent, changed)
+        self._makes_way = False
+        """Whether this node is unfit until it is no longer critical."""
         self._unfollow: Callable[[], None] = lambda: None
         self._problem = ProblemSlot(agent.report_problem)
         if requires:
@@ -117,11 +126,13 @@ class Fitness:
 
     @property
     def is_fit(self) -> bool | None:
-        """Whether this node would serve the resource; None if it has neither setting."""
-        if not (self._passes or self._giving_up.after):
+        """Whether this node would serve the resource; None if nothing has put that in doubt."""
+        if self._makes_way or self._giving_up.is_resting:
+            return False
+        if not (self._passes or self._has_old_tag):
             return None
         # A requirement without a result, None, makes this node unfit too.
-        return all(self._passes.values()) and not self._giving_up.is_resting
+        return all(self._passes.values())
 
     @property
     def has_given_up(self) -> bool:
@@ -138,6 +149,7 @@ class Fitness:
         self._unfollow()
         self._unfollow = lambda: None
         self._giving_up.close()
+        self._critical_timer.cancel()
         self._problem.set(None)
 
     def note_start(
@@ -163,18 +175,53 @@ class Fitness:
         """Give up after `give_up_after` again, because the resource has worked on some member."""
         self._giving_up.reset_turns()
 
-    def report(self, view: View, *, is_held: bool, strangers: Collection[str]) -> None:
-        """Update what `serfctl status` says. `strangers` lack the resource's table."""
+    def note_health(
+        self, view: View, *, is_held: bool, strangers: Collection[str], may_move: bool
+    ) -> None:
+        """Without `requires`, act on a holder that is critical while a candidate is healthy.
+
+        A resource that `may_move` leaves that holder after a minute. For any other,
+        `serfctl status` has a warning. `strangers` lack the resource's table.
+        """
+        healthy = ""
+        if is_held and not self._passes:
+            healthy = self._healthy_successor(view, strangers)
+        self._makes_way &= may_move and self._is_critical()
+        self._make_way_for(healthy if may_move else "")
+        self._report(
+            view, stays_although="" if may_move else healthy, is_held=is_held, strangers=strangers
+        )
+
+    def _make_way_for(self, healthy: str) -> None:
+        """Become unfit once there has been a `healthy` successor for a minute."""
+        now = self._agent.reactor.seconds()
+        is_waiting = bool(healthy) and not self._makes_way
+        self._critical_since = min(self._critical_since, now) if is_waiting else math.inf
+        due = self._critical_since + GIVE_UP_AFTER
+        if now < due:
+            self._critical_timer.set_at(due)
+            return
+        self._makes_way = True
+        self._agent.logger.warning(
+            "%s: this member has been critical for %g s, and %s is healthy; handing it over",
+            self._name,
+            GIVE_UP_AFTER,
+            healthy,
+        )
+
+    def _report(
+        self, view: View, *, stays_although: str, is_held: bool, strangers: Collection[str]
+    ) -> None:
+        """Update what `serfctl status` says. `stays_although` is a healthy successor, or empty."""
         me = self._agent.name
         what = subject_of(self._agent, self._name)
         problem = None
-        # Without `requires`, no check makes the holder unfit, however ill it is.
         if self._unknown and me in view.order:
             cause = f"{what} requires {self._unknown[0]!r}, but {me} has no such check or service"
             remedy = "add it, or correct `requires`"
             problem = NodeProblem("settings", cause, remedy, subject=what)
-        elif is_held and not self._passes and (healthy := self._healthy_successor(view, strangers)):
-            cause = f"{what} stays on {me}, which is critical, although {healthy} is healthy"
+        elif stays_although:
+            cause = f"{what} stays on {me}, which is critical, although {stays_although} is healthy"
             remedy = "name the checks that it needs in `requires`, or use serfctl owner -move"
             problem = NodeProblem("owner", cause, remedy, subject=what)
         elif (
@@ -188,9 +235,12 @@ class Fitness:
             problem = NodeProblem("owner", cause, remedy, subject=what)
         self._problem.set(problem)
 
+    def _is_critical(self) -> bool:
+        return self._agent.tags.get(HEALTH) == Health.CRITICAL.text
+
     def _healthy_successor(self, view: View, strangers: Collection[str]) -> str:
         """Return a healthy candidate that could take over, if this node is critical."""
-        if self._agent.tags.get(HEALTH) != Health.CRITICAL.text:
+        if not self._is_critical():
             return ""
         able = self._possible_successors(view, strangers)
         return next((member.name for member in able if member.tags.get(HEALTH) not in AILING), "")

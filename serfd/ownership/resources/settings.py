@@ -1,12 +1,14 @@
 """The settings of a resource with one holder, which plugins extend with their own."""
 
+from typing import Literal
+
 from msgspec import Struct
 
 from serfd.agent.view.selection import Selection
-from serfd.config.durations import Seconds
+from serfd.config.durations import AUTO_SECONDS, Seconds, SecondsOrAuto
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.ownership.election.owners import Owners
-from serfd.ownership.election.rules import check_lease, check_voters
+from serfd.ownership.election.rules import check_lease, check_voters, quorum_size
 from serfd.ownership.holding.holder import TIMEOUT
 from serfd.ownership.protocol.values import ALLOWANCE, TERM
 from serfd.subprocesses.command import Command
@@ -112,8 +114,9 @@ class ResourceSettings(OwnedSettings, frozen=True, kw_only=True):
     """Names of checks or services. If one fails, the resource moves to a candidate on which all
     pass."""
 
-    give_up_after: Seconds = Seconds(0.0)
-    """The resource moves to another candidate if starting it has failed for this long; 0: never."""
+    give_up_after: SecondsOrAuto = AUTO_SECONDS
+    """The resource moves to another candidate if it has not worked for this long; 0: never.
+    `"auto"`: after a minute, but a `check` or a follower that fails does not count."""
 
     wait_for_restart: Seconds = Seconds(0.0)
     """How long other members leave the resource to a holder whose serfd has stopped cleanly."""
@@ -132,22 +135,23 @@ class ResourceSettings(OwnedSettings, frozen=True, kw_only=True):
     rank_timeout: Seconds = Seconds(2.0)
     """How long `rank` may run. A candidate on which it takes longer comes last."""
 
-    repeat_gained: bool = False
-    """Without `quorum`: whether the remaining holder runs `gained` again when a partition heals."""
+    repeat_gained: bool | Literal["auto"] = "auto"
+    """Without `quorum`: whether the remaining holder runs `gained` again when a partition heals.
+    `true`: also when a voter joins, restarts or was briefly silent."""
 
     def __post_init__(self) -> None:
         """Check the values that types cannot describe."""
         super().__post_init__()
         if self.rank_timeout <= 0:
             raise ValueError("rank_timeout must be longer than 0")
-        if self.repeat_gained and not self.gained:
+        if self.repeat_gained is True and not self.gained:
             raise ValueError("repeat_gained is set, but gained is missing")
-        if self.repeat_gained and self.quorum:
+        if self.repeat_gained is True and quorum_size(self.quorum) > 1:
             raise ValueError("repeat_gained cannot be set together with quorum")
         common = common_resource_settings(self)
         if not all(common.requires):
             raise ValueError("requires has an empty name, expected those of checks or services")
-        if common.give_up_after < 0:
+        if common.give_up_after < 0 and common.give_up_after != AUTO_SECONDS:
             raise ValueError("give_up_after must not be negative")
         wait = common.wait_for_restart
         if not 0 <= wait <= RESTART_WAIT_MAX:

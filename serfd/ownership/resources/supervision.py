@@ -33,8 +33,11 @@ _UNIT_FAULTS = {
     UnitState.CANNOT_START: "cannot start",
     UnitState.LONG_ATTEMPT: "cannot start",
     UnitState.CRASHING: "keeps crashing",
+    UnitState.GIVEN_UP: "has failed",
     UnitState.FAILED: "has failed",
 }
+_FAILED_STARTS = (UnitState.CANNOT_START, UnitState.CRASHING, UnitState.GIVEN_UP)
+"""The states in which a unit counts for `give_up_after`. `systemctl stop` can leave one FAILED."""
 
 
 class Unit(Protocol):
@@ -135,23 +138,25 @@ class Supervision:
         self._testing: Deferred[tuple[str, Step | None]] | None = None
         self._timer = Timer.in_plugin(agent, self._begin_round)
 
-    @property
-    def is_working(self) -> bool | None:
-        """Whether `check` passes, or without one, whether the unit has started; None if unknown.
+    def is_working(self, *, counts_check: bool) -> bool | None:
+        """Whether `check` passes, or else whether the unit has started; None if unknown.
+
+        A `check` that does not pass decides only with `counts_check`.
 
         A unit is known to fail only at the moment of a test. Its next attempt may succeed, and a
         holder that gave up between two tests would stop a unit that has just come up.
         """
-        if self._check:
+        if self._check and (counts_check or self._passes):
             return self._passes
-        if self._unit.state is UnitState.CANNOT_START and self._is_test_fresh:
-            return False
+        if self._unit.state in _FAILED_STARTS:
+            return False if self._is_test_fresh else None
         return None if self._unit.state.is_retried else True
 
-    @property
-    def has_fruitless_retries(self) -> bool:
-        """Whether `is_working` is false, and warned of, because the unit's starts keep failing."""
-        return not self._check and self.is_working is False and self.fault is not None
+    def has_fruitless_retries(self, *, counts_check: bool) -> bool:
+        """Whether `is_working` is false, and warned of, because the unit keeps failing."""
+        if self._check and counts_check:
+            return False
+        return self.is_working(counts_check=False) is False and self.fault is not None
 
     def holder_changed(self) -> None:
         """Forget all results, and test the resource from now on if it is held."""
@@ -250,7 +255,7 @@ class Supervision:
             )
         if not unit or state not in _UNIT_FAULTS:
             return None
-        if state is UnitState.FAILED:
+        if state in (UnitState.FAILED, UnitState.GIVEN_UP):
             remedy = f"see systemctl status {unit}, and start it; with `check`, serfd does that"
         elif state is UnitState.CRASHING:
             remedy = (

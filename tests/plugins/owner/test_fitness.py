@@ -443,3 +443,30 @@ def test_a_health_that_finds_no_room_is_a_problem_until_it_is_announced(serf_clu
     cluster.run(1)
     assert n1.tags["health"] == "critical"
     assert not [it for it in n1.problems() if it.kind == "tags"]
+
+
+@pytest.mark.parametrize(
+    ("failing", "settings", "holder"),
+    [
+        ("+db@n1", {}, "n2"),
+        ("+db@n1", {"give_up_after": "auto"}, "n2"),
+        ("+db@n1", {"give_up_after": "0s"}, "n1"),
+        ("+ip@n1", {}, "n1"),
+        ("?db@n1", {}, "n1"),
+        ("?db@n1", {"give_up_after": "1m"}, "n2"),
+    ],
+)
+def test_by_default_only_the_leaders_failed_start_moves_a_group(
+    serf_cluster, failing, settings, holder
+):
+    cluster = serf_cluster(3)
+    programs = Programs(cluster)
+    cluster.run(45)
+    leader = table("db", check=["?", "db"], prefer=NODES, **settings)
+    programs.failing.add(failing)
+    with cluster.errors_allowed():
+        programs.load("owner", {"db": leader, "ip": table("ip", follows="db")})
+        cluster.run(55)
+        assert tried(programs) == "n1"
+        cluster.run(200)
+    assert tried(programs).split()[-1] == holder

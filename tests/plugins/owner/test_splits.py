@@ -19,7 +19,7 @@ def pair(serf_cluster, **settings):
     return cluster, programs
 
 
-@pytest.mark.parametrize(("repeats", "end"), [(True, " +ip@n1"), (False, "")])
+@pytest.mark.parametrize(("repeats", "end"), [(True, " +ip@n1"), ("auto", " +ip@n1"), (False, "")])
 def test_gained_runs_again_when_the_other_holder_has_stopped(serf_cluster, repeats, end):
     cluster, programs = pair(serf_cluster, repeat_gained=repeats)
     programs.seconds["-ip"] = 5
@@ -61,3 +61,16 @@ def test_a_handover_repeats_nothing(serf_cluster):
     cluster.plugin("owner").agent.resources.move("ip", "n2")
     cluster.run(30)
     assert programs.story() == "-ip@n1 +ip@n2"
+
+
+def test_by_default_a_standby_that_restarts_crashes_or_falls_silent_repeats_nothing(serf_cluster):
+    cluster, programs = pair(serf_cluster, repeat_gained="auto")
+    cluster.restart("n2")
+    cluster.run(30)
+    cluster.fail("n2")
+    cluster.restart("n2")
+    cluster.run(30)
+    with cluster.simulation.partition({"n1"}):
+        cluster.run(3)
+    cluster.run(30)
+    assert programs.story() == ""

@@ -117,3 +117,30 @@ def test_a_check_decides_whether_a_restarting_unit_moves(set_unit, pair, tmp_pat
         cluster.run(20)
     assert (tmp_path / "n2").exists() is moves
     assert moves or causes(cluster) == CANNOT_START
+
+
+TIMES = "ExecMainExitTimestampMonotonic=500\nInactiveExitTimestampMonotonic={}\n"
+AFTER_A_GOOD_START = {
+    "keeps crashing": (("activating", "auto-restart", 3, "exit-code"), "", True),
+    "is given up by systemd": (("failed", "failed", 5, "exit-code"), TIMES.format(501), True),
+    "was stopped by hand": (("failed", "failed", 0, "exit-code"), TIMES.format(100), False),
+}
+
+
+@pytest.mark.parametrize("settings", [{}, {"check": ["false"]}], ids=["plain", "check"])
+@pytest.mark.parametrize(
+    ("state", "times", "moves"), AFTER_A_GOOD_START.values(), ids=AFTER_A_GOOD_START
+)
+def test_by_default_a_unit_that_keeps_crashing_moves(
+    set_unit, pair, tmp_path, state, times, moves, settings
+):
+    (tmp_path / "systemctl").write_text(SYSTEMCTL.replace("exit 1", "exit 0"))
+    set_unit("active", "running")
+    cluster = pair(**settings)
+    set_unit(*state)
+    with (tmp_path / "properties").open("a") as properties:
+        properties.write(times)
+    cluster.run(55)
+    assert not (tmp_path / "n2").exists()
+    cluster.run(70)
+    assert (tmp_path / "n2").exists() is moves
