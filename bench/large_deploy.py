@@ -43,7 +43,7 @@ def main(size: int) -> None:
         agent, simulation = runners[0].agent, cluster.simulation
 
         def sent() -> int:
-            return simulation.bytes + PACKET_OVERHEAD * simulation.packets
+            return simulation.packet_bytes + PACKET_OVERHEAD * simulation.packets
 
         began, cpu, before, fewest = cluster.now, time.process_time(), sent(), size
         agent.user_event("run", request("deploy", {}, SECRET), coalesce=False)

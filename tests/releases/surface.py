@@ -72,7 +72,10 @@ def documented(found):
     text = "\n".join(users_pages().values())
     everywhere = words_in_code(text)
     sections = re.findall(r"^### (\w+)\n(.*?)(?=^#{1,3} )", text, re.M | re.S)
-    by_class = {name: words_in_code(section) for name, section in sections}
+    by_class = defaultdict(set)
+    for name, section in sections:
+        by_class[name] |= words_in_code(section)
+    by_class["Agent"] |= set(re.findall(r"\b(?:agent|Agent)\.(\w+)", text))
 
     def is_named(path):
         *_, owner, name = path.split(".")

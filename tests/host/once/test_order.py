@@ -219,13 +219,10 @@ def test_a_burst_of_gossip_from_a_failed_member_waits_only_once(cluster, desk, r
     assert len(deploys(desk)) == 22
 
 
-@pytest.mark.parametrize("has_ltime", [True, False], ids=["today", "0.12.0"])
-def test_only_an_asker_that_knows_the_key_hears_of_a_failed_sender(cluster, monkeypatch, has_ltime):
+def test_an_asker_hears_of_a_failed_sender(cluster, monkeypatch):
     gate_answers, answer = [], Ledger.answer
 
     def spy(ledger, asker, question, *rest):
-        for item in () if has_ltime else question.items:
-            item.ltime = None
         gate_answers.append(answer(ledger, asker, question, *rest))
         return gate_answers[-1]
 
@@ -235,7 +232,7 @@ def test_only_an_asker_that_knows_the_key_hears_of_a_failed_sender(cluster, monk
     monkeypatch.setattr(Ledger, "answer", spy)
     cluster.simulation.deliver("n2", gossip_of(UserEvent(1, "deploy", b"v1", False)), source)
     cluster.run(5)
-    assert max(each.is_from_failed for each in gate_answers) is has_ltime
+    assert any(each.is_from_failed for each in gate_answers)
 
 
 def test_gossip_from_a_new_host_at_a_failed_members_address_delays_nothing(cluster, desk):

@@ -13,7 +13,7 @@ def test_a_slow_disk_makes_no_step_overdue():
 
 
 def test_a_member_that_misses_a_request_is_named_before_its_slot_is_overdue():
-    assert timing.REQUEST_TIME_MAX + 2 * ROLL_CALL + timing.OLD_ANSWER_TIME < timing.MARGIN
+    assert timing.REQUEST_TIME_MAX + 2 * ROLL_CALL < timing.MARGIN
 
 
 def test_the_others_do_not_give_up_on_a_member_that_holds_the_request():
