@@ -97,6 +97,8 @@ def matcher(pattern: str, *, whole: bool) -> Callable[[str], bool]:
     encoded = _checked(pattern)
     if _is_word(pattern):
         return pattern.__eq__ if whole else lambda value: pattern in value
+    if _is_anchored_word(pattern):
+        return pattern[1:-1].__eq__
     # Most patterns of jobs' arguments are simple, and so need no engine either.
     if whole and len(pattern) <= _SIMPLE_MAX and _SIMPLE.fullmatch(pattern):
         with suppress(re.error):  # the engine explains a range such as `z-a`
@@ -132,6 +134,11 @@ def _is_word(pattern: str) -> bool:
     return pattern.replace("-", "").replace("_", "").isalnum()
 
 
+def _is_anchored_word(pattern: str) -> bool:
+    """Whether a pattern is like `^db$`, which clients make of a query's filter `db`."""
+    return pattern[:1] == "^" and pattern[-1:] == "$" and _is_word(pattern[1:-1])
+
+
 def _test(pattern: bytes, *, whole: bool) -> Callable[[str], bool]:
     result = compiled(pattern, whole=whole)
     if isinstance(result, str):
@@ -149,7 +156,8 @@ def _compile_costs(pattern: bytes) -> Iterator[float]:
     if first > PRICE_MAX:
         return
     yield first
-    if not _is_word(pattern.decode("utf-8", "replace")) and _re2() is None:
+    text = pattern.decode("utf-8", "replace")
+    if not (_is_word(text) or _is_anchored_word(text)) and _re2() is None:
         from serfd.serf.rust_regex import rewritten
 
         with suppress(ValueError):

@@ -17,6 +17,7 @@ import msgpack
 import pytest
 
 from scripts.agent_process import until
+from serfd.client import commands
 from serfd.client.blocking import Client
 from serfd.client.connection import RECORDS_EARLY_MAX, Connection
 from serfd.client.errors import CannotConnect, ConnectionClosed, NoAnswer, RpcError
@@ -34,6 +35,12 @@ def summaries(answers):
         f"{a['From']} {a['Type']}" + (f": {a['Payload'].decode()}" if a["Payload"] else "")
         for a in answers
     ]
+
+
+def query_as_go_sends_it():
+    request = commands.query("load", nodes=["n1", "n2"], relay_factor=1, timeout=1)
+    request.body["FilterTags"] = {"role": "web"}  # this client would anchor the pattern
+    return request
 
 
 @pytest.mark.parametrize(
@@ -71,9 +78,7 @@ def summaries(answers):
         ),
         (
             "go-query-filtered",
-            lambda c: summaries(
-                c.query("load", nodes=["n1", "n2"], tags={"role": "web"}, relay_factor=1, timeout=1)
-            ),
+            lambda c: summaries(c.answers(query_as_go_sends_it())),
             ["n1 response: hi-from-n1\n"],
         ),
         (

@@ -149,7 +149,7 @@ def test_the_second_example_works(agent, clock, host, plugins, caplog):
     clock.pump([0] * 4)
     after = agent.query_happens("deployed")
     clock.pump([0])
-    assert calls == [["/usr/local/bin/deploy", "1.2"], ("deployed", {"role": "web"}, 5.0)]
+    assert calls == [["/usr/local/bin/deploy", "1.2"], ("deployed", {"role": "^web$"}, 5.0)]
     assert agent.responses == [(before, b"nothing"), (after, b"1.2: exit status 3")]
     assert other not in dict(agent.responses)
     assert "n2 has 1.2: exit status 3" in caplog.text
