@@ -14,6 +14,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+SECRET_OPTIONS = frozenset({"encrypt", "rpc-auth", "install", "use", "remove"})
+"""The options of serfd and serfctl whose value is a key or a token."""
+
 _TRUE = ("1", "t", "T", "true", "True", "TRUE")
 _DIGITS_MAX = 20
 """Characters of a 64-bit integer with its sign."""

@@ -7,7 +7,7 @@ from ipaddress import ip_address
 
 from serfd.address import GOSSIP_PORT, map_ipv4, split_service, unmap_host
 from serfd.config.settings import Config
-from serfd.config.value_checks import chosen_network, parse_networks
+from serfd.config.value_checks import chosen_network
 from serfd.effects import Address
 from serfd.errors import ConfigError, UnavailableError
 from serfd.net import interfaces
@@ -45,7 +45,7 @@ class OwnAddress:
         gone = f"this host no longer has the address {self.host}"
         if self.suits is None:
             raise UnavailableError(gone)
-        allowed = parse_networks(config.cidrs_allowed, key="cidrs_allowed")
+        allowed = config.allowed_networks
         for candidate in filter(self.suits, interfaces.candidates()):
             ip = candidate.address.ip
             is_alike = ip.version == ip_address(self.host).version and not ip.is_loopback

@@ -113,6 +113,8 @@ def parse(
     allowed = _allowed(kind, steps) if what.startswith("Invalid enum value") else ""
     if allowed:
         what = f"{what.removeprefix('Invalid enum value ')} is unknown, expected one of {allowed}"
+        if _types_at(inspect.type_info(kind), [*steps, 0]):
+            what += ", or a list"
     unknown = re.fullmatch(r"Object contains unknown field `(.*)`", what)
     missing = re.fullmatch(r"Object missing required field `(.*)`", what)
     # If a list was expected, the further step 0 leads to the types of its items.

@@ -35,6 +35,9 @@ class Delegate(Protocol):
     def is_missing(self, name: str) -> bool:
         """Whether the member is known to be absent, even if nobody has seen it fail."""
 
+    def knows_host(self, host: str) -> bool:
+        """Whether a member in any status has this IP address, or had it before a restart."""
+
     def members_joined(self, peers: Sequence[Peer], *, is_news: bool = True) -> None:
         """Members are present that were unknown, failed or left.
 

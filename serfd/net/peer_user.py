@@ -2,6 +2,7 @@
 
 import socket
 import struct
+from contextlib import suppress
 
 from serfd.address import unmap_host
 from serfd.net.netlink import netlink_request
@@ -20,8 +21,6 @@ _ANSWER = struct.Struct("=xB62xII")
 _ALL_STATES = 2**32 - 1
 _NO_COOKIE = 2**64 - 1
 _TCP_LISTEN = 10
-_PROBE_TIMEOUT = 2.0
-"""Seconds to wait for a connection over loopback, which a firewall may drop."""
 
 
 def peer_process(connection: socket.socket) -> tuple[int, int]:
@@ -34,13 +33,18 @@ def peer_process(connection: socket.socket) -> tuple[int, int]:
 def peer_user(connection: socket.socket) -> int | None:
     """Return the id of the user who owns the other end of a unix or TCP connection.
 
-    It is None if that end is on another host or in another network namespace, if its program has
-    closed it, or if the kernel does not offer sock_diag(7).
+    It is None if that end is on another host or in another network namespace, or if its program has
+    closed it.
     """
     try:
         if connection.family == socket.AF_UNIX:
             return peer_process(connection)[1]
-        user = _tcp_owner(connection.getpeername(), connection.getsockname())
+        client = connection.getpeername()
+        server = connection.getsockname()
+        user = _diagnosed_owner(client, server)
+        # A kernel that does not even know this end of the connection lacks sock_diag(7).
+        if user is None and _diagnosed_owner(server, client) is None:
+            user = _listed_owner(client, server)
         # After a reset, the answer could be about a later connection from the same port.
         connection.getpeername()
     except OSError:
@@ -48,35 +52,53 @@ def peer_user(connection: socket.socket) -> int | None:
     return user
 
 
-def reports_tcp_users() -> bool:
-    """Whether `peer_user` works for TCP on this kernel; assumed if that cannot be tried."""
-    try:
-        with (
-            socket.create_server(("127.0.0.1", 0)) as server,
-            socket.create_connection(server.getsockname(), _PROBE_TIMEOUT) as client,
-            server.accept()[0],
-        ):
-            return peer_user(client) is not None
-    except OSError:
-        return True
-
-
-def _tcp_owner(own: tuple[str, int], other: tuple[str, int]) -> int | None:
-    """Return the owner of the socket at `own` that is connected to `other`. Raises OSError."""
-    hosts = [unmap_host(end[0]).partition("%")[0] for end in (own, other)]
+def _diagnosed_owner(own: tuple[str, int], other: tuple[str, int]) -> int | None:
+    """Ask sock_diag(7) for the owner of the socket at `own` that is connected to `other`."""
+    hosts = [_plain_host(end) for end in (own, other)]
     family = socket.AF_INET6 if ":" in hosts[0] else socket.AF_INET
     ends = _ENDS.pack(own[1], other[1], *(socket.inet_pton(family, host) for host in hosts))
     request = _REQUEST.pack(family, socket.IPPROTO_TCP, _ALL_STATES, ends, 0, _NO_COOKIE)
-    # The padding makes the request as long as the answer's head, which is then returned whole.
-    found = netlink_request(
-        _SOCK_DIAG_BY_FAMILY,
-        request.ljust(_ANSWER.size, b"\0"),
-        flags=0,
-        protocol=_NETLINK_SOCK_DIAG,
-    )
+    try:
+        # The padding makes the request as long as the answer's head, which is then returned whole.
+        found = netlink_request(
+            _SOCK_DIAG_BY_FAMILY,
+            request.ljust(_ANSWER.size, b"\0"),
+            flags=0,
+            protocol=_NETLINK_SOCK_DIAG,
+        )
+    except OSError:
+        return None
     if not found:
         return None
     state, user, inode = _ANSWER.unpack(found[0][0])
     # Without such a connection, the kernel answers with a socket that listens on the port. A socket
     # that its program has closed has no inode, and can be reported as root's.
     return user if inode and state != _TCP_LISTEN else None
+
+
+def _listed_owner(own: tuple[str, int], other: tuple[str, int]) -> int | None:
+    """Like `_diagnosed_owner`, but search the list of all sockets in /proc, which is slower."""
+    wanted = [(_plain_host(end), end[1]) for end in (own, other)]
+    ports = [f":{port:04X}" for _, port in wanted]
+    for table in ("/proc/net/tcp", "/proc/net/tcp6"):
+        with suppress(FileNotFoundError), open(table, encoding="ascii") as rows:
+            for row in rows:
+                if not all(port in row for port in ports):
+                    continue
+                _, local, remote, _, _, _, _, user, _, inode, *_ = row.split()
+                if [_listed_end(local), _listed_end(remote)] == wanted and inode != "0":
+                    return int(user)
+    return None
+
+
+def _listed_end(text: str) -> tuple[str, int]:
+    """Parse `0100007F:1CCD`, whose address consists of 32-bit words in the host's byte order."""
+    words, port = text.split(":")
+    numbers = [int(words[start : start + 8], 16) for start in range(0, len(words), 8)]
+    family = socket.AF_INET if len(numbers) == 1 else socket.AF_INET6
+    host = socket.inet_ntop(family, struct.pack(f"={len(numbers)}I", *numbers))
+    return unmap_host(host), int(port, 16)
+
+
+def _plain_host(end: tuple[str, int]) -> str:
+    return unmap_host(end[0]).partition("%")[0]

@@ -26,3 +26,9 @@ def run(capsys: pytest.CaptureFixture[str]) -> Callable[..., tuple[int, str, str
         return code, out, err
 
     return run
+
+
+@pytest.fixture
+def as_serf(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The program runs by a link named `serf`."""
+    monkeypatch.setattr("sys.argv", ["/usr/local/bin/serf"])

@@ -86,6 +86,7 @@ from tests.fake_agent import HELLO, RecordedAgent, frames, reply
         ),
     ],
 )  # fmt: skip
+@pytest.mark.usefixtures("as_serf")
 def test_a_command_sends_and_prints_the_same_as_serf(run, name, argv, printed):
     with recorded(name) as agent:
         found = run(argv[0], "--rpc-addr", agent.address, *argv[1:])
@@ -154,6 +155,7 @@ def test_a_command_sends_and_prints_the_same_as_serf(run, name, argv, printed):
         ),
     ],
 )
+@pytest.mark.usefixtures("as_serf")
 def test_errors_are_printed_to_stderr_in_serfs_words(run, name, argv, printed, message):
     with recorded(name) as agent:
         found = run(argv[0], "-rpc-addr", agent.address, *argv[1:])

@@ -55,6 +55,7 @@ CLI_SPEC = Path(__file__).parents[2] / "docs" / "spec" / "cli.md"
         ),
     ],
 )
+@pytest.mark.usefixtures("as_serf")
 def test_a_command_sends_and_prints_the_same_as_serf(run, name, argv, printed):
     with recorded(name) as agent:
         found = run(*argv.split(), "--rpc-addr", agent.address)
@@ -268,6 +269,7 @@ def test_an_invalid_option_is_reported_in_a_line_with_a_hint(run, argv, message)
 
 
 @pytest.mark.parametrize("dashes", ["-", "--"])
+@pytest.mark.usefixtures("as_serf")
 def test_options_may_precede_the_command(run, dashes):
     with recorded("go-members-filtered") as agent:
         code, out, err = run(
@@ -295,8 +297,51 @@ def test_an_unknown_option_before_the_command_is_named_even_after_a_known_one(ru
     )
 
 
-def test_extra_arguments_are_ignored_with_a_warning(run):
+@pytest.mark.usefixtures("as_serf")
+def test_a_link_named_serf_ignores_extra_arguments_with_a_warning(run):
     assert run("version", "n3") == (0, run("version")[1], "serfctl version: ignored: n3\n")
+
+
+@pytest.mark.parametrize("line", ["tags -set a=1 b=2", "members alive", "keygen 16", "init web1"])
+def test_a_stray_word_is_refused_before_anything_is_done(run, line):
+    command, *_, word = line.split()
+    code, out, err = run(*line.split())
+    assert (code, out) == (1, "")
+    assert err.startswith(f"serfctl {command} takes no argument, and has done nothing: {word}\n")
+
+
+def test_an_empty_word_is_no_stray_word(run):
+    assert run("version", "") == run("version")
+
+
+@pytest.mark.parametrize(
+    "line",
+    ["event deploy -wait", "event a --rpc-addr=b", "query load -node=n1", "run job -except=n1"],
+)
+def test_a_commands_own_option_is_refused_after_the_name(run, line):
+    code, out, err = run(*line.split())
+    assert (code, out) == (1, "")
+    assert err.startswith("Nothing was sent: put -")
+
+
+@pytest.mark.parametrize("line", ["-- deploy -wait", "deploy -5", "deploy -force", "deploy wait"])
+def test_any_other_payload_is_sent(run, line):
+    with recorded("go-event") as agent:
+        assert run("event", "-rpc-addr", agent.address, *line.split())[0] == 0
+    assert agent.received.endswith(line.split()[-1].encode())
+
+
+@pytest.mark.parametrize(
+    ("recording", "line", "sent"),
+    [
+        ("go-members-filtered", "members -tag role=web|db", b"(?:web|db)"),
+        ("go-query", "query -tag role=db load", b"^db$"),
+    ],
+)
+def test_a_filter_asks_for_whole_values(run, recording, line, sent):
+    with recorded(recording) as agent:
+        assert run("-rpc-addr", agent.address, *line.split())[0] == 0
+    assert sent in agent.received
 
 
 # Help, version, keygen.
@@ -337,7 +382,8 @@ def test_a_help_option_after_two_dashes_is_an_argument(run):
 
 
 @pytest.mark.parametrize("command", ["event", "query"])
-def test_a_payload_may_look_like_an_option(run, command):
+@pytest.mark.usefixtures("as_serf")
+def test_by_a_link_named_serf_a_payload_may_look_like_an_option(run, command):
     with recorded(f"go-{command}") as agent:
         assert run(command, "-rpc-addr", agent.address, "deploy", "-rpc-addr")[0] == 0
     assert b"\xa7Payload\xc4\x09-rpc-addr" in agent.received

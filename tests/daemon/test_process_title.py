@@ -46,3 +46,19 @@ def test_ps_shows_the_arguments_and_nothing_else(tmp_path: Path) -> None:
     )
     shown = done.stdout.splitlines()[-1]
     assert shown == f"{path} {ps} -tag=a".encode()
+
+
+@pytest.mark.parametrize(
+    ("words", "shown"),
+    [
+        ("agent stray -encrypt=KEY -node=a", "agent|stray|-encrypt=*|-node=a"),
+        ("--encrypt KEY --rpc-auth TOKEN --node a", "--encrypt|*|--rpc-auth|*|--node|a"),
+        ("keys -install KEY -use=KEY -remove KEY", "keys|-install|*|-use=*|-remove|*"),
+    ],
+)
+def test_keys_and_tokens_are_not_shown(tmp_path: Path, words: str, shown: str) -> None:
+    path = tmp_path / "serfd"
+    path.write_text(CODE)
+    command = [sys.executable, "-I", path, *words.split()]
+    done = subprocess.run(command, capture_output=True, text=True, check=True)
+    assert done.stdout.splitlines()[0] == f"{path}|{shown}"

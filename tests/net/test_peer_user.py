@@ -64,3 +64,15 @@ def test_a_unix_socket_has_a_user():
     one, other = socket.socketpair()
     with one, other:
         assert peer_user(one) == os.geteuid()
+
+
+@pytest.mark.parametrize(
+    ("listens", "dials"),
+    [("127.0.0.1", "127.0.0.1"), ("::1", "::1"), ("127.0.0.1", "::ffff:127.0.0.1")],
+)
+def test_a_kernel_without_sock_diag_reports_the_user_too(connect, monkeypatch, listens, dials):
+    monkeypatch.setattr("serfd.net.peer_user._SOCK_DIAG_BY_FAMILY", 99)  # the kernel refuses that
+    client, served = connect(listens, dials)
+    assert peer_user(served) == os.geteuid()
+    client.close()
+    assert peer_user(served) is None

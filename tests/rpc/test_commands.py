@@ -454,6 +454,12 @@ def pairs(received):
 OLD, NEW = (base64.b64encode(bytes([number]) * 16).decode() for number in (1, 2))
 
 
+@pytest.fixture
+def as_root(monkeypatch):
+    monkeypatch.setattr("serfd.rpc.connection._socket_of", lambda transport: transport)
+    monkeypatch.setattr("serfd.rpc.connection.peer_user", lambda _: 0)
+
+
 def key_reply(cluster, client, command, key=""):
     client.ask(command, {"Key": key} if key else None)
     cluster.settle()
@@ -461,6 +467,7 @@ def key_reply(cluster, client, command, key=""):
     return header["Error"], body
 
 
+@pytest.mark.usefixtures("as_root")
 def test_key_commands_change_the_keyrings_of_all_members(serf_cluster, serve):
     cluster = serf_cluster(2, encrypt_key=OLD)
     client = Client(serve(agent=agent_of(cluster))).shake_hands()
@@ -473,6 +480,7 @@ def test_key_commands_change_the_keyrings_of_all_members(serf_cluster, serve):
 
 
 @pytest.mark.parametrize("name", ["install-key", "use-key", "remove-key", "list-keys"])
+@pytest.mark.usefixtures("as_root")
 def test_a_key_command_that_members_refuse_has_their_messages(name, connect, cluster):
     lists = name == "list-keys"
     error, body = key_reply(cluster, connect(), name, "" if lists else NEW)
@@ -484,6 +492,7 @@ def test_a_key_command_that_members_refuse_has_their_messages(name, connect, clu
 
 
 @pytest.mark.parametrize("name", ["install-key", "use-key", "remove-key", "list-keys"])
+@pytest.mark.usefixtures("as_root")
 def test_a_key_command_that_reaches_no_member_has_an_empty_body(name, connect, cluster):
     lists, client = name == "list-keys", connect()
     cluster.stop()

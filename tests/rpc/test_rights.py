@@ -5,14 +5,15 @@ import threading
 from types import SimpleNamespace
 
 import pytest
-from twisted.internet.defer import succeed
+from twisted.internet.defer import Deferred, succeed
 
 from serfd.client.protocol import AUTHENTICATION_REQUIRED, INVALID_TOKEN, REPLIES_WITH_BODY
 from serfd.config.settings import Config
 from serfd.features.rpc_commands import COMMANDS
+from serfd.hooks import NodeProblem, hookimpl
 from serfd.rpc import connection
 from serfd.rpc.accounts import Account, Accounts, read_account
-from serfd.rpc.rights import Caller, Right, Rules, needed_for
+from serfd.rpc.rights import KEY_COMMANDS, KEYS_REFUSED, Caller, Right, Rules, needed_for
 from tests.rpc.client import OK, Client
 
 ROOT, SHOP, ADA, STRANGER = 0, 51001, 51002, 51003
@@ -52,7 +53,7 @@ def error_of(client, command, body=None):
 def test_another_user_is_refused_every_command_and_told_what_to_do(host, command):
     client = host().client(STRANGER)
     header, *body = client.ask(command, None if COMMANDS[command].fields is None else {})
-    right = needed_for(command).name.lower()
+    right = needed_for(command).setting
     assert header["Error"].startswith("Permission denied: the user www-data lacks")
     assert f'Use sudo; or have root add rpc_users."www-data" = "{right}"' in header["Error"]
     assert body == ([{}] if command in REPLIES_WITH_BODY else [])
@@ -83,7 +84,12 @@ def test_an_application_registers_and_reports_but_controls_nothing(host, agent):
         (CLOSED, Caller(has_token=True), True, Right.ADMIN),
         (Rules(Right.READ), Caller(is_local=True), False, Right.READ),
         (Rules(Right.READ), Caller(), False, Right.NONE),
-        (Rules(Right.NONE, {"7": Right.WRITE}), Caller(uid=7, account=Account("lp")), False, 3),
+        (
+            Rules(Right.NONE, {"7": Right.WRITE}),
+            Caller(uid=7, account=Account("lp")),
+            False,
+            Right.WRITE,
+        ),
     ],
 )
 def test_the_right_of_a_client(rules, caller, has_auth, right):
@@ -158,7 +164,7 @@ def test_the_drain_of_a_shutdown_names_no_user(host, agent):
     [
         ({"rpc_anonymous": "all"}, "rpc_anonymous 'all' is unknown"),
         ({"rpc_anonymous": "none", "rpc_users": {"a": "none"}}, "rpc_users.a 'none' is unknown"),
-        ({"rpc_users": {"a": "read"}}, "rpc_users has no effect"),
+        ({"rpc_anonymous": "admin", "rpc_users": {"a": "read"}}, "rpc_users has no effect"),
     ],
 )
 def test_settings_that_cannot_work_are_refused(settings, error):
@@ -197,3 +203,114 @@ def test_only_an_admin_sees_the_secret_of_a_handler(host, agent, monkeypatch):
     for user, shown in (SHOP, "page"), (ADA, "page --token s3same"):
         _, stats = daemon.client(user).ask("stats")
         assert stats["event_handlers"] == {"user:": shown, "query:": "units reload nginx"}
+
+
+KEYED = {"encrypt_key": "MDEyMzQ1Njc4OWFiY2RlZg=="}
+
+
+@pytest.mark.parametrize(
+    ("settings", "address", "as_serf", "right"),
+    [
+        ({}, "127.0.0.1", False, Right.WRITE),
+        (KEYED, "::1", False, Right.STATUS),
+        ({"keyring_file": "keys"}, "127.0.0.1", False, Right.STATUS),
+        (KEYED, "127.0.0.1", True, Right.SERF),
+        ({**KEYED, "rpc_anonymous": "read"}, "127.0.0.1", True, Right.READ),
+        (KEYED, "0.0.0.0", False, Right.ADMIN),
+        (KEYED, None, False, Right.ADMIN),
+        ({"rpc_users": {"ada": "admin"}}, "127.0.0.1", False, Right.WRITE),
+        ({**KEYED, "rpc_users": {"ada": "read"}}, None, False, Right.STATUS),
+        ({"rpc_auth": "secret"}, "127.0.0.1", False, Right.NONE),
+        ({"rpc_auth": "secret", "rpc_users": {"ada": "read"}}, "127.0.0.1", True, Right.NONE),
+    ],
+)
+def test_the_default_right_of_another_user(settings, address, as_serf, right):
+    config = Config(**settings)
+    rules = Rules.of(config, host=address, as_serf=as_serf)
+    caller = Caller(is_local=True, uid=STRANGER, account=ACCOUNTS[STRANGER])
+    assert rules.right_of(caller, has_auth=bool(config.rpc_auth)) is right
+
+
+def test_serfs_name_keeps_serfs_commands_but_those_on_keys(host, join_n2):
+    client = host(Rules(Right.SERF)).client(STRANGER)
+    assert error_of(client, "monitor", {"LogLevel": "ERR"}) == ""
+    assert error_of(client, "list-keys").startswith("Permission denied")
+    assert error_of(client, "reload").startswith("Permission denied")
+    assert {needed_for(name) for name in ("leave", "force-leave")} == {Right.SERF}
+    assert needed_for("join") is Right.WRITE
+
+
+@pytest.mark.parametrize("command", sorted(KEY_COMMANDS))
+@pytest.mark.parametrize("uid", [STRANGER, None])
+def test_open_rpc_gives_no_command_on_keys(host, command, uid):
+    client = host(Rules()).client(uid)
+    body = None if command == "list-keys" else {"Key": KEYED["encrypt_key"]}
+    assert error_of(client, command, body) == KEYS_REFUSED
+    assert error_of(client, "reload") == ""
+
+
+@pytest.mark.parametrize(
+    ("rules", "caller"),
+    [
+        (Rules(), Caller(uid=ROOT)),
+        (Rules(), Caller(has_token=True)),
+        (Rules(), Caller(has_certificate=True)),
+        (Rules(), Caller(has_socket=True, uid=STRANGER)),
+        (CLOSED, Caller(uid=ADA, account=ACCOUNTS[ADA])),
+    ],
+)
+def test_an_admin_that_is_known_may_use_the_keys(rules, caller):
+    assert rules.trusts_with_keys(caller)
+
+
+def test_capped_rules_lower_rights_and_raise_none():
+    shop = Caller(is_local=True, uid=SHOP, account=ACCOUNTS[SHOP])
+    opened = Rules().capped_by(CLOSED)
+    assert opened.right_of(Caller(), has_auth=False) is Right.NONE
+    assert opened.right_of(shop, has_auth=False) is Right.REGISTER
+    lowered = Rules(Right.READ).capped_by(opened)
+    opened_again = Rules().capped_by(lowered)
+    assert opened_again.right_of(shop, has_auth=False) is Right.READ
+    assert len(Rules().capped_by(Rules().capped_by(opened_again)).ceilings) == 3
+
+
+@pytest.mark.parametrize("wanted", ["", "*", "user", "user:rotate", "member-join,query:ask"])
+def test_a_user_of_a_member_with_a_key_streams_no_payloads(host, wanted):
+    client = host(Rules(Right.STATUS)).client(STRANGER)
+    assert "www-data lacks the right 'read'" in error_of(client, "stream", {"Type": wanted})
+    assert error_of(client, "stream", {"Type": "member-update"}) == ""
+
+
+class Quoting:
+    def __init__(self, agent):
+        self.agent = agent
+
+    @hookimpl
+    def user_event(self, event):
+        quoted = event.payload.decode()
+        self.agent.report_problem(NodeProblem("rotation", f"refused {quoted}", f"undo {quoted}"))
+        self.agent.record("rotation", quoted)
+        raise ValueError(quoted)
+
+
+@pytest.mark.parametrize(("right", "sees_it"), [(Right.STATUS, False), (Right.READ, True)])
+def test_nor_does_it_see_an_error_that_quotes_one(host, cluster, right, sees_it):
+    cluster.load(Quoting)
+    with cluster.errors_allowed():
+        for number in range(4):
+            cluster.user_event(f"rotate{number}", "hunter2")
+        cluster.run(5)
+    client = host(Rules(right)).client(STRANGER)
+    for command in ("problems", "cluster-status", "plugins", "history"):
+        replies = client.ask(command, {} if command == "history" else None)
+        cluster.run(5)
+        replies += client.received()
+        assert ("hunter2" in str(replies)) == sees_it, command
+    kinds = [problem["kind"] for problem in client.ask("problems")[1]["Problems"]]
+    assert "rotation" in kinds
+
+
+def test_a_slow_directory_server_delays_no_client_whose_name_does_not_matter(host):
+    daemon = host(Rules(Right.WRITE))
+    daemon.clients.accounts = SimpleNamespace(look_up=lambda uid: Deferred())
+    assert error_of(daemon.client(STRANGER), "members") == ""

@@ -111,7 +111,7 @@ def test_an_invalid_key_query_is_answered_with_a_failure(name: str, payload: byt
 @pytest.mark.parametrize("size", [0, 1, 31, 33, 9000])
 def test_a_key_of_a_wrong_size_changes_nothing(name: str, message: str, size: int) -> None:
     answer = answer_to(name, encode(KeyRequest(bytes(size))))
-    assert (answer.result, answer.message) == (not message, message or NOT_SAVED)
+    assert (answer.result, answer.message) == (not message, message)
 
 
 def test_a_long_list_is_truncated_to_the_size_limit_of_answers() -> None:
@@ -262,3 +262,8 @@ def test_with_encryption_the_first_member_is_asked_for_the_time_of_queries(
     one.connects()
     one.run_until(0.1)
     assert [to for _, to in one.connects()] == asked
+
+
+def test_a_member_without_a_file_can_keep_the_key_that_it_is_configured_with() -> None:
+    answer = answer_to(INSTALL, encode(KeyRequest(NEW)))
+    assert (answer.result, answer.message) == (True, "")

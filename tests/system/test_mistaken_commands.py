@@ -25,7 +25,7 @@ MISTAKES = [
     ("deploys shpo", 0, "has a job with drain for such a service"),
     ("deploys -stop shop", 1, "No deploy of shop is running"),
     ("doctor wbe2", 1, "there is no member 'wbe2'"),
-    ("event deploy -coalesce=false", 0, "Note: -coalesce was sent as the payload"),
+    ("event deploy -coalesce=false", 1, "Nothing was sent: put -coalesce before"),
     ("event deploy -x", 0, ""),
     ("force-leave wbe2", 0, "did you mean web2?"),
     ("force-leave web1", 0, "Note: web1 was alive, and rejoins"),
@@ -37,14 +37,13 @@ MISTAKES = [
     ("help membres", 1, "Did you mean members?"),
     ("history wbe2", 0, "Note: there is no member 'wbe2'; did you mean 'web2'?"),
     ("history web2 -since 1us", 0, ""),
-    ("info web2", 0, "ignored: web2"),
-    ("init -dir etc 127.0.0.2", 1, "serfctl init -join 127.0.0.2 -key-file FILE"),
-    ("init -dir etc [::1]:7946", 1, "serfctl init -join '[::1]:7946'"),
+    ("info web2", 1, "has done nothing: web2"),
+    ("init -dir etc 127.0.0.2", 1, "pass -join ADDRESS -key-file FILE"),
     ("inventory -host wbe2", 0, "there is no host 'wbe2'"),
     ("join {web1}", 0, "Note: web1 has only contacted itself"),
     ("join {web1} {web2}", 0, ""),
     ("join 127.0.0.1:99999", 1, "shows the address and port to join"),
-    ("keygen 16", 0, "ignored: 16"),
+    ("keygen 16", 1, "has done nothing: 16"),
     (f"keys -remove {UNKNOWN_KEY}", 0, "Note: no member had this key"),
     (f"keys -use {UNKNOWN_KEY}", 1, "not in the keyring"),
     ("leave web2", 1, "To stop web2, run serfctl leave there"),
@@ -64,7 +63,7 @@ MISTAKES = [
     (r"members -status 'f\pL+'", 0, ""),
     ("members -name db.*", 0, ""),
     ("members -tag role=db", 0, ""),
-    ("members web2", 0, "pass -name, -status or -tag"),
+    ("members web2", 1, "pass -name, -status or -tag"),
     ("members -failed", 1, "pass -name, -status or -tag"),
     ("monitor -log-level loud", 1, "Unknown log level"),
     ("owner -move bd -to web2", 1, "not configured for a resource 'bd'"),
@@ -79,20 +78,20 @@ MISTAKES = [
         0,
         "Note: no member has acknowledged the query in time",
     ),
-    ("query -timeout 50ms load -json", 0, "Note: -json was sent as the payload"),
+    ("query -timeout 50ms load -json", 1, "Nothing was sent: put -json before"),
     ("query -timeout 50ms -node web1 load", 0, ""),
-    ("reachability web2", 0, "ignored: web2"),
-    ("reload web2", 1, "ignored: web2"),
+    ("reachability web2", 1, "has done nothing: web2"),
+    ("reload web2", 1, "has done nothing: web2"),
     ("rtt wbe2", 1, "did you mean 'web2'?"),
     ("run -timeout 3s backup", 1, "without the plugin runner never answer; -timeout is 3s"),
     ("run -except wbe2 deploy", 1, "there is no member 'wbe2'"),
-    ("run backup -timeout 3s", 1, "Options come before the job's name"),
+    ("run backup -timeout 3s", 1, "put -timeout before the name"),
     ("services shpo", 0, "there are no instances of shpo"),
     ("status web2", 1, "-all asks every member"),
     ("tags -delete rol", 0, "Note: there is no tag 'rol'; did you mean 'role'?"),
     ("token nwe", 1, "Expected `new`"),
     ("top -rpc-adr x", 1, "Did you mean -rpc-addr?"),
-    ("version web2", 0, "ignored: web2"),
+    ("version web2", 1, "has done nothing: web2"),
 ]
 
 
@@ -165,14 +164,14 @@ def test_a_script_is_refused_too(typed, cluster, tmp_path, line):
     assert not any(tmp_path.iterdir())
 
 
-@pytest.mark.parametrize("line", ["leave now", "init -dir etc -bind 127.0.0.1 now"])
 @SCRIPTS
-def test_any_other_word_is_refused_only_at_a_terminal(typed, agents, line, script):
+def test_leave_ignores_another_word_only_in_a_script_for_serf(typed, agents, monkeypatch, script):
     solo = agents.start("serfd", "solo", LOCAL)
-    assert typed(line, on=solo)[0] == 1
-    ignored = f"serfctl {line.split()[0]}: ignored: now\n"
-    code, _, err = typed(line, on=solo, **script)
-    assert (code, err.partition("Waiting for")[0]) == (0, ignored)
+    assert typed("leave now", on=solo, **script)[0] == 1
+    monkeypatch.setattr(sys, "argv", ["serf"])
+    assert typed("leave now", on=solo)[0] == 1
+    code, _, err = typed("leave now", on=solo, **script)
+    assert (code, err.partition("Waiting for")[0]) == (0, "serfctl leave: ignored: now\n")
 
 
 @pytest.mark.parametrize("word", ["a", "a.x.b", "a.x.b.example"])

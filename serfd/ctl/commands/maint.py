@@ -81,7 +81,7 @@ def _check_options(given: Parsed) -> None:
     """Raise Misuse if the options contradict each other or are incomplete."""
     if given.flag("enable") == given.flag("disable"):
         raise Misuse("Either -enable or -disable must be specified.")
-    if given.arguments or ("service" in given.values and not given.text("service")):
+    if "service" in given.values and not given.text("service"):
         raise Misuse("Name the instance with -service ID.")
     if "node" in given.values and not given.text("node"):
         raise Misuse("Name the member with -node NAME.")

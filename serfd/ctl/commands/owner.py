@@ -27,8 +27,6 @@ _HEADINGS = ("RESOURCE", "PLUGIN", "HOLDER", "STATE", "SINCE", "VOTERS THAT ANSW
 
 def owner(given: Parsed) -> str:
     """List the resources, or move one."""
-    if given.arguments:
-        raise Misuse("Expected no argument. To move a resource: -move NAME -to NODE.")
     try:
         if {"move", "to", "timeout"} & given.values.keys():
             return _move(given)

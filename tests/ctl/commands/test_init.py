@@ -50,12 +50,6 @@ def test_a_temporary_address_that_leads_to_the_seed_is_not_written(run, tmp_path
     assert "fd00::7" in load([tmp_path]).bind
 
 
-def test_a_kernel_that_reports_no_users_does_not_lock_root_out(run, tmp_path, monkeypatch):
-    monkeypatch.setattr("serfd.net.peer_user._SOCK_DIAG_BY_FAMILY", 99)  # the kernel refuses that
-    assert "Warning: RPC stays open" in run("init", f"-dir={tmp_path}")[1]
-    assert load([tmp_path]).rpc_anonymous == "admin"
-
-
 def test_the_operators_settings_stay(run, tmp_path):
     (tmp_path / "a.toml").write_text("bind = ':8000'\nstate_dir = '/srv'")
     assert f"-join {HOST}:8000 " in run("init", f"-dir={tmp_path}")[1]
@@ -69,8 +63,8 @@ def test_the_operators_settings_stay(run, tmp_path):
         ("", "none"),
         ("rpc_addr = '127.0.0.1:7374'", "none"),
         ("rpc_addr = '0.0.0.0:7373'\nrpc_auth = 'secret'", "none"),
-        ("rpc_addr = '0.0.0.0:7373'", "admin"),
-        ("rpc_addr = 'unix:/run/serfd/rpc.sock'", "admin"),
+        ("rpc_addr = '0.0.0.0:7373'", "auto"),
+        ("rpc_addr = 'unix:/run/serfd/rpc.sock'", "auto"),
         ("rpc_anonymous = 'read'", "read"),
     ],
 )

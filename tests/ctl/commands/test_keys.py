@@ -59,7 +59,7 @@ def test_a_key_can_be_printed_as_json(run):
 
 
 def test_every_key_is_32_new_random_bytes_in_base64(run):
-    keys = {run("keygen", "x")[1] for _ in range(3)}
+    keys = {run("keygen")[1] for _ in range(3)}
     assert len(keys) == 3
     assert {len(base64.b64decode(key, validate=False)) for key in keys} == {32}
     assert all(key.endswith("=\n") and len(key) == 45 for key in keys)

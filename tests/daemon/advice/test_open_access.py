@@ -4,6 +4,7 @@ import pytest
 
 from serfd.config.settings import Config
 from serfd.daemon.advice.open_access import open_access, unknown_rpc_users
+from serfd.rpc.rights import Rules
 
 CLOSED = {"rpc_anonymous": "none"}
 WRITABLE = {"anonymous": "write"}
@@ -12,10 +13,12 @@ WRITABLE = {"anonymous": "write"}
 @pytest.mark.parametrize(
     ("settings", "cause"),
     [
-        ({}, "stop serfd over RPC"),
+        ({}, None),
+        ({"encrypt_key": "", "rpc_anonymous": "admin"}, None),
+        ({"rpc_anonymous": "admin"}, "register services over RPC"),
         ({"rpc_auth": "secret"}, None),
         ({"rpc_addr": "unix:/run/s", "rpc_socket_mode": "0660"}, None),
-        ({"rpc_addr": "unix:/run/s", "rpc_socket_mode": "0666"}, "stop serfd over RPC"),
+        ({"rpc_addr": "unix:/run/s", "rpc_socket_mode": "0666"}, "register services over RPC"),
         ({"rpc_anonymous": "read"}, None),
         ({"rpc_anonymous": "register", "rpc_auth": "secret"}, "register services over RPC"),
         ({**CLOSED, "plugins": {"http": {}}}, None),
@@ -25,7 +28,9 @@ WRITABLE = {"anonymous": "write"}
     ],
 )
 def test_what_is_open_to_every_user_gets_a_warning(settings, cause):
-    found = list(open_access(Config(**settings)))
+    config = Config(**{"encrypt_key": "MDEyMzQ1Njc4OWFiY2RlZg==", **settings})
+    rules = Rules.of(config, host=None if config.rpc_socket else "127.0.0.1")
+    found = list(open_access(config, rules))
     assert [(it.severity, cause in it.cause) for it in found] == [("warning", True)] * bool(cause)
 
 

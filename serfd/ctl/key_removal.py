@@ -1,0 +1,60 @@
+"""Refuses `serfctl keys -remove` if it would lock a member out."""
+
+from __future__ import annotations
+
+from serfd.client import commands
+from serfd.client.errors import RpcError
+from serfd.ctl.invocation import CommandFailure, render
+from serfd.ctl.output import failures_text, member_name
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from typing import Any
+
+    from serfd.client.connection import Connection
+
+
+def refuse_lockout(client: Connection, key: str) -> None:
+    """Raise CommandFailure if a member is failed, or has no other key after a restart."""
+    listed = _answer(client, "list-keys", None)
+    holders = listed.get("Keys") or {}
+    if key not in holders:  # the removal changes nothing, or fails for a reason of its own
+        return
+    reply = client.call("members-filtered", commands.members(status="failed").body)
+    failed = render(_names, reply)
+    if failed:
+        raise CommandFailure(
+            f"Nothing was removed: that would lock out the failed members: {', '.join(failed)}.\n"
+            "When they are back, repeat -install and -use with the new key. If one is gone for "
+            "good, run serfctl force-leave NAME."
+        )
+    shared = [other for other in holders if other != key and holders[other] == listed["NumNodes"]]
+    # Installing a key that all have changes nothing, but each member says if it cannot keep it.
+    answers = [_answer(client, "install-key", {"Key": other}) for other in shared]
+    warnings = [answer.get("Messages") or {} for answer in answers]
+    if warnings:
+        at_risk = {name: why for name, why in warnings[0].items() if _in_all(name, warnings)}
+        if at_risk:
+            raise CommandFailure(
+                f"{render(failures_text, at_risk).replace('failed:', 'warning:')}"
+                "Nothing was removed: after a restart, these members would be locked out. "
+                "Restart each with the new key in its configuration, and repeat the command."
+            )
+
+
+def _answer(client: Connection, command: str, body: Mapping[str, Any] | None) -> Mapping[str, Any]:
+    """Return the reply to a key command, also if some members have failed or been silent."""
+    try:
+        return client.call(command, body)
+    except RpcError as error:
+        return error.body or {}
+
+
+def _names(reply: Mapping[str, Any]) -> list[str]:
+    """Return the names of the members that are listed, and of those that are only remembered."""
+    return sorted(map(member_name, [*(reply["Members"] or ()), *reply.get("Missing", ())]))
+
+
+def _in_all(name: str, warnings: list[dict[str, str]]) -> bool:
+    return all(name in by_member for by_member in warnings)

@@ -1,0 +1,44 @@
+"""Keeps a member of an encrypted cluster from starting without its key.
+
+A start with a key leaves a mark in `state_dir`. The last but one round of removing the key, in
+which the member already sends unencrypted, deletes the mark.
+"""
+
+import logging
+import os
+from pathlib import Path
+
+from serfd.config.settings import Config
+from serfd.errors import ConfigError
+from serfd.storage.atomic_file import write_atomically
+
+FILE = "encrypted.json"
+_CONTENT = b'{"version":1}'
+
+_log = logging.getLogger("serfd.agent")
+
+
+def refuse_lost_key(config: Config, state_dir: str) -> None:
+    """Raise ConfigError if the configuration has no key, although the last start had one."""
+    mark = Path(state_dir, FILE)
+    if state_dir and not config.has_key and os.path.exists(mark):
+        raise ConfigError(
+            "this member last ran with a key, but the configuration has none. Restore encrypt_key "
+            "or keyring_file, above the file's first [table]. To run without encryption, and so "
+            f"admit anybody, delete {mark}"
+        )
+
+
+def update(config: Config) -> None:
+    """Leave or delete the mark. If that fails, the daemon starts anyway."""
+    if not config.state_dir or not config.has_key:
+        return
+    mark = Path(config.state_dir, FILE)
+    try:
+        if not config.encrypt_verify_outgoing:
+            mark.unlink(missing_ok=True)
+        elif not mark.exists():
+            mark.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            write_atomically(mark, _CONTENT)
+    except OSError as error:
+        _log.warning("Cannot update %s: %s", mark, error.strerror)

@@ -1,0 +1,46 @@
+"""Tells the cluster that this machine shuts down on purpose, so that a reboot pages nobody."""
+
+import logging
+import os
+from contextlib import suppress
+
+from serfd.config.durations import Seconds
+from serfd.errors import CommandError, NotStored
+from serfd.features.agent import FullAgent
+from serfd.features.services.definitions import NODE
+from serfd.subprocesses.process import run_process
+
+_ASK_SYSTEMD = ("systemctl", "is-system-running")
+_ANSWER_WITHIN = Seconds(2.0)
+
+_log = logging.getLogger("serfd.agent")
+
+
+async def announce_if_shutting_down(agent: FullAgent) -> None:
+    """Put the member into maintenance until its restart, if systemd is stopping the machine.
+
+    The daemon asks systemd itself. An `ExecStop` that ran serfctl would have to know the RPC
+    address and the token.
+    """
+    if NODE in agent.registry.maintenance() or not await _is_shutting_down(agent):
+        return
+    try:
+        # If the disk is full, the maintenance is not stored. It would end with the restart anyway.
+        with suppress(NotStored):
+            await agent.registry.set_maintenance(
+                NODE, enable=True, reason="shutdown", until_restart=True
+            )
+        # An empty change of tags ends when the present ones have been gossiped.
+        await agent.update_tags({}, store_first=False)
+    except CommandError as error:
+        _log.warning("Cannot announce the machine's shutdown: %s", error)
+
+
+async def _is_shutting_down(agent: FullAgent) -> bool:
+    try:
+        state = await run_process(
+            agent.reactor, _ASK_SYSTEMD, env=os.environ, timeout=_ANSWER_WITHIN, output_max=64
+        )
+    except OSError:  # a machine without systemd
+        return False
+    return state.stdout.strip() == b"stopping"
