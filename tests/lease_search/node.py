@@ -165,7 +165,7 @@ class Node:
 
     @property
     def has_unfit_tag(self):
-        return self.lease.overrides.wants_unfit_tag(self.lease.membership_view)
+        return self.lease.overrides.wants_unfit_tag()
 
     @property
     def standing_requests(self):

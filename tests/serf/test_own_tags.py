@@ -97,7 +97,7 @@ def test_a_mark_changes_no_tag_and_stays_beside_all_else_in_the_metadata(mark) -
     tags = OwnTags({"role": "web", "health": "maint"}, protocol=5)
     tags.set_mark(mark)
     tags.set_signs("abc")
-    tags.announce("1", bytes(15))
+    tags.announce("1")
     assert tags.announced == {"role": "web", "health": "maint", "svc~": "1"}
     assert mark_in(tags.meta) == mark
 
