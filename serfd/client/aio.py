@@ -136,7 +136,7 @@ class _Driver:
                 lambda: _Receiver(link),
                 sock=connection,
                 ssl=context,
-                server_hostname=host if context else None,
+                server_hostname=host.removesuffix(".") if context else None,
             )
         except OSError as error:
             assert link.tls is not None

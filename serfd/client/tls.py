@@ -65,7 +65,7 @@ class TlsSocket:
         try:
             plain.settimeout(timeout)
             context = tls_context(files)
-            self._socket = context.wrap_socket(plain, server_hostname=host)
+            self._socket = context.wrap_socket(plain, server_hostname=host.removesuffix("."))
         except OSError as error:
             raise tls_failure(error, self._address, self._files) from None
         finally:
@@ -112,7 +112,8 @@ class TlsLayer:
     def __init__(self, context: ssl.SSLContext, host: str, send: Callable[[bytes], object]) -> None:
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
+        name = host.removesuffix(".")  # no certificate has the final dot
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=name)
         self._send = send
         self._unsent = b""
         self.is_established = False

@@ -157,8 +157,9 @@ class _Socket:
                     raise
         self.sock.settimeout(self._timeout)
         if self._tls is not None:
+            name = self.host.removesuffix(".")  # no certificate has the final dot
             self.sock = self._tls.wrap_socket(
-                self.sock, server_hostname=self.host, do_handshake_on_connect=False
+                self.sock, server_hostname=name, do_handshake_on_connect=False
             )
             self.sock.do_handshake()
 

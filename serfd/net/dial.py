@@ -69,7 +69,8 @@ class TlsStream:
         self._stream = stream
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=server_name)
+        name = server_name.removesuffix(".")  # no certificate has the final dot
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=name)
         self._needs_more = ssl.SSLWantReadError
 
     async def shake_hands(self) -> None:

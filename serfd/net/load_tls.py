@@ -1,5 +1,6 @@
 """Reads certificates, and imports TLS only if there are any: that takes 16 MB of memory."""
 
+import logging
 from contextlib import suppress
 from importlib import import_module
 from typing import TYPE_CHECKING
@@ -11,11 +12,24 @@ from serfd.installation import install_command
 if TYPE_CHECKING:
     from serfd.net.server_tls import ServerTls
 
+_log = logging.getLogger("serfd.agent")
+
 
 def import_tls() -> None:
     """Import TLS, if it is installed, so that `load_tls` need not: it takes 0.3 s."""
     with suppress(ImportError):
         import_module("serfd.net.server_tls")
+
+
+def check_tls(files: TlsFiles, *, prefix: str) -> "ServerTls | None":
+    """Do as `load_tls` does, and warn of certificates that have expired or are not yet valid.
+
+    Those are no error: a member must still start, and a reload must still remove an authority.
+    """
+    tls = load_tls(files, prefix=prefix)
+    for warning in tls.warnings if tls else ():
+        _log.warning("%s", warning)
+    return tls
 
 
 def load_tls(files: TlsFiles, *, prefix: str) -> "ServerTls | None":

@@ -4,6 +4,8 @@ Imported only when a certificate is configured: it needs pyOpenSSL, which is an 
 and takes 16 MB of memory.
 """
 
+from collections.abc import Iterator
+from datetime import UTC, datetime
 from typing import Any, Final
 
 from cryptography import x509
@@ -35,6 +37,8 @@ class ServerTls:
         """Read the files. Raises ConfigError: `prefix`, the setting, the file, and the reason."""
         try:
             self._context = _context(files)
+            self.warnings = [f"{prefix}{warning}" for warning in _out_of_date(files)]
+            """Names the certificates that are not valid at present."""
         except ConfigError as error:
             raise ConfigError(f"{prefix}{error}") from None
 
@@ -86,11 +90,34 @@ def _context(files: TlsFiles) -> SSL.Context:
     if files.client_authority:
         trusted = context.get_cert_store()
         assert trusted is not None
+        # An intermediate authority needs no root, which would admit its siblings' clients too.
+        trusted.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)
         for authority in _certificates("client_authority", files.client_authority):
             context.add_client_ca(authority)
             trusted.add_cert(crypto.X509.from_cryptography(authority))
         context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT)
     return context
+
+
+def _out_of_date(files: TlsFiles) -> Iterator[str]:
+    for certificate in _certificates("certificate", files.certificate):
+        if why := _why_out_of_date(certificate):
+            yield f"certificate {files.certificate}: {why}, so clients will refuse it"
+    if files.client_authority:
+        authorities = _certificates("client_authority", files.client_authority)
+        reasons = [_why_out_of_date(authority) for authority in authorities]
+        if all(reasons):  # an old authority may well stay beside its successor
+            yield f"client_authority {files.client_authority}: {reasons[0]}, so it admits nobody"
+
+
+def _why_out_of_date(certificate: x509.Certificate) -> str:
+    now = datetime.now(UTC)
+    subject = repr(certificate.subject.rfc4514_string())
+    if now > certificate.not_valid_after_utc:
+        return f"{subject} has expired on {certificate.not_valid_after_utc:%Y-%m-%d %H:%M} UTC"
+    if now < certificate.not_valid_before_utc:
+        return f"{subject} is not valid until {certificate.not_valid_before_utc:%Y-%m-%d %H:%M} UTC"
+    return ""
 
 
 def _certificates(setting: str, path: str) -> list[x509.Certificate]:

@@ -7,9 +7,9 @@ import pytest
 
 from serfd.config.settings import TlsFiles
 from serfd.errors import ConfigError
-from serfd.net.load_tls import load_tls
+from serfd.net.load_tls import check_tls, load_tls
 from serfd.net.server_tls import ServerTls
-from tests.certificates import Authority
+from tests.certificates import DAY, Authority
 
 FILES = TlsFiles(certificate="server.crt", private_key="server.key")
 
@@ -39,3 +39,23 @@ def test_without_a_certificate_nothing_is_imported():
         "assert 'OpenSSL' not in sys.modules\n"
     )
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+@pytest.mark.parametrize(("days", "count"), [(1, 0), (-1, 1)])
+def test_the_check_names_a_certificate_that_has_expired(tmp_path, caplog, days, count):
+    certificate, key = map(str, Authority(tmp_path).sign("rpc", "127.0.0.1", valid=days * DAY))
+    assert check_tls(TlsFiles(certificate=certificate, private_key=key), prefix="rpc_tls.")
+    warning = f"rpc_tls.certificate {certificate}: 'CN=rpc' has expired on "
+    assert [message.startswith(warning) for message in caplog.messages] == [True] * count
+
+
+def test_client_authorities_are_named_only_if_all_have_expired(tmp_path, caplog):
+    authority = Authority(tmp_path)
+    certificate, key = map(str, authority.sign("rpc", "127.0.0.1"))
+    clients, _ = authority.sign("old", valid=-DAY)
+    files = TlsFiles(certificate=certificate, private_key=key, client_authority=str(clients))
+    check_tls(files, prefix="")
+    clients.write_bytes(clients.read_bytes() + authority.file.read_bytes())
+    check_tls(files, prefix="")
+    (message,) = caplog.messages
+    assert message.startswith(f"client_authority {clients}: 'CN=old' has expired")

@@ -8,6 +8,7 @@ from datetime import timedelta
 
 import msgpack
 import pytest
+from msgspec.structs import replace
 from twisted.internet.address import IPv4Address
 from twisted.internet.error import ConnectionDone
 from twisted.internet.interfaces import ITCPTransport
@@ -233,6 +234,24 @@ def test_a_client_with_an_invalid_certificate_is_refused(
 ):
     trusting.load_cert_chain(*sign(authority, Authority(tmp_path, "other")))
     _, logged = refused(picky, trusting, lines)
+    assert logged == "certificate verify failed"
+
+
+def test_an_intermediate_authority_admits_its_own_clients_and_no_others(
+    serve, settings, authority, lines
+):
+    ops = authority.delegate("ops")
+    factory = wrap(server_tls(replace(settings, client_authority=str(ops.file))), serve())
+
+    def client_of(issuer):
+        certificate, key = issuer.sign("client", client=True)
+        certificate.write_bytes(certificate.read_bytes() + issuer.file.read_bytes())
+        context = ssl.create_default_context(cafile=authority.file)
+        context.load_cert_chain(certificate, key)
+        return context
+
+    assert TlsClient(factory, client_of(ops)).shake_hands().ask("members")[0] == OK
+    _, logged = refused(factory, client_of(authority.delegate("staff")), lines)
     assert logged == "certificate verify failed"
 
 

@@ -210,6 +210,7 @@ def test_a_server_must_have_a_valid_certificate(run, tmp_path):
     assert "IP address mismatch" in ask("10.0.0.1").note
     assert "unable to get local issuer" in ask("127.0.0.1", ca_file="").note
     assert ask("shop.example", server_name="shop.example") == (PASSING, "200 OK")
+    assert ask("shop.example", server_name="shop.example.") == (PASSING, "200 OK")
     assert "Hostname mismatch" in ask("127.0.0.1", server_name="shop.example").note
     assert ask("10.0.0.1", verify=False) == (PASSING, "200 OK")
     with server(OK) as address:

@@ -429,6 +429,22 @@ def test_the_remedy_for_a_rejected_certificate_fits_the_reason(
     assert problem.remedy.startswith(remedy)
 
 
+def test_a_reload_reads_the_ca_file_again(serf_cluster, receiver, tmp_path):
+    trusted = Authority(tmp_path, "trusted").file
+    renewed = Authority(tmp_path, "renewed")
+    receiver.socket = _encrypted(receiver.socket, *renewed.sign("r", "127.0.0.1"))
+    cluster = serf_cluster(1)
+    cluster.load("webhook", url=f"https://{receiver.address}", ca_file=str(trusted))
+    trusted.write_text("half written")
+    with pytest.raises(ConfigError, match="ca_file: cannot use"):
+        cluster.reload("webhook")
+    renewed.file.replace(trusted)
+    cluster.reload("webhook")
+    cluster.join("n2")
+    cluster.run(2)
+    assert [post["event"] for post in receiver.posts()] == ["member-join"]
+
+
 # Secrets and invalid settings
 
 
