@@ -80,6 +80,8 @@ class Route(NamedTuple):
     """The status of a successful answer."""
     media: Sequence[str] = (JSON,)
     """The content types of its answers."""
+    name_has_slashes: bool = False
+    """Whether a `{name}` at the end of the path stands for all the rest too."""
 
 
 class Found(NamedTuple):
@@ -116,7 +118,8 @@ class Router:
             return Found(routes)
         every = path.split("/")
         for pattern, routes in self._patterns.items():
-            parts = path.split("/", len(pattern) - 1) if pattern[-1] == "{id}" else every
+            takes_rest = pattern[-1] == "{id}" or next(iter(routes.values())).name_has_slashes
+            parts = path.split("/", len(pattern) - 1) if takes_rest else every
             if len(pattern) == len(parts) and all(
                 wanted == part or wanted.startswith("{")
                 for wanted, part in zip(pattern, parts, strict=True)

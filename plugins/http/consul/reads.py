@@ -121,6 +121,8 @@ class Consul:
                 f"Consul: {summary}",
                 options={**_COMMON, **options},
                 returns=returns,
+                # Consul's Go client does not escape a slash in a name.
+                name_has_slashes=path.endswith("{name}"),
             )
             for path, answer, options, returns, summary in rows
         ]

@@ -4,6 +4,7 @@ from hashlib import sha256
 from typing import Any, TypeAlias
 
 from serfd.hooks import SERVICES_TAG, Member, Service, Status
+from serfd.hooks._bundled import health_in, is_declared
 
 Json: TypeAlias = dict[str, Any]
 
@@ -54,8 +55,8 @@ def instance(member: Member, service: Service) -> Json:
         "ID": service.id,
         "Service": service.name,
         "Tags": tuple(service.tags),
-        # A service that is not in `member.services` is implied by tags, and has no own address.
-        "Address": service.address if service in member.services else member.ip,
+        # A service that tags imply has no address of its own.
+        "Address": service.address if is_declared(member, service) else member.ip,
         "Port": service.port,
         "Meta": dict(service.meta),
         "Weights": {"Passing": service.weight, "Warning": with_warning},
@@ -76,8 +77,8 @@ def node_checks(member: Member) -> list[Json]:
     """Return whether gossip reaches a member, and the result of its own checks."""
     reached = "passing" if member.status is Status.ALIVE else "critical"
     found = [_check(member, "serfHealth", "Serf Health Status", reached)]
-    health = member.tags.get("health")
-    if health is not None:
+    if "health" in member.tags:
+        health = health_in(member.tags)
         check = "_node_maintenance" if health == "maint" else "health"
         found.append(_check(member, check, "Health checks of this node", health))
     return found

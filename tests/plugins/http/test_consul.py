@@ -201,3 +201,32 @@ def test_any_filter_is_either_refused_or_evaluated(cluster):
         accepted += 1
         assert {parsed.matches(each) for each in entries} <= {True, False}
     assert 100 < accepted < 1000
+
+
+@pytest.mark.slow
+def test_a_name_with_a_slash_can_be_looked_up_without_escaping_it(cluster):
+    cluster.update_tags("n2", role="db/primary")
+    assert "db/primary" in get(cluster, "/v1/catalog/services")
+    for name in "db/primary", "db%2Fprimary":
+        assert nodes(get(cluster, f"/v1/health/service/{name}")) == ["n2"]
+        assert len(get(cluster, f"/v1/catalog/service/{name}")) == 1
+        assert get(cluster, f"/v1/health/checks/{name}") == []
+    assert get(cluster, "/v1/health/node/rack/7") == []
+
+
+@pytest.mark.slow
+def test_an_odd_health_tag_is_a_warning_as_for_every_other_reader(cluster):
+    cluster.update_tags("n3", health="ok")
+    (n3,) = (entry for entry in get(cluster, WEB) if entry["Node"]["Node"] == "n3")
+    assert [check["Status"] for check in n3["Checks"]] == ["passing", "warning"]
+
+
+@pytest.mark.slow
+def test_a_last_resort_keeps_its_own_address(serf_cluster):
+    cluster = serf_cluster(1, serve_when_all_fail=True)
+    cluster.load("http", consul={}, tokens=TOKENS)
+    cluster.set_service("n1", "web", "critical", address="10.9.0.77", port=8080)
+    cluster.run(2)
+    assert get(cluster, f"{WEB}?passing")[0]["Service"]["Address"] == "10.9.0.77"
+    assert get(cluster, "/v1/catalog/service/web")[0]["ServiceAddress"] == "10.9.0.77"
+    assert get(cluster, "/v1/agent/service/web")["Address"] == "10.9.0.77"
