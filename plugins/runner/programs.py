@@ -1,5 +1,7 @@
 """`Programs`: starts the program of a run, and keeps its result."""
 
+import errno
+import shlex
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
@@ -37,6 +39,8 @@ class Programs:
         self._jobs = jobs
         self._outcomes = outcomes
         self._start = start
+        self._timed_out_units: dict[str, str] = {}
+        """For each job without `drain`, the unit that its last run may have left running."""
         self.kept = KeptRuns(agent, agent.state_dir / "runs", outcomes.set_outputs)
         if any(outcomes[name].failure for name in jobs):
             agent.later(0, self.kept.list_failures)
@@ -70,14 +74,18 @@ class Programs:
 
         A job's `timeout` ends only `systemctl start`, and serfd has no permission to stop the unit.
         """
-        start = self._start or self._agent.run
         for pattern in sorted({self._jobs[name].unit_pattern for name in names} - {""}):
-            # Unlike `start`, this command does not add the usual suffix to a name.
-            argv = ["systemctl", "list-jobs", "--no-legend", "--", pattern, f"{pattern}.service"]
-            with suppress(OSError):  # the job's own call of systemctl reports that
-                if (await start(argv, timeout=MARGIN)).stdout.strip():
-                    return pattern
+            if await self._is_at_work(pattern):
+                return pattern
         return ""
+
+    async def _is_at_work(self, unit: str) -> bool:
+        start = self._start or self._agent.run
+        # Unlike `start`, this command does not add the usual suffix to a name.
+        argv = ["systemctl", "list-jobs", "--no-legend", "--", unit, f"{unit}.service"]
+        with suppress(OSError):  # the job's own call of systemctl reports that
+            return bool((await start(argv, timeout=MARGIN)).stdout.strip())
+        return False
 
     async def carry_out(self, run: Run) -> dict[str, Any]:
         """Run a job's program now; return its outcome, in which `exit` is 0 after a success."""
@@ -116,8 +124,13 @@ class Programs:
     async def _execute(self, run: Run) -> EndedRun:
         """Start a program, and return its exit status and output.
 
-        Raises BlockingIOError if a run from before a restart or reload has not ended.
+        Raises BlockingIOError if an earlier run's program or unit has not ended.
         """
+        left = self._timed_out_units.get(run.name)
+        # Starting the same unit again is harmless: systemd only waits for it.
+        if left and left != run.argv[-1] and await self._is_at_work(left):
+            raise BlockingIOError(errno.EAGAIN, unit_obstacle(run.job.unit_pattern))
+        self._timed_out_units.pop(run.name, None)
         agent = self._agent
         timeout = run.job.timeout
         start = self._start or partial(agent.run, pid_file=str(job_file(agent, run.name, "pid")))
@@ -135,6 +148,8 @@ class Programs:
             stderr += f"serfd: {result.status_text}\n"
         if result.timed_out:
             stderr += f"serfd: ended after {timeout:g} s\n"
+            if run.job.unit and not run.job.drain:  # a deploy asks `running_unit` itself
+                self._timed_out_units[run.name] = run.argv[-1]
         return EndedRun(
             id=run.id,
             job=run.name,
@@ -174,6 +189,12 @@ class Programs:
             self._outcomes.failed(name, date, f"it was ended after its timeout of {timeout:g} s")
         else:
             self._outcomes.failed(name, date, _ending(ended.exit))
+
+
+def unit_obstacle(pattern: str) -> str:
+    """Return why a job cannot start while a unit with this `unit_pattern` runs, and what to do."""
+    stop = f"systemctl stop {shlex.quote(pattern)}"
+    return f"a unit {pattern} is still running: wait for its end, or type {stop}"
 
 
 def _ending(status: int | None) -> str:

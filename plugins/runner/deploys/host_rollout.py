@@ -12,7 +12,7 @@ Only then does it report that it is done, which lets n2 begin. If n1 reported at
 job's program, n2 would go on to install a version that may never pass its checks.
 """
 
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from math import inf
 from typing import Any, Final
 
@@ -110,15 +110,17 @@ class HostRollout:
         """How far this member is in the deploy, as it answers when another member asks."""
         return polled_state(self._step, is_repair=self._is_repair)
 
-    async def carry_out(self, programs: Programs, *, is_blocked: Callable[[], bool]) -> None:
+    async def carry_out(
+        self, programs: Programs, *, obstacle: Callable[[], Awaitable[str]]
+    ) -> None:
         """Take this member through the deploy's steps, and report the result even on an error.
 
-        `is_blocked()` returns whether an earlier program still runs, for which this rollout waits.
+        `obstacle()` names an earlier program or unit for whose end this rollout waits, or is empty.
         """
         self._set_deadline()
         self._reporter.write(self._step)
         try:
-            await self._unless_aborted(self._wait_and_drain(is_blocked))
+            await self._unless_aborted(self._wait_and_drain(obstacle))
             self._enter(Step.RUNNING)
             self._take_over()
             # Store that this member's installed version is about to change. That comes before the
@@ -220,16 +222,16 @@ class HostRollout:
 
     # Before the program.
 
-    async def _wait_and_drain(self, is_blocked: Callable[[], bool]) -> None:
+    async def _wait_and_drain(self, obstacle: Callable[[], Awaitable[str]]) -> None:
         """Wait for this member's turn, and drain the service once enough others are healthy."""
         agent = self._agent
         job = self._job
         slot = self._slot
         await slot.wait(is_repair=self._is_repair)
-        if is_blocked():
-            self._awaited_text = "waiting for the end of an earlier run of the job"
-            self._say(self._awaited_text)
-        while is_blocked():
+        while awaited := await obstacle():
+            if awaited != self._awaited_text:
+                self._awaited_text = awaited
+                self._say(awaited)
             await agent.sleep(ASK_INTERVAL)
             slot.check()
         if self._watches_stability:

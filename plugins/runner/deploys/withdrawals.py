@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from serfd.hooks import Agent, Member, NodeProblem, ProblemSet, Withdrawal
+from serfd.hooks._bundled import is_declared
 
 from ..jobs import Job
 from .steps import ENDINGS, HELD, INTERRUPTED, Step
@@ -100,10 +101,8 @@ class Withdrawals:
         """
         me = self._agent.me
         found = self._agent.catalog.services_of(me, service)
-        # `found` includes the instances that tags imply; `me.services` does not.
-        return [instance.id for instance in found if instance in me.services] or (
-            [NODE] if found else []
-        )
+        declared = [instance.id for instance in found if is_declared(me, instance)]
+        return [NODE] if found and not declared else declared
 
     def new(self, run: str, job: str) -> Withdrawal:
         """Build, but do not apply, the withdrawal that takes a job's service out of use."""

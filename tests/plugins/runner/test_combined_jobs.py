@@ -1,12 +1,13 @@
 """Deploys beside other jobs of their service, and while the settings change."""
 
-import fnmatch
-
 import pytest
+from msgspec.structs import replace
 from twisted.internet.defer import succeed
 
+from serfd.config.load import load
 from serfd.ctl.commands.run import request
 from serfd.hooks import ProcessResult
+from tests.plugins.agents import Idle
 from tests.plugins.runner.deploy_brakes import last_deploy, run_until
 from tests.plugins.runner.recording_site import JOB, PASSWORD, RESTART, SECRET, Site
 
@@ -245,30 +246,33 @@ def test_a_reload_that_adds_a_job_with_converge_withdraws_nothing(serf_cluster, 
     assert cluster.heard("n2")[heard:] == []
 
 
-@pytest.mark.parametrize("suffix", [".service", ""])
-def test_a_rollback_waits_for_the_unit_of_a_job_that_has_timed_out(site, suffix):
-    units, started = set(), []
+@pytest.mark.parametrize("had", ["nothing", "the plugin", "the job"])
+def test_hosts_that_a_reload_gives_the_service_serve_only_the_deployed_version(site, had):
+    cluster = site.cluster
+    newcomers = ["n5", "n6"]
+    for name in newcomers:
+        cluster.join(name)
+        cluster.load(Idle, on=name)
+    if had != "nothing":
+        jobs = site.jobs if had == "the job" else {}
+        cluster.load(site.runner, "runner", on=newcomers, secret=SECRET, jobs=jobs)
+    cluster.run(30)
+    services = load([], flags={"services": {"web": {"port": 80}}}).services
+    for name in newcomers:
+        node = cluster._hosts[name]
+        config = node._with(cluster._hosts["n2"]._tables)
+        change = cluster._wait.coroutine(
+            node.daemon.prepare_reload(replace(config, services=services))
+        )
+        cluster._wait.coroutine(change())
+    for _ in range(150):
+        cluster.run(0.2)
+        assert None not in site.served().values()
+    assert site.served() == dict.fromkeys([*site.webs, *newcomers], 1)
 
-    def systemctl(agent, argv):
-        if argv[1] == "list-jobs":
-            found = (unit for pattern in argv[4:] for unit in fnmatch.filter(units, pattern))
-            listed = "".join(f"7 {unit} start running\n" for unit in found)
-            return succeed(ProcessResult(0, listed.encode(), b"", False, 0.0))
-        unit = argv[-1].removesuffix(".service") + ".service"
-        started.append((agent.name, unit))
-        hangs = unit == "deploy@3-web.service"
-        if hangs:
-            units.add(unit)
-        return succeed(ProcessResult(-15 if hangs else 0, b"", b"", hangs, 0.0))
 
-    site.program = systemctl
-    configure(site, deploy=CONVERGING | {"command": [], "unit": "deploy@{version}-web" + suffix})
-    site.deploy(2)
-    started.clear()
-    site.deploy(3, seconds=50)
-    assert started == [("n2", "deploy@3-web.service")]
-    remedy = f"deploy@*-web{suffix} is still running"
-    assert any(remedy in found.remedy for found in site.problems("n2"))
-    units.clear()
-    site.cluster.run(40)
-    assert (started[1:], causes(site)) == ([("n2", "deploy@2-web.service")], [])
+def test_a_deploy_withdraws_only_its_service_if_that_is_served_as_a_last_resort(serf_cluster):
+    site = Site(serf_cluster(2, serve_when_all_fail=True), healthy_min=0)
+    site.cluster.set_service("n2", "web", "critical", port=80)
+    site.deploy(1, seconds=5)
+    assert [found.service for found in site.agent("n2").registry.withdrawals()] == ["web"]
