@@ -55,7 +55,8 @@ class Plugin:
         """A check that takes longer has failed; never more than its interval."""
 
         failures: Annotated[int, Meta(ge=1, le=100)] = 3
-        """A status gets worse after this many consecutive results that say so."""
+        """A status gets worse after this many consecutive results that say so. A warning does not
+        count towards critical."""
 
         successes: Annotated[int, Meta(ge=1, le=100)] = 1
         """A status gets better after this many consecutive results that say so."""

@@ -18,7 +18,7 @@ from serfd.features.checks.check import Check, CheckOwner, TlsContexts
 from serfd.features.checks.flapping import Flapping
 from serfd.features.checks.pace import Pace
 from serfd.features.checks.plan import CheckPlan
-from serfd.features.checks.reports import Reports
+from serfd.features.checks.reports import Report, Reports
 from serfd.features.checks.verdict import Finding, Health, Verdict, one_line
 from serfd.limits import Backoff
 from serfd.problems import NodeProblem, ProblemSet
@@ -62,6 +62,8 @@ class Rounds:
         """Whether a check's subject is withdrawn, so that its failures are no flapping."""
         self.is_outage: Callable[[str], bool] = lambda _: False
         """Whether it is an outage if a check is critical; see `review_outages`."""
+        self.initial_status: Callable[[str], Health] = lambda _: Health.CRITICAL
+        """The status that the caller gives a check with a `ttl` before its first report."""
         self._reports = Reports(agent, file)
         self._checks: dict[str, Check] = {}
         """The checks that serfd runs itself: those without a `ttl`."""
@@ -80,11 +82,13 @@ class Rounds:
             self._problems.set(name, None)
             if name in self._flapping:
                 self._flapping.pop(name).stop()
-        self._reports.keep_only(self.is_reported)
-        for name, plan in plans.items():
-            if plan != before.get(name):
-                self._halt(name)
-                self._begin(name, plan)
+        changed = [name for name, plan in plans.items() if plan != before.get(name)]
+        # A check that is redefined before its first report gets its whole `ttl` again.
+        anew = {name for name in changed if name in before and self.verdicts[name].health is None}
+        self._reports.keep_only(lambda name: self.is_reported(name) and name not in anew)
+        for name in changed:
+            self._halt(name)
+            self._begin(name, plans[name])
 
     def recheck(self, name: str) -> None:
         """Run a check now, in place of a run that has begun. A report that is valid stays so."""
@@ -187,9 +191,8 @@ class Rounds:
         report = self._reports.latest(name)
         if report is not None:
             seconds_left -= now - report.received_at
-            if seconds_left > 0 and self.verdicts[name].health is None:
-                self.verdicts[name].add(report.finding)
-                self._list_problem(name)
+        if self.verdicts[name].health is None:
+            self._resume(name, report, has_expired=seconds_left <= 0)
         self._timer_cancellers[name] = self._agent.later(
             max(0.0, seconds_left), self._report_missed, name
         )
@@ -210,11 +213,7 @@ class Rounds:
         self.unproven.discard(name)
         verdict.add(finding, failures=failures, successes=successes)
         if verdict.health is not before:
-            logger = self._agent.logger
-            log = logger.info if finding.health is Health.PASSING else logger.warning
-            text = _described(name, finding)
-            log("%s", text)
-            self._agent.record("check", text)
+            self._log_status(name)
         has_failed = verdict.health is Health.CRITICAL and before not in (None, Health.CRITICAL)
         if has_failed and not self.is_in_maintenance(name):
             if name not in self._flapping:
@@ -224,6 +223,14 @@ class Rounds:
         if verdict.health is finding.health:
             self._list_problem(name)
         self._changed(name)
+
+    def _log_status(self, name: str) -> None:
+        finding = self.verdicts[name].confirmed
+        logger = self._agent.logger
+        log = logger.info if finding.health is Health.PASSING else logger.warning
+        text = _described(name, finding)
+        log("%s", text)
+        self._agent.record("check", text)
 
     def _list_problem(self, name: str) -> None:
         finding = self.verdicts[name].latest
@@ -237,6 +244,20 @@ class Rounds:
 
     # Reports.
 
+    def _resume(self, name: str, report: Report | None, *, has_expired: bool) -> None:
+        """Give a check without a result the status that follows from its stored report, if any."""
+        if report is None:
+            initial = self.initial_status(name)
+            if initial is not Health.CRITICAL:
+                # Stored as a report, so that it expires on time even if serfd restarts.
+                self._reports.add(name, Finding(initial), is_news=False)
+            return
+        # An expired report counts at once, or the initial status would be announced first.
+        self.verdicts[name].add(self._lack_of_reports(name) if has_expired else report.finding)
+        self._list_problem(name)
+        if has_expired:
+            self._log_status(name)
+
     def _report_valid_for(self, name: str) -> float:
         check = self._plans[name].check
         assert check.ttl is not None
@@ -244,9 +265,10 @@ class Rounds:
 
     def _report_missed(self, name: str) -> None:
         del self._timer_cancellers[name]
-        self._record(
-            name, Finding(Health.CRITICAL, f"no report for {self._report_valid_for(name):g} s")
-        )
+        self._record(name, self._lack_of_reports(name))
+
+    def _lack_of_reports(self, name: str) -> Finding:
+        return Finding(Health.CRITICAL, f"no report for {self._report_valid_for(name):g} s")
 
     # Checks that serfd runs.
 

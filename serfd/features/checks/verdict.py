@@ -75,6 +75,8 @@ class Verdict:
         self.latest = Finding(Health.CRITICAL, "no result yet")
         self.confirmed = self.latest
         """The latest result that has agreed with the status."""
+        self._latest_warning = self.latest
+        self._critical_in_a_row = 0
         self._streak = 0
         """How many of the last results were worse than the status; if negative, better."""
 
@@ -87,9 +89,15 @@ class Verdict:
         """Take a result into account.
 
         It takes `failures` consecutive results that are worse than the status to change it, or
-        `successes` that are better.
+        `successes` that are better. It becomes critical only if all those failures were critical.
         """
         self.latest = finding
+        if finding.health is Health.CRITICAL:
+            self._critical_in_a_row += 1
+        else:
+            self._critical_in_a_row = 0
+        if finding.health is Health.WARNING:
+            self._latest_warning = finding
         if self.health is None or finding.health == self.health:
             self.health = finding.health
             self._streak = 0
@@ -97,8 +105,12 @@ class Verdict:
             self._streak = max(self._streak, 0) + 1
         else:
             self._streak = min(self._streak, 0) - 1
-        if self._streak >= failures or self._streak <= -successes:
+        if self._critical_in_a_row >= failures or self._streak <= -successes:
             self.health = finding.health
+            self._streak = 0
+        elif self._streak >= failures:
+            self.health = Health.WARNING
+            self.confirmed = self._latest_warning
             self._streak = 0
         if finding.health == self.health:
             self.confirmed = finding

@@ -136,6 +136,7 @@ class Checks:
             self._rounds = self._owner.rounds(self._result_came, rate=RATE_MAX, file=file)
             self._rounds.is_in_maintenance = self._is_subject_withdrawn
             self._rounds.is_outage = self._takes_node_down
+            self._rounds.initial_status = self._initial_status
         if self._rounds is not None:
             self._rounds.run(
                 {check: definition.plan for check, definition in self._defined.items()}
@@ -396,8 +397,11 @@ class Checks:
         settings = self._defined[check].settings
         before_restart = self._before_result[check].before_restart
         if settings.sets_status or before_restart is None:
-            return _STATUSES[settings.status]
+            return self._initial_status(check)
         return before_restart
+
+    def _initial_status(self, check: str) -> Health:
+        return _STATUSES[self._defined[check].settings.status]
 
     def _instance_passes(self, instance: Service) -> bool | None:
         if instance.health != Health.CRITICAL.text:

@@ -94,6 +94,11 @@ WITHDRAWALS = {
 }
 
 
+def lasting(tags):
+    """Return the tags without the result of the node's checks, which is never stored."""
+    return {tag: value for tag, value in tags.items() if tag != "health" or value == "maint"}
+
+
 @pytest.mark.parametrize("name", WITHDRAWALS)
 def test_a_withdrawal_is_announced_at_once_and_stored_later(cluster, agent, disk, tmp_path, name):
     withdraw, change = WITHDRAWALS[name]
@@ -110,7 +115,7 @@ def test_a_withdrawal_is_announced_at_once_and_stored_later(cluster, agent, disk
     disk.recover()
     cluster.run(RETRY)
     assert unwritable(agent) == []
-    assert load_tags(str(tmp_path / "tags")) == agent.tags
+    assert load_tags(str(tmp_path / "tags")) == lasting(agent.tags)
     if "role" not in change:  # a simulated node does not read its tags file
         cluster.fail("n1")
         cluster.restart("n1")
@@ -143,7 +148,8 @@ def test_any_other_change_of_tags_that_fails_changes_nothing(
     assert str(error).startswith(f"the tags are unchanged: cannot write {tmp_path}")
     disk.recover()
     cluster.run(RETRY)
-    assert load_tags(str(tmp_path / "tags")) == agent.tags == unchanged
+    assert agent.tags == unchanged
+    assert load_tags(str(tmp_path / "tags")) == lasting(unchanged)
     assert unwritable(agent) == []
 
 
@@ -157,7 +163,8 @@ def test_changes_of_tags_keep_their_order_on_a_slow_disk(cluster, agent, tmp_pat
     disk.recover()
     cluster.run(1)
     assert outcome(first) is None
-    assert load_tags(str(tmp_path / "tags")) == agent.tags == {"health": "passing", "step": "2"}
+    assert agent.tags == {"health": "passing", "step": "2"}
+    assert load_tags(str(tmp_path / "tags")) == {"step": "2"}
 
 
 def test_a_change_that_loses_its_room_while_it_waits_leaves_the_file(cluster, agent, tmp_path):
@@ -168,7 +175,7 @@ def test_a_change_that_loses_its_room_while_it_waits_leaves_the_file(cluster, ag
     disk.recover()
     cluster.run(1)
     assert "exceeds limit" in str(outcome(first))
-    assert load_tags(str(tmp_path / "tags")).keys() == agent.tags.keys() == {"health", "role", "b"}
+    assert load_tags(str(tmp_path / "tags")).keys() == lasting(agent.tags).keys() == {"role", "b"}
 
 
 def test_a_node_that_recovers_says_so_on_a_failing_disk(cluster, agent, disk):

@@ -1,9 +1,10 @@
-"""Which failures to announce the node's health are errors."""
+"""Announcing and storing the node's health, and which failures to do so are errors."""
 
 import pytest
 from twisted.internet.defer import fail
 
 from serfd.errors import CommandError
+from serfd.storage.tags_file import load_tags
 
 
 @pytest.fixture
@@ -29,3 +30,13 @@ def test_any_other_failure_is_an_error(cluster, caplog, monkeypatch):
     with cluster.errors_allowed():
         announce(agent)
     assert "cannot set the tag health: too long" in caplog.text
+
+
+def test_a_maintenance_that_replaces_a_checks_result_by_hand_is_stored(serf_cluster, tmp_path):
+    cluster = serf_cluster(1, tags_file=str(tmp_path / "tags"))
+    _ = cluster._agent_of("n1").registry.register_check("", {"id": "disk", "ttl": "1h"})
+    cluster.run(1)
+    assert cluster.member("n1").tags == {"health": "critical"}
+    cluster.update_tags("n1", health="maint")
+    cluster.run(1)
+    assert load_tags(str(tmp_path / "tags")) == {"health": "maint"}

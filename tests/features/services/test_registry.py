@@ -105,7 +105,7 @@ def test_the_plugin_works_in_a_process_of_its_own(cluster):
     cluster.query("_health", "app passing")
     cluster.unload()
     cluster.run(60)
-    assert tag(cluster) == "warning"
+    assert tag(cluster) is None
 
 
 # Reload
