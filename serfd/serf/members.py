@@ -101,7 +101,6 @@ class MemberRecord:
 class Intent(NamedTuple):
     """An intent about a member that is not known yet."""
 
-    leaves: bool
     ltime: int
     at: float
     """When it arrived; monotonic seconds."""
@@ -194,13 +193,12 @@ class Members:
                 peer, self._date() if is_news else None
             )
             self._names_size += _cost(peer.name)
-            # Intents and rumours travel separately, so an intent may have come first.
+            # Intents and rumours travel separately, so an intent may have come first. A leave
+            # does not make the member LEAVING: it is mostly the echo of a prune, or from an earlier
+            # life. A member that does leave says so in its farewell.
             intent = self.early_intents.get(peer.name)
             if intent is not None:
                 record.status_ltime = intent.ltime
-                if intent.leaves:
-                    record.status = Status.LEAVING
-                    self._leave_intent_at[peer.name] = intent.at
         else:
             record.peer = peer
             self._enter(record, Status.ALIVE)
@@ -244,7 +242,7 @@ class Members:
         """An intent claims that a member leaves. `own_leave`: this node itself is leaving."""
         record = self._records.get(name)
         if record is None:
-            return self._keep_early_intent(name, Intent(leaves=True, ltime=ltime, at=now))
+            return self._keep_early_intent(name, Intent(ltime=ltime, at=now))
         if ltime <= record.status_ltime:
             return _OLD
         if name == self._own_name and record.status is Status.ALIVE and not own_leave:
@@ -265,7 +263,7 @@ class Members:
         """An intent claims that a member joins."""
         record = self._records.get(name)
         if record is None:
-            return self._keep_early_intent(name, Intent(leaves=False, ltime=ltime, at=now))
+            return self._keep_early_intent(name, Intent(ltime=ltime, at=now))
         if ltime <= record.status_ltime:
             return _OLD
         record.status_ltime = ltime

@@ -115,9 +115,9 @@ def test_an_unknown_member_that_is_dead_changes_nothing() -> None:
 @pytest.mark.parametrize(
     ("intents", "status", "ltime"),
     [
-        ([("leave", 7)], Status.LEAVING, 7),
+        ([("leave", 7)], Status.ALIVE, 7),
         ([("join", 7)], Status.ALIVE, 7),
-        ([("leave", 7), ("join", 7)], Status.LEAVING, 7),  # only a later intent replaces it
+        ([("leave", 7), ("join", 7)], Status.ALIVE, 7),
         ([("leave", 7), ("join", 8)], Status.ALIVE, 8),
         ([("join", 8), ("leave", 7)], Status.ALIVE, 8),
     ],

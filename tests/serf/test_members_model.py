@@ -29,8 +29,8 @@ class Statuses(RuleBasedStateMachine):
         """The highest Lamport time of all intents."""
         self.known: dict[str, tuple[Status, int]] = {}
         """Each member's status, and the Lamport time of the last intent about it."""
-        self.early: dict[str, tuple[bool, int]] = {}
-        """The last intent about each unknown member: whether it leaves, and the Lamport time."""
+        self.early: dict[str, int] = {}
+        """The Lamport time of the last intent about each unknown member."""
 
     @rule(name=NAMES, ltime=LTIMES, leaves=st.booleans())
     def intent(self, name: str, ltime: int, leaves: bool) -> None:
@@ -47,10 +47,10 @@ class Statuses(RuleBasedStateMachine):
                 after = AFTER_LEAVE if leaves else AFTER_JOIN
                 self.known[name] = (after.get(status, status), ltime)
         else:
-            is_news = name not in self.early or ltime > self.early[name][1]
+            is_news = name not in self.early or ltime > self.early[name]
             assert decision.spread == is_news
             if is_news:
-                self.early[name] = (leaves, ltime)
+                self.early[name] = ltime
 
     @rule(name=NAMES)
     def joins(self, name: str) -> None:
@@ -58,8 +58,7 @@ class Statuses(RuleBasedStateMachine):
         if name in self.known:
             self.known[name] = (Status.ALIVE, self.known[name][1])
         else:
-            leaves, ltime = self.early.get(name, (False, 0))
-            self.known[name] = (Status.LEAVING if leaves else Status.ALIVE, ltime)
+            self.known[name] = (Status.ALIVE, self.early.get(name, 0))
 
     @rule(name=NAMES)
     def dies(self, name: str) -> None:

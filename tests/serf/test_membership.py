@@ -206,12 +206,19 @@ def test_coalesced_changes_that_never_end_are_emitted_at_the_end_of_the_period()
     assert (kind, names) == ("member-join", [f"n{number}" for number in range(3, 9)])
 
 
-@pytest.mark.parametrize("name", ["n2", "n3"], ids=["known", "unknown"])
-def test_a_leaving_member_that_still_answers_after_a_minute_is_alive(name: str) -> None:
+def test_a_leaving_member_that_still_answers_after_a_minute_is_alive() -> None:
     one = OneNode("n2")
-    one.hear_serf(LeaveIntent(5, name, prune=False))
+    one.hear_serf(LeaveIntent(5, "n2", prune=False))
+    one.run_until(59.0, answering=["n2"])
+    assert one.statuses()["n2"] == "leaving"
+    one.run_until(76.0, answering=["n2"])
+    assert one.statuses()["n2"] == "alive"
+
+
+def test_a_member_whose_intent_overtakes_its_join_has_left_by_its_farewell() -> None:
+    one = OneNode("n2")
+    one.hear_serf(LeaveIntent(5, "n3", prune=False))
     one.hear(OneNode.alive("n3"))
-    one.run_until(59.0, answering=["n2", "n3"])
-    assert one.statuses()[name] == "leaving"
-    one.run_until(76.0, answering=["n2", "n3"])
-    assert one.statuses()[name] == "alive"
+    assert one.statuses()["n3"] == "alive"
+    one.hear(Dead(1, "n3", "n3"))
+    assert one.statuses()["n3"] == "left"

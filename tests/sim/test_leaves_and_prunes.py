@@ -130,3 +130,43 @@ def test_the_last_member_trusts_its_view_when_it_has_pruned_the_other() -> None:
     crash_and_prune(cluster, "n1")
     cluster.run(120)
     assert cluster.processes["n0"].node.stats()["trust"] == "trusted"
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_host_is_alive_when_it_is_back_although_another_was_forced_out_with_it(seed: int) -> None:
+    cluster = make(4, seed)
+    with cluster.partition(["n2", "n3"]):
+        cluster.run(30)
+        cluster.force_leave("n0", "n2", prune=False)
+        for operator in ("n0", "n1"):
+            cluster.force_leave(operator, "n3", prune=True)
+            cluster.run(1)
+    for _ in range(400):
+        cluster.run(0.1)
+        assert Status.LEAVING not in cluster.statuses("n3")
+    assert cluster.statuses("n3") == {Status.ALIVE}
+
+
+@pytest.mark.parametrize("prune", [False, True])
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_host_joins_as_alive_on_a_member_that_has_only_heard_its_force_leave(
+    seed: int, *, prune: bool
+) -> None:
+    cluster = make(3, seed)
+    cluster.kill("n2")
+    cluster.run_until(lambda: cluster.statuses("n2") == {Status.FAILED}, cluster.detection_bound)
+    cluster.restart("n1")
+    cluster.run(2)
+    cluster.force_leave("n1", "n2", prune=prune)
+    cluster.run(3)
+    since = cluster.now
+    cluster.restart("n2")
+    cluster.run(5)
+    for observer in ("n0", "n1"):
+        statuses = [
+            member.status
+            for at, event in cluster.processes[observer].events
+            if at >= since and isinstance(event, MemberEvent)
+            for member in event.members
+        ]
+        assert statuses == [Status.ALIVE]
