@@ -17,6 +17,7 @@ from serfd.config.value_checks import decode_key
 from serfd.errors import ConfigError
 from serfd.formats import Unknowns, unknown_in_file
 from serfd.problems import ProblemSlot
+from serfd.serf.keys import KEYS_MAX
 from serfd.storage.atomic_file import write_atomically
 from serfd.storage.full_disk import unwritten, write_failure
 from serfd.storage.writer import RETRY_AFTER, InThread, Writer
@@ -38,6 +39,8 @@ def read_keyring(file: str) -> list[bytes]:
         texts = json.loads(content)
         if not isinstance(texts, list) or not texts:
             raise ValueError("expected a JSON list of base64 keys, at least one")
+        if len(texts) > KEYS_MAX:
+            raise ValueError(f"it has {len(texts)} keys, but a keyring holds at most {KEYS_MAX}")
         keys = [decode_key(str(text), what=f"key {n}") for n, text in enumerate(texts, 1)]
     except json.JSONDecodeError as error:
         why = f"{error}{syntax_hint(error.doc, error.pos)}"

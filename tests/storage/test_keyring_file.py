@@ -135,3 +135,13 @@ def test_an_invalid_keyring_is_rejected(tmp_path: Path, content: str, why: str) 
 def test_the_error_names_a_missing_file(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"nokeys\.json: No such file or directory"):
         load_keyring(str(tmp_path / "nokeys.json"))
+
+
+def test_a_file_with_more_keys_than_a_keyring_holds_is_refused(tmp_path: Path) -> None:
+    file = str(tmp_path / "keyring.json")
+    keys = tuple(number.to_bytes(32) for number in range(65))
+    save(file, keys[:64])
+    assert len(load_keyring(file)) == 64
+    save(file, keys)
+    with pytest.raises(ConfigError, match="it has 65 keys, but a keyring holds at most 64"):
+        load_keyring(file)
