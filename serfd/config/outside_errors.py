@@ -6,7 +6,7 @@ at its quotes and ellipses, and hides each piece that occurs in a value.
 """
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Set
 from contextlib import contextmanager, suppress
 
 from serfd.config.files import with_line
@@ -15,6 +15,9 @@ from serfd.config.outside import OUTSIDE_TABLES, OutsideText, outside_texts
 from serfd.config.outside_secrets import sparing_source_words
 from serfd.config.redaction import HIDDEN, LENGTH_MIN
 from serfd.errors import ConfigError, InvalidTable, SerfdError
+
+LINES_MAX = 8
+"""The most lines that an error names. Each costs another reading of its file."""
 
 _PIECE = rf"""{HIDDEN}|(?:(?!{HIDDEN})[^'"`…])+"""
 """Matches what is hidden already, or the text up to that, a quote or an ellipsis."""
@@ -47,15 +50,16 @@ def hide_outside_values(error: ConfigError, *tables: object) -> bool:
     message = str(error)
     # Find the settings to blame: those whose value the error quotes, or else those that it names.
     suspects = [text for text in texts if _is_within(text, error)]
-    quoted = [text for text in suspects if without_values(message, [text], tables) != message]
+    public = _public_texts(tables)
+    quoted = [text for text in suspects if _hidden(message, [text], public) != message]
     blamed = quoted or [text for text in suspects if _is_named(text, message)]
     if not blamed and HIDDEN in message:  # a value was hidden earlier, and may be any of them
         blamed = suspects
     # Booleans, ports and `IP:PORT` from variables are no secrets, and stay visible.
     secrets = [text for text in texts if text.may_be_secret]
-    message = without_values(message, secrets, tables)
-    message = ". ".join([message, *stray_characters(blamed)])
-    lines = dict.fromkeys(with_line(text.source, ".".join(text.keys)) for text in blamed)
+    message = _hidden(message, secrets, public)
+    message = ". ".join([message, *stray_characters(blamed[:LINES_MAX])])
+    lines = _lines_of(blamed)
     if lines:
         message += f" ({' + '.join(lines)})"
     error.args = (message, *error.args[1:])
@@ -73,11 +77,12 @@ def naming_outside_lines(*tables: object) -> Iterator[None]:
         yield
     except SerfdError as error:
         message = str(error)
-        lines: dict[str, None] = {}
+        blamed = []
         for text in outside_texts(*tables):
             is_named = _has_word(message.lower(), text.keys[0]) or _has_word(message, text)
             if is_named and text.keys[0] not in ("plugins", "services"):
-                lines[with_line(text.source, ".".join(text.keys))] = None
+                blamed.append(text)
+        lines = _lines_of(blamed)
         if lines and not any(f"[{table}]" in message for table in OUTSIDE_TABLES):
             error.args = (f"{message} ({' + '.join(lines)})", *error.args[1:])
         raise
@@ -88,19 +93,30 @@ def without_values(message: str, values: Iterable[OutsideText], tables: object =
 
     The keys and the ordinary values of `tables` stay, even if one of the values contains them.
     """
-    public = {text for text in texts_in(tables) if not isinstance(text, OutsideText)}
+    return _hidden(message, values, _public_texts(tables))
+
+
+def _public_texts(tables: object) -> set[str]:
+    return {text for text in texts_in(tables) if not isinstance(text, OutsideText)}
+
+
+def _hidden(message: str, values: Iterable[OutsideText], public: Set[str]) -> str:
+    keys: set[str] = set()
     # A check may quote a value as it is, escaped, or converted to a number.
     forms = []
     for value in values:
-        public.update(value.keys)
+        keys.update(value.keys)
         forms += [value, repr(value)[1:-1]]
         with suppress(ValueError):
             forms.append(repr(float(value)))
     known = "\0".join(forms).lower()
 
+    def is_public(text: str) -> bool:
+        return text in public or text in keys
+
     def shown_piece(found: re.Match[str]) -> str:
         piece = found[0]
-        if piece == HIDDEN or piece in public:
+        if piece == HIDDEN or is_public(piece):
             return piece
         return HIDDEN if _occurs(piece, known) else re.sub(_BARE_WORD, shown_word, piece)
 
@@ -108,12 +124,12 @@ def without_values(message: str, values: Iterable[OutsideText], tables: object =
         word = found[0]
         # A short word may occur in a value by chance, so it is hidden only after ", not ".
         is_value = len(word) >= LENGTH_MIN or found.string.endswith(", not ", 0, found.start())
-        return HIDDEN if is_value and word not in public and _occurs(word, known) else word
+        return HIDDEN if is_value and not is_public(word) and _occurs(word, known) else word
 
     def hide(part: str) -> str:
         # Hide the whole values first, and then the pieces that remain of shortened or split ones.
         for form in sorted(forms, key=len, reverse=True):
-            if len(form) >= LENGTH_MIN and form not in public:
+            if len(form) >= LENGTH_MIN and not is_public(form):
                 part = part.replace(form, HIDDEN)
         return re.sub(_PIECE, shown_piece, part)
 
@@ -126,6 +142,15 @@ def stray_characters(texts: Iterable[OutsideText]) -> Iterator[str]:
         if found := re.fullmatch(_SURROUNDED, text):
             setting = ".".join(text.keys)
             yield f"The {found.lastgroup} around the value of {setting} are part of it; remove them"
+
+
+def _lines_of(texts: Iterable[OutsideText]) -> list[str]:
+    """Return `FILE:LINE` for the first `LINES_MAX` settings of these texts."""
+    places = list(dict.fromkeys((text.source, ".".join(text.keys)) for text in texts))
+    lines = list(dict.fromkeys(with_line(source, place) for source, place in places[:LINES_MAX]))
+    if len(places) > LINES_MAX:
+        lines.append(f"{len(places) - LINES_MAX} more")
+    return lines
 
 
 def _is_within(text: OutsideText, error: ConfigError) -> bool:
