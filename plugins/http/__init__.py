@@ -52,6 +52,7 @@ from .consul import FAMILIES, ConsulSettings, consul_routes
 from .directory import Directory
 from .encoding import member_json, payload_json
 from .events import DIFFERENCES_MAX, SERVICE_CHANGED, EventLog, Streams
+from .job_requests import public_payload
 from .listings import Listings
 from .maintenance import Maintenance
 from .reads import Reads
@@ -240,14 +241,20 @@ class Plugin:
     @hookimpl
     def user_event(self, event: UserEvent) -> None:
         """Report user events to clients."""
-        fields = {"name": event.name, "ltime": event.ltime, **payload_json(event.payload)}
-        self._log.publish("user", fields, name=event.name)
+        self._heard("user", event.name, event.payload, ltime=event.ltime)
 
     @hookimpl
     def query_heard(self, query: Query) -> None:
         """Report queries to clients."""
-        fields = {"name": query.name, "source": query.source, **payload_json(query.payload)}
-        self._log.publish("query", fields, name=query.name)
+        self._heard("query", query.name, query.payload, source=query.source)
+
+    def _heard(self, kind: str, name: str, payload: bytes, **more: object) -> None:
+        fields = {"name": name, **more}
+        public = public_payload(name, payload)
+        public_fields = None if public == payload else fields | payload_json(public)
+        self._log.publish(
+            kind, fields | payload_json(payload), name=name, public_fields=public_fields
+        )
 
     def _services_changed(self, event: ServiceEvent) -> None:
         for start in range(0, len(event.changes), DIFFERENCES_MAX):

@@ -92,7 +92,7 @@ class Access:
         # Other schemes, such as Basic, are meant for a proxy in front of this server.
         kind, _, token = request.headers.get("authorization", "").partition(" ")
         if kind.lower() == "bearer":
-            return self.owner_of(token.strip())
+            return self.owner_of(token)
         if "cookie" in request.headers:
             end, caller = self._sessions.get(self._secret(request), (now, None))
             if caller is not None and now < end:
@@ -100,9 +100,10 @@ class Access:
         return self._without_token(request.peer)
 
     def owner_of(self, token: str) -> Caller | None:
-        """Return the owner of a token, or None."""
+        """Return the owner of a token, or None. Blanks around it, as from pasting, are ignored."""
+        digest = sha256(token.strip().encode("latin-1", "replace")).hexdigest()
         # The time that this takes may reveal something about the digest, but not about the token.
-        return self._rules.tokens.get(sha256(token.encode("latin-1", "replace")).hexdigest())
+        return self._rules.tokens.get(digest)
 
     def _without_token(self, peer: HttpPeer) -> Caller:
         """Return the client as the system or its certificate identifies it, with its best right."""
@@ -122,6 +123,10 @@ class Access:
         secret = os.urandom(32).hex()
         self._sessions[secret] = now + SESSION_TIME, caller
         return self._set_cookie(secret, SESSION_TIME)
+
+    def has_session(self, request: HttpRequest) -> bool:
+        """Whether a request names a session, so that its client's right can end at any time."""
+        return "cookie" in request.headers and self._secret(request) in self._sessions
 
     def log_out(self, request: HttpRequest) -> str:
         """End the session; return the header that lets the browser forget it."""

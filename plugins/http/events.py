@@ -51,6 +51,17 @@ class Record(NamedTuple):
     """Of a user event or query."""
     data: bytes
     """JSON on one line."""
+    public_data: bytes | None = None
+    """What clients without the right `admin` get, if `data` may have a secret."""
+
+    @property
+    def size(self) -> int:
+        """Its bytes of JSON."""
+        return len(self.data) + len(self.public_data or b"")
+
+    def data_for(self, *, is_admin: bool) -> bytes:
+        """Return the JSON that a client gets."""
+        return self.data if is_admin or self.public_data is None else self.public_data
 
 
 class Types(NamedTuple):
@@ -173,28 +184,41 @@ class EventLog:
         self._size = 0
         self._last = 0
         self._follow_services: Callable[[], object] | None = follow_services
-        self._followers: dict[HttpStream, tuple[Types, Format]] = {}
+        self._followers: dict[HttpStream, tuple[Types, Format, bool]] = {}
+        """For each stream, what it wants, its format, and whether its client is an admin."""
 
     @property
     def last_id(self) -> str:
         """The id of the newest record."""
         return f"{self._epoch}-{self._last}"
 
-    def publish(self, kind: str, fields: dict[str, Any], *, name: str = "") -> None:
-        """Keep an event, and send it to all clients that want it."""
+    def publish(
+        self,
+        kind: str,
+        fields: dict[str, Any],
+        *,
+        name: str = "",
+        public_fields: dict[str, Any] | None = None,
+    ) -> None:
+        """Keep an event, and send it to all clients that want it.
+
+        If there are `public_fields`, only admins get `fields`.
+        """
         self._last += 1
-        data = json_of({"time": time_json(), **fields})
-        record = Record(self._last, kind, name, data)
+        time = time_json()
+        public_data = None if public_fields is None else json_of({"time": time, **public_fields})
+        record = Record(self._last, kind, name, json_of({"time": time, **fields}), public_data)
         self._records.append(record)
-        self._size += len(data)
+        self._size += record.size
         while len(self._records) > HISTORY_MAX or self._size > HISTORY_SIZE_MAX:
-            self._size -= len(self._records.popleft().data)
-        written: dict[Format, bytes] = {}
-        for stream, (wanted, form) in tuple(self._followers.items()):
+            self._size -= self._records.popleft().size
+        written: dict[tuple[Format, bytes], bytes] = {}
+        for stream, (wanted, form, is_admin) in tuple(self._followers.items()):
             if wanted.include(record):
-                if form not in written:
-                    written[form] = form.record(kind, data, self.last_id)
-                stream.write(written[form])
+                data = record.data_for(is_admin=is_admin)
+                if (form, data) not in written:
+                    written[form, data] = form.record(kind, data, self.last_id)
+                stream.write(written[form, data])
 
     def follow(
         self,
@@ -205,6 +229,7 @@ class EventLog:
         since: str,
         history: int = 0,
         snapshot: bytes | None,
+        is_admin: bool,
     ) -> Callable[[], object]:
         """Send events to a stream from now on; return a function that ends it.
 
@@ -216,6 +241,7 @@ class EventLog:
             history: the number of past events that a client gets first if it is new, or if the
                 events that it missed are no longer stored.
             snapshot: the list of members, which such a client gets after the past events.
+            is_admin: whether it may read secrets.
         """
         if SERVICE_CHANGED in wanted.wanted and self._follow_services is not None:
             self._follow_services()
@@ -223,7 +249,9 @@ class EventLog:
         missed = self._missed(since) if since else None
         past = self._records if missed is None else missed
         first = [
-            form.record(record.kind, record.data, f"{self._epoch}-{record.number}")
+            form.record(
+                record.kind, record.data_for(is_admin=is_admin), f"{self._epoch}-{record.number}"
+            )
             for record in past
             if wanted.include(record)
         ]
@@ -237,7 +265,7 @@ class EventLog:
             if snapshot is not None:
                 first.append(form.record("snapshot", snapshot, self.last_id))
         stream.write(b"".join(first) or form.idle(self.last_id))
-        self._followers[stream] = wanted, form
+        self._followers[stream] = wanted, form, is_admin
         return lambda: self._followers.pop(stream, None)
 
     def _missed(self, since: str) -> Sequence[Record] | None:

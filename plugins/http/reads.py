@@ -250,6 +250,7 @@ class Reads:
                 since=since,
                 history=history,
                 snapshot=snapshot,
+                is_admin=call.caller.right >= Right.ADMIN,
             )
             return self._streams.answer(form, begin, lambda: form.idle(self._log.last_id))
 

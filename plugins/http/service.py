@@ -9,6 +9,7 @@ from serfd.hooks import Agent, CommandError, HttpAnswer, HttpRequest, problem
 
 from .access import READING, Access, Caller, Right
 from .assets import not_modified_or
+from .guarded_stream import guarded
 from .precedence import plugin_comes_first, plugin_name
 from .router import BODY_TYPES, Call, Found, Refused, Route, Router, decoded, options_of
 
@@ -43,15 +44,36 @@ class HttpService:
 
     def answer(self, request: HttpRequest) -> HttpAnswer | Awaitable[HttpAnswer]:
         """Answer a request, immediately or later."""
+        right = self._right_of(request) if self._access.has_session(request) else Right.NONE
         try:
             answer = self._answer(request)
         except (Refused, CommandError) as error:
             answer = _refusal(error)
         cors_headers = self._access.cors(request)
         if isinstance(answer, HttpAnswer):
-            return _with(answer, cors_headers)
+            return _with(self._guarded(answer, request, right), cors_headers)
         later = answer if isinstance(answer, Deferred) else Deferred.fromCoroutine(answer)  # type: ignore[arg-type]
+        later = later.addCallback(self._guarded, request, right)
         return later.addErrback(_caught).addCallback(_with, cors_headers)
+
+    def _guarded(self, answer: HttpAnswer, request: HttpRequest, right: Right) -> HttpAnswer:
+        """Let a client read an answer only while it has the `right` that its session gave it.
+
+        A stream, or a request that waits for a change, may outlast the session.
+        """
+        if right is Right.NONE:
+            return answer
+
+        def is_allowed() -> bool:
+            return self._right_of(request) >= right
+
+        if request.method in READING and answer.stream is None and not is_allowed():
+            return problem(401, "the session has ended", headers=_ASK_TOKEN)
+        return guarded(self._agent, answer, is_allowed)
+
+    def _right_of(self, request: HttpRequest) -> Right:
+        caller = self._access.caller(request, self._agent.reactor.seconds())
+        return Right.NONE if caller is None else caller.right
 
     def _answer(self, request: HttpRequest) -> HttpAnswer | Awaitable[HttpAnswer]:
         if request.path not in OPEN:

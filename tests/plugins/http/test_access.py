@@ -15,7 +15,7 @@ from serfd.hooks import HttpPeer, HttpRequest
 from serfd.testing import SerfCluster
 from tests.certificates import Authority
 from tests.plugins.agents import built
-from tests.plugins.http.http_clients import TOKENS, WHERE, Client, ask, get
+from tests.plugins.http.http_clients import TOKENS, WHERE, Client, ask, follow, get
 
 pytestmark = pytest.mark.slow  # together they take several seconds
 
@@ -351,7 +351,53 @@ def test_tokens_on_an_unencrypted_network_are_worth_a_warning(cluster, where, wa
     assert ("clients send their tokens unencrypted" in cluster.log) is warns
 
 
-def test_a_wrong_certificate_is_named(cluster, tmp_path):
-    with cluster.errors_allowed() as errors:
+def test_a_wrong_certificate_is_named(cluster):
+    with pytest.raises(ConfigError, match=r"\[plugins.http\] certificate /none.crt: No such file"):
         cluster.load("http", tls={"certificate": "/none.crt", "private_key": "/none.key"})
-    assert "[plugins.http] certificate /none.crt: No such file" in str(errors[0])
+
+
+@pytest.mark.parametrize("path", ["/v1/events", "/v1/log"])
+def test_a_stream_ends_with_its_session(cluster, path):
+    cluster.load("http", tokens=TOKENS, anonymous="none")
+    cookie = log_in(cluster, "read")
+    ending = follow(cluster, path, cookie=cookie)
+    lasting = follow(cluster, path, cookie=log_in(cluster, "read"))
+    ask(cluster, "DELETE", "/v1/session", cookie=cookie)
+    for client in (ending, lasting):
+        client.received()
+    cluster.plugin("http")._agent.logger.warning("n2 will fail")
+    cluster.fail("n2")
+    cluster.run(1)
+    assert (ending.received(), ending.is_closed) == (b"", True)
+    assert (b"n2" in lasting.received(), lasting.is_closed) == (True, False)
+
+
+@pytest.mark.slow
+def test_a_stream_ends_when_its_session_expires(serf_cluster):
+    cluster = serf_cluster(1)
+    cluster.load("http", tokens=TOKENS, anonymous="none")
+    client = follow(cluster, cookie=log_in(cluster, "read"))
+    cluster.run(12 * 3600 - 1)
+    assert not client.is_closed
+    cluster.run(17)
+    assert client.is_closed
+
+
+def test_a_stream_outlasts_a_session_that_its_client_does_not_need(cluster):
+    cluster.load("http", tokens=TOKENS)
+    cookie = log_in(cluster, "read")
+    client = follow(cluster, cookie=cookie)
+    ask(cluster, "DELETE", "/v1/session", cookie=cookie)
+    cluster.user_event("deploy")
+    assert [kind for _, kind, _ in client.records()] == ["user"]
+
+
+def test_a_request_that_waits_is_refused_if_its_session_has_ended_meanwhile(cluster):
+    cluster.load("http", tokens=TOKENS, anonymous="none")
+    cookie = log_in(cluster, "read")
+    index = get(cluster, "/v1/members", cookie=cookie)["index"]
+    client = follow(cluster, f"/v1/members?index={index}&wait=5m", cookie=cookie)
+    ask(cluster, "DELETE", "/v1/session", cookie=cookie)
+    cluster.update_tags("n2", role="db")
+    cluster.run(1)
+    assert client.reply().status == 401

@@ -4,8 +4,9 @@ import json
 
 import pytest
 
+from serfd.ctl.commands.run import excepting, request
 from serfd.testing import SerfCluster
-from tests.plugins.http.http_clients import Client, ask, follow, get
+from tests.plugins.http.http_clients import TOKENS, Client, ask, follow, get
 
 pytestmark = pytest.mark.slow  # together they take several seconds
 
@@ -198,3 +199,27 @@ def test_streams_have_a_limit_and_a_client_that_disconnects_makes_room(cluster):
     assert get(cluster, "/v1/status")["name"] == "n1", "everything else is served"
     streams[0].close()
     assert follow(cluster).reply().status == 200
+
+
+@pytest.mark.parametrize("secret", ["", "0123456789abcdef"])
+def test_only_admins_get_the_arguments_of_a_job(serf_cluster, secret):
+    cluster = serf_cluster(1)
+    cluster.load("http", tokens=TOKENS)
+    payload = request("deploy", {"password": "hunter2"}, secret)
+    early = {token: follow(cluster, token=token) for token in ("write", "admin")}
+    cluster.user_event("run", payload, source="n1")
+    cluster.query("run", excepting(payload, ["n2"], secret), source="n1", timeout=1)
+    for token, shown in {"write": "<hidden>", "admin": "hunter2"}.items():
+        for client in (early[token], follow(cluster, "/v1/events?history=2", token=token)):
+            payloads = [data["payload"] for _, _, data in client.records()]
+            assert [shown in each and "deploy" in each for each in payloads] == [True, True]
+            assert ("hunter2" in "".join(payloads)) == (token == "admin")
+
+
+@pytest.mark.parametrize(
+    "payload", ["ten miles", '{"args":{"a":"b"}}', '{"job":"uptime","args":{}}', "[" * 400]
+)
+def test_another_event_named_run_stays_as_it_is(cluster, payload):
+    client = follow(cluster)
+    cluster.user_event("run", payload, source="n2")
+    assert [data["payload"] for _, _, data in client.records()] == [payload]

@@ -1,0 +1,29 @@
+"""Streams that end with the session of their client."""
+
+from collections.abc import Callable
+
+from serfd.hooks import Agent, HttpAnswer, HttpStream
+
+
+def guarded(agent: Agent, answer: HttpAnswer, is_allowed: Callable[[], bool]) -> HttpAnswer:
+    """Return the answer; if it is a stream, that ends at the first write that is not allowed."""
+    begin = answer.stream
+    if begin is None:
+        return answer
+    return answer._replace(stream=lambda stream: begin(_GuardedStream(agent, stream, is_allowed)))
+
+
+class _GuardedStream:
+    def __init__(self, agent: Agent, stream: HttpStream, is_allowed: Callable[[], bool]) -> None:
+        self._agent = agent
+        self._stream = stream
+        self._is_allowed = is_allowed
+
+    def write(self, data: bytes) -> None:
+        if self._is_allowed():
+            self._stream.write(data)
+        else:
+            self._agent.later(0, self.close)  # a stream can only be closed after it has begun
+
+    def close(self) -> None:
+        self._stream.close()
