@@ -64,9 +64,9 @@ export const removeButton = (member, { prune }) =>
 /** Follow a drain or a return, and return its last state. */
 async function maintain(verb, body, report) {
   let last;
-  await stream("POST", `v1/cluster/${verb}`, body, (record) => {
-    last = record;
-    if (record.progress) report(record.progress.text);
+  await stream("POST", `v1/cluster/${verb}`, { body }, ({ data }) => {
+    last = data ?? last;
+    if (data?.progress) report(data.progress.text);
   }).catch((error) => {
     if (error.status) throw error;
   });

@@ -1,6 +1,6 @@
 // The badge in the heading and the banner above a view. Both lead with the worst fault in the cluster.
 
-import { h, inNextFrame } from "./dom.js";
+import { counted, h, inNextFrame } from "./dom.js";
 import { faultsOf, summaryOf } from "./faults.js";
 import { href, link } from "./place.js";
 
@@ -13,7 +13,8 @@ export function alarm(store) {
   store.addEventListener("change", inNextFrame(() => {
     const faults = faultsOf(store);
     drawBadge(badge, faults);
-    drawBanner(banner, faults.some((each) => !each.isImplied) ? faults.filter((each) => !each.isImplied) : faults);
+    const leading = faults.some((each) => !each.isImplied) ? faults.filter((each) => !each.isImplied) : faults;
+    drawBanner(banner, store.contact.state === "lost" ? [] : leading); // the notice says it
   }));
   return { badge, banner };
 }
@@ -27,7 +28,7 @@ function drawBadge(badge, faults) {
 
 function drawBanner(banner, faults) {
   const items = faults.slice(0, LINES_MAX).map(({ state, view, text }) => h("li", { class: state }, link({ view }, text)));
-  if (faults.length > LINES_MAX) items.at(-1).append(" ", h("span", {}, link({ view: "problems" }, `and ${faults.length - LINES_MAX} more`)));
+  if (faults.length > LINES_MAX) items.at(-1).append(" · ", h("span", {}, link({ view: "problems" }, counted(faults.length - LINES_MAX, "more problem"))));
   // Replacing equal markup would undo the user's selection.
   if (items.map((item) => item.outerHTML).join("") !== banner.innerHTML) banner.replaceChildren(...items);
 }

@@ -3,11 +3,14 @@
 import { alarm } from "./alarm.js";
 import { get } from "./api.js";
 import { followCatalog } from "./catalog.js";
+import { keepContact } from "./contact.js";
 import { h } from "./dom.js";
 import { askForLogin } from "./forms.js";
 import { follow } from "./live.js";
 import { login } from "./login.js";
+import { notice } from "./notice.js";
 import { here } from "./place.js";
+import { poll } from "./poll.js";
 import { Store } from "./store.js";
 import { followCluster } from "./survey.js";
 import "./deploys.js";
@@ -29,31 +32,51 @@ const VIEWS = {
 };
 
 const ROUND_TRIPS_INTERVAL = 30_000;
-const STATUS_INTERVAL = 5000;
+const CONTACTS = { connecting: "connecting …", live: "live", lost: "connecting …", locked: "log in with a token" };
 
 const store = new Store();
 const details = h("member-details");
 const views = Object.fromEntries(Object.entries(VIEWS).map(([name, [, tag]]) => [name, h(tag)]));
 const links = Object.entries(VIEWS).map(([name, [title]]) => h("a", { href: `#${name}` }, title));
 const nodeName = h("strong", {}, "serfd");
-const connection = h("span", { class: "connection", role: "status" });
+const connection = h("span", { class: "connection", role: "status" }, CONTACTS.connecting);
 const { badge, banner } = alarm(store);
-const notice = h("p", { class: "notice", role: "status" });
-const { account, panel } = login(store, () => reconnect());
+const { account, panel } = login(store);
+const main = h("main", {}, Object.values(views));
 
 document.body.append(
   h("header", {}, h("img", { src: "ui/icon.svg", alt: "" }), nodeName, connection, badge, h("nav", {}, links), account),
   panel,
-  notice,
+  notice(store),
   banner,
-  h("main", {}, Object.values(views)),
+  main,
   details,
 );
 for (const view of [details, ...Object.values(views)]) view.setUp(store);
+
 store.addEventListener("change", () => {
-  const text = store.catalogProblem ? `Services and their health are not current. ${store.catalogProblem}` : "";
-  if (notice.textContent !== text) notice.textContent = text;
+  document.body.classList.toggle("outdated", !store.isCurrent);
+  if (!store.nodeName || nodeName.textContent === store.nodeName) return;
+  nodeName.textContent = store.nodeName;
+  document.title = `${store.nodeName} · serfd`;
 });
+
+store.addEventListener("contact", () => {
+  const { state } = store.contact;
+  connection.className = `connection ${state}`;
+  connection.textContent = CONTACTS[state];
+  main.hidden = state === "locked";
+  if (state !== "locked") return;
+  if (store.nodeName || store.members.size) forgetAll();
+  else askForLogin();
+});
+store.addEventListener("demoted", forgetAll);
+
+/** Drop all that the page has read, because the user may no longer see it. */
+function forgetAll() {
+  document.body.replaceChildren();
+  location.reload();
+}
 
 /** Show the view that the URL names, so that the back button and bookmarks work. */
 function choose() {
@@ -68,40 +91,12 @@ function choose() {
 }
 addEventListener("hashchange", choose);
 choose();
+
 followCluster(store);
-
-/** Read which instances this node misses and expects, and return its name. */
-async function readStatus() {
-  const { name, missing_instances: missing = [], expected_instances: expected = {} } = await get("v1/status");
-  store.setMissingInstances(missing);
-  store.setExpectedInstances("node", expected);
-  return name;
-}
-setInterval(() => document.hidden || readStatus().catch(() => {}), STATUS_INTERVAL);
-
-async function greet() {
-  const name = await readStatus();
-  nodeName.textContent = name;
-  document.title = `${name} · serfd`;
-  store.measured((await get(`v1/members?near=${encodeURIComponent(name)}&fields=name,rtt_ms`)).members);
-}
-setInterval(() => document.hidden || greet().catch(() => {}), ROUND_TRIPS_INTERVAL);
-
-const catalogOutdated = followCatalog(store);
-const reconnect = follow(
-  (kind, data) => {
-    store.happened(kind, data);
-    if (data.members) catalogOutdated();
-  },
-  (isConnected) => {
-    store.setConnected(isConnected);
-    catalogOutdated();
-    connection.className = `connection ${isConnected ? "live" : "lost"}`;
-    connection.textContent = isConnected ? "live" : "connecting …";
-    greet().catch((error) => {
-      if (error.status !== 401) return;
-      connection.textContent = "log in with a token";
-      askForLogin();
-    });
-  },
-);
+followCatalog(store);
+poll(store, {
+  read: (options) => get("v1/members?near=&fields=name,rtt_ms", options),
+  show: (answer) => store.setRoundTrips(answer?.members ?? []),
+  pause: () => ROUND_TRIPS_INTERVAL,
+});
+keepContact(store, follow(store));

@@ -4,7 +4,7 @@ import { get } from "./api.js";
 import { h, inNextFrame, setChildren, some } from "./dom.js";
 import { troubledServices } from "./faults.js";
 import { link } from "./place.js";
-import { surveyPause } from "./survey.js";
+import { poll, surveyPause } from "./poll.js";
 
 const VERSIONS = {
   current: ["passing", "The last successful deploy"],
@@ -15,36 +15,34 @@ const VERSIONS = {
 };
 const RESULTS = { succeeded: "passing", failed: "critical", running: "taking" };
 
+/** Poll the deploys of all members while a view is visible. */
+export const pollDeploys = (store, view, show) =>
+  poll(store, { read: (options) => get("v1/cluster/deploys", options), show, pause: () => surveyPause(store), isWanted: () => !view.hidden });
+
 export class DeployList extends HTMLElement {
   #store;
   #found; // the last answer, or the error that took its place
-  #timer;
-  #isReading = false;
   #drawn = new Map(); // sections by their markup
   #draw = inNextFrame(() => this.#drawNow());
 
   setUp(store) {
     this.#store = store;
     store.addEventListener("change", this.#draw);
-    document.addEventListener("visibilitychange", () => this.refresh());
-  }
-
-  /** Ask now and then again, but only while somebody looks: the node asks all members. */
-  async refresh() {
-    if (this.#isReading || this.hidden || document.hidden) return;
-    clearTimeout(this.#timer);
-    this.#isReading = true;
-    this.#found = await get("v1/cluster/deploys").catch((error) => error);
-    this.#draw();
-    this.#isReading = false;
-    this.#timer = setTimeout(() => this.refresh(), surveyPause(this.#store));
+    this.refresh = pollDeploys(store, this, (answer, error) => {
+      this.#found = answer ?? error;
+      this.#draw();
+    });
   }
 
   #drawNow() {
     const [store, found] = [this.#store, this.#found];
-    if (this.hidden || !found) return;
+    if (this.hidden) return;
+    if (!found || found instanceof Error) {
+      this.replaceChildren(h("p", { class: "empty" }, found?.message ?? "Asking the members …"));
+      return;
+    }
     const down = store.cluster ? troubledServices(store).filter(({ isDown }) => isDown) : [];
-    const sections = found instanceof Error ? [h("p", { class: "empty" }, found.message)] : sectionsOf(found, down);
+    const sections = sectionsOf(found, down);
     // An equal section stays, with the user's selection.
     this.#drawn = new Map(sections.map((each) => [each.outerHTML, this.#drawn.get(each.outerHTML) ?? each]));
     setChildren(this, [...this.#drawn.values()]);

@@ -2,6 +2,7 @@
 
 import { h } from "./dom.js";
 import { askForLogin } from "./forms.js";
+import { notice } from "./notice.js";
 import { go } from "./place.js";
 
 export class LinkedDialog extends HTMLElement {
@@ -16,15 +17,16 @@ export class LinkedDialog extends HTMLElement {
     const close = () => go(this.behind());
     this.dialog = h("dialog", {
       onclick: (event) => event.target === this.dialog && close(),
-      onclose: () => !this.dialog.open && this.subject() && close(),
+      onclose: () => !this.dialog.open && store.contact.state !== "locked" && this.subject() && close(),
     });
     this.closer = h("button", { class: "action", autofocus: true, onclick: close }, "Close");
+    this.notice = notice(store); // the dialog covers that of the page
     this.append(this.dialog);
     store.addEventListener("change", () => this.#draw());
   }
 
   #draw() {
-    const subject = this.subject();
+    const subject = this.store.contact.state === "locked" ? null : this.subject();
     const signature = JSON.stringify([subject, this.store.isAdmin]);
     if (signature === this.#drawn) return;
     this.#drawn = signature;
@@ -37,7 +39,7 @@ export class LinkedDialog extends HTMLElement {
       go(this.behind());
       askForLogin();
     };
-    this.dialog.replaceChildren(h("div", { class: "inside" },
+    this.dialog.replaceChildren(this.notice, h("div", { class: "inside" },
       this.content(subject),
       h("div", { class: "buttons" },
         this.store.isAdmin ? this.buttons(subject) : h("button", { onclick: logIn }, "Log in as admin to act"),

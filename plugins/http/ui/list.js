@@ -25,7 +25,7 @@ export class FilteredList extends HTMLElement {
       h("button", { class: `chip ${status}`, onclick: () => this.#toggle(status) }));
     this.rows = h("div", { role: "rowgroup" });
     this.view = h(
-      "div", { class: "view", role: "table", "aria-label": this.label, tabindex: 0, onscroll: () => this.#extend() },
+      "div", { class: "view", role: "table", "aria-label": this.label, tabindex: 0 },
       h("div", { class: "heading", role: "row" }, Object.entries(this.headings).map(([name, title]) =>
         h("span", { class: name, role: "columnheader" }, title))),
       this.rows,
@@ -34,6 +34,7 @@ export class FilteredList extends HTMLElement {
     this.append(h("div", { class: "tools" }, this.search, h("div", { class: "chips" }, this.chips)),
       this.view, this.empty);
     store.addEventListener("change", this.#draw);
+    addEventListener("scroll", () => this.#extend(), { capture: true }); // of the list, or on a phone of the page
     setInterval(this.#draw, 10_000); // ages grow
   }
 
@@ -50,8 +51,9 @@ export class FilteredList extends HTMLElement {
   }
 
   #extend() {
-    const { scrollTop, clientHeight, scrollHeight } = this.view;
-    if (this.rows.childElementCount < this.#limit || scrollTop + 1.5 * clientHeight < scrollHeight) return;
+    if (this.hidden || this.rows.childElementCount < this.#limit) return;
+    const { bottom, height } = this.rows.getBoundingClientRect();
+    if (!height || bottom > 1.5 * innerHeight) return;
     this.#limit += PAGE;
     this.#draw();
   }

@@ -1,60 +1,91 @@
-// The stream of events. All tabs of a browser share one: browsers allow six connections to a server.
+// The stream of events. The visible tabs of a browser share one: browsers allow six connections to a server.
 
-const KINDS = [
-  "snapshot", "reset", "member-join", "member-leave", "member-failed", "member-update",
-  "member-reap", "user", "query",
-];
+import { keepConnected, stream } from "./api.js";
+import { elapsed } from "./contact.js";
+
 const NAME = `serfd ${new URL(".", location.href).pathname}`;
+const QUIET = 2000; // milliseconds without a byte after which a stream that lags behind counts as dead
 
-/**
- * Call `happened(kind, data)` for every event, first with a snapshot of the members, and
- * `connected(isConnected)` when the connection changes. Return a function that connects again.
- */
-export function follow(happened, connected) {
-  if (!navigator.locks || !window.BroadcastChannel) {
-    return open(happened, connected); // without HTTPS a browser offers no locks to pages of other hosts
+/** Pass every record to the store, first a snapshot of the members. Return a function to call if it lags behind. */
+export function follow(store) {
+  // Without HTTPS a browser offers no locks to pages of other hosts. Each tab then has its own stream.
+  const channel = navigator.locks && new BroadcastChannel(NAME);
+  let connection; // in the tab that has the stream
+  let candidacy; // aborts this tab's hold of the stream, or its wait for it
+
+  function lead(signal) {
+    if (signal.aborted) return undefined;
+    connection = new Connection(store, (record) => channel?.postMessage({ record }));
+    return new Promise((release) => signal.addEventListener("abort", () => {
+      connection.close();
+      connection = undefined;
+      release();
+    }));
   }
-  const channel = new BroadcastChannel(NAME);
-  let isLeader = false;
-  channel.onmessage = ({ data: message }) => {
-    if (isLeader && message.asks) leader.greet();
-    if (isLeader || message.asks) return;
-    if ("isConnected" in message) connected(message.isConnected);
-    else happened(message.kind, message.data);
-  };
-  channel.postMessage({ asks: true });
-  const leader = { greet() {} };
-  // The tab that holds the lock has the connection. When it is closed, the next one gets the lock.
-  navigator.locks.request(NAME, () => {
-    isLeader = true;
-    const share = (message) => channel.postMessage(message);
-    leader.greet = open(
-      (kind, data) => { happened(kind, data); share({ kind, data }); },
-      (isConnected) => { connected(isConnected); share({ isConnected }); },
-    );
-    return new Promise(() => {}); // until the tab is closed
+
+  // A browser may freeze a hidden tab, so the others must not depend on it.
+  function standOrResign() {
+    const isWanted = !document.hidden && store.contact.state !== "locked";
+    if (isWanted === Boolean(candidacy)) return;
+    candidacy?.abort();
+    candidacy = isWanted ? new AbortController() : undefined;
+    if (!candidacy) return;
+    const { signal } = candidacy;
+    if (channel) navigator.locks.request(NAME, { signal }, () => lead(signal)).catch(() => {});
+    else lead(signal);
+    catchUp();
+  }
+
+  function catchUp(needsSnapshot = !store.lastEvent) {
+    const lag = { needsSnapshot };
+    if (connection) connection.catchUp(lag);
+    else if (candidacy) channel.postMessage({ lag });
+  }
+
+  channel?.addEventListener("message", ({ data: { lag, record } }) => {
+    if (lag) connection?.catchUp(lag);
+    else if (!connection && store.contact.state !== "locked") store.happened(record);
   });
-  return () => (isLeader ? leader.greet() : channel.postMessage({ asks: true }));
+  document.addEventListener("visibilitychange", standOrResign);
+  store.addEventListener("contact", standOrResign);
+  store.addEventListener("promoted", () => catchUp(true)); // a stream keeps the right with which it began
+  standOrResign();
+  return catchUp;
 }
 
-/** Open the connection; return a function that starts it again, with a new snapshot. */
-function open(happened, connected) {
-  let source, retry;
-  const start = () => {
-    clearTimeout(retry);
-    source?.close();
-    source = new EventSource("v1/events?snapshot=1&history=200");
-    source.onopen = () => connected(true);
-    source.onerror = () => {
-      connected(false);
-      // A browser tries again by itself, but not after an answer that is an error.
-      if (source.readyState === EventSource.CLOSED) retry = setTimeout(start, 5000);
-    };
-    for (const kind of KINDS) {
-      source.addEventListener(kind, ({ data, lastEventId }) =>
-        happened(kind, { ...JSON.parse(data), id: lastEventId }));
-    }
-  };
-  start();
-  return start;
+/** Keeps a stream open that continues after the store's last event. */
+class Connection {
+  #store;
+  #share;
+  #needsSnapshot;
+  #heardAt; // undefined while it connects
+
+  constructor(store, share) {
+    this.#store = store;
+    this.#share = share;
+    this.#needsSnapshot = !store.lastEvent;
+    this.#open();
+  }
+
+  /** Connect anew, unless what a tab lacks is on its way. */
+  catchUp({ needsSnapshot }) {
+    const isWorking = !this.#heardAt || elapsed(this.#heardAt) < QUIET;
+    if (isWorking && (this.#needsSnapshot || !needsSnapshot)) return;
+    this.#needsSnapshot ||= needsSnapshot;
+    this.close();
+    this.#open();
+  }
+
+  #open() {
+    this.close = keepConnected((signal) => {
+      const since = this.#needsSnapshot ? "" : this.#store.lastEvent;
+      const query = new URLSearchParams({ snapshot: 1, history: 1024, since });
+      this.#heardAt = undefined;
+      return stream("GET", `v1/events?${query}`, { signal, heard: () => (this.#heardAt = Date.now()) }, (record) => {
+        if (record.kind === "snapshot") this.#needsSnapshot = false;
+        this.#store.happened(record);
+        this.#share(record);
+      });
+    });
+  }
 }

@@ -1,26 +1,25 @@
 // Who is logged in: a part of the heading, and the form below it.
 
-import { get, send } from "./api.js";
+import { send } from "./api.js";
 import { h } from "./dom.js";
 import { field, form } from "./forms.js";
 
 const SUCCESS_SHOWN = 2000; // milliseconds
-const INTERVAL = 15_000; // a session ends without notice, and other tabs log in and out
 
-/** Return the elements for the heading and for the form. `loggedIn` is called after each success. */
-export function login(store, loggedIn) {
+/** Return the elements for the heading and for the form. */
+export function login(store) {
   const account = h("span", { class: "account" });
   const panel = h("div", { class: "login", hidden: true });
-  const read = () => get("v1/session").then((session) => store.setSession(session), () => {});
 
   async function logIn({ token }) {
     store.setSession(await send("POST", "v1/session", { token }).catch((error) => {
       throw error.status === 401 ? new Error("This token is not valid.") : error;
     }));
-    setTimeout(() => (panel.hidden = true), SUCCESS_SHOWN);
-    loggedIn();
+    closeSoon();
     return "Logged in.";
   }
+
+  const closeSoon = () => setTimeout(() => (panel.hidden = true), SUCCESS_SHOWN);
 
   function open() {
     if (!panel.hidden) return;
@@ -42,16 +41,11 @@ export function login(store, loggedIn) {
 
   store.addEventListener("session", () => {
     const { user, right } = store.session;
+    if (user && !panel.hidden) closeSoon(); // another tab may have logged in
     account.replaceChildren(...(user
       ? [h("span", {}, `${user} (${right})`), h("button", { onclick: logOut }, "Log out")]
       : [h("button", { onclick: () => (panel.hidden ? open() : (panel.hidden = true)) }, "Log in")]));
   });
-  addEventListener("needs-login", () => {
-    open();
-    read();
-  });
-  document.addEventListener("visibilitychange", read);
-  setInterval(() => document.hidden || read(), INTERVAL);
-  read();
+  addEventListener("needs-login", open);
   return { account, panel };
 }

@@ -4,10 +4,12 @@ import { h, inNextFrame, svg } from "./dom.js";
 import { go } from "./place.js";
 import { get } from "./api.js";
 import { roundTrip } from "./members.js";
+import { poll } from "./poll.js";
 
 const EDGE = 50; // pixels around the picture, for the names
 const REFRESH = 15_000;
-const LABEL = { width: 90, height: 16 }; // a name is left out where it would cover another one
+const LABEL = { font: "13px system-ui, sans-serif", height: 18, margin: 4 }; // the font is also in the style sheet
+const LABELS_MAX = 200;
 
 export class ClusterMap extends HTMLElement {
   #store;
@@ -20,23 +22,20 @@ export class ClusterMap extends HTMLElement {
     this.note = h("p", { class: "empty" });
     this.append(this.note, this.picture);
     store.addEventListener("change", this.#draw);
-    setInterval(() => this.refresh(), REFRESH);
     new ResizeObserver(this.#draw).observe(this.picture);
+    this.refresh = poll(store, {
+      read: (options) => get("v1/members?status=alive&fields=name,coordinate", options),
+      show: (answer, error) => this.#show(answer, error),
+      pause: () => REFRESH,
+      isWanted: () => !this.hidden,
+    });
   }
 
-  /** Read the coordinates again, if the map is visible. */
-  async refresh() {
-    if (this.hidden || !this.isConnected) return;
-    try {
-      const { members } = await get("v1/members?status=alive&fields=name,coordinate");
-      this.#places = flatten(members.filter((member) => member.coordinate));
-    } catch (error) {
-      this.note.textContent = error.message;
-      return;
-    }
-    this.note.textContent = this.#places.size > 1
-      ? "Nearer means a shorter round trip."
-      : "There is a map when at least two members have coordinates, a minute after they have met.";
+  #show(answer, error) {
+    this.#places = flatten(answer?.members.filter((member) => member.coordinate) ?? []);
+    if (!answer) this.note.textContent = error?.message ?? "Waiting for this node …";
+    else if (this.#places.size > 1) this.note.textContent = "Nearer means a shorter round trip.";
+    else this.note.textContent = "There is a map when at least two members have coordinates, a minute after they have met.";
     this.#draw();
   }
 
@@ -45,31 +44,39 @@ export class ClusterMap extends HTMLElement {
     const { width, height } = this.picture.getBoundingClientRect();
     const far = ([x, y]) => Math.max(Math.abs(x) / (width / 2 - EDGE), Math.abs(y) / (height / 2 - EDGE));
     const reach = Math.max(0, ...[...this.#places.values()].map(far)) || 1;
-    const drawn = [];
-    const labels = [];
-    for (const [name, place] of this.#places) {
-      const member = this.#store.members.get(name);
-      if (!member) continue;
-      const [x, y] = [width / 2 + place[0] / reach, height / 2 + place[1] / reach];
-      const text = `${name} ${roundTrip(member.rtt_ms)}`;
-      drawn.push(
-        svg("g", { class: `node ${member.state}`, onclick: () => go({ view: "map", member: name }) },
-          svg("title", {}, text),
-          svg("circle", { cx: x, cy: y, r: this.#places.size > 100 ? 5 : 8 }),
-          ...(isFree(labels, x, y) ? [svg("text", { x, y: y - 13 }, name)] : [])),
-      );
-    }
-    this.picture.replaceChildren(...drawn);
+    const radius = this.#places.size > 100 ? 5 : 8;
+    const dots = this.#store.sorted.filter(({ name }) => this.#places.has(name)).map((member) => {
+      const [x, y] = this.#places.get(member.name);
+      return { member, x: width / 2 + x / reach, y: height / 2 + y / reach };
+    });
+    // In a crowd, names must cover dots. Members in trouble come first, so they get the room.
+    const taken = dots.length > 100 ? [] : dots.map(({ x, y }) => boxAround(x, y, 2 * radius, 2 * radius));
+    const nodes = dots.map(({ member, x, y }, place) => {
+      const label = place < LABELS_MAX && takeRoom(taken, member.name, { x, y, radius, width });
+      return svg("g", { class: `node ${member.state}`, onclick: () => go({ view: "map", member: member.name }) },
+        svg("title", {}, `${member.name} ${roundTrip(member.rtt_ms)}`),
+        svg("circle", { cx: x, cy: y, r: radius }),
+        ...(label ? [svg("text", label, member.name)] : []));
+    });
+    this.picture.replaceChildren(...nodes.reverse());
   }
 }
 
-/** Whether there is room for a name; if so, it is taken. */
-function isFree(labels, x, y) {
-  const isNear = ([otherX, otherY]) =>
-    Math.abs(x - otherX) < LABEL.width && Math.abs(y - otherY) < LABEL.height;
-  if (labels.some(isNear)) return false;
-  labels.push([x, y]);
-  return true;
+const ruler = Object.assign(document.createElement("canvas").getContext("2d"), { font: LABEL.font });
+const boxAround = (x, y, width, height) => ({ x, y, width, height });
+const overlap = (a, b) => Math.abs(a.x - b.x) < (a.width + b.width) / 2 && Math.abs(a.y - b.y) < (a.height + b.height) / 2;
+
+/** Return the centre of a name beside its dot, within the picture, and add it to `taken`; false if there is no room. */
+function takeRoom(taken, name, { x, y, radius, width: pictureWidth }) {
+  const width = ruler.measureText(name).width + 2 * LABEL.margin;
+  const within = Math.min(Math.max(x, width / 2), pictureWidth - width / 2);
+  const [across, down] = [radius + 1 + width / 2, radius + 1 + LABEL.height / 2];
+  const box = [[within, y - down], [within, y + down], [x + across, y], [x - across, y]]
+    .map((centre) => boxAround(...centre, width, LABEL.height))
+    .find((each) => each.x >= width / 2 && each.x <= pictureWidth - width / 2 && !taken.some((other) => overlap(each, other)));
+  if (!box) return false;
+  taken.push(box);
+  return { x: box.x, y: box.y };
 }
 
 /** Project the members' coordinates to the two directions in which they differ most; the centre is 0. */

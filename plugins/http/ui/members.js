@@ -18,7 +18,7 @@ export class MemberList extends FilteredList {
 
   cells = (member) => ({
     name: [dot(member.state), member.name], address: member.address, state: member.health,
-    tags: tagList(member.tags), rtt: roundTrip(member.rtt_ms),
+    tags: tagList(member.tags), rtt: member.status === "alive" && roundTrip(member.rtt_ms),
     since: h("span", { title: clock(member.since) }, `${member.status} ${age(member.since)}`),
   });
 

@@ -1,7 +1,8 @@
 // This node itself: its health, what waits in its queues, its plugins, its log.
 
-import { get } from "./api.js";
+import { get, keepConnected, stream } from "./api.js";
 import { facts, h } from "./dom.js";
+import { poll } from "./poll.js";
 
 const REFRESH = 5000;
 const LINES_MAX = 300;
@@ -12,48 +13,65 @@ const FIGURES = {
 };
 
 export class NodeView extends HTMLElement {
-  #log;
+  #store;
+  #stopLog; // undefined unless it follows the log
 
-  setUp() {
+  setUp(store) {
+    this.#store = store;
     this.figures = h("div", { class: "cards" });
-    this.plugins = h("div", { class: "card wide" });
+    this.plugins = h("div", { class: "card wide", hidden: true });
     this.lines = h("pre", { class: "log", tabindex: 0, "aria-label": "Log" });
-    this.append(this.figures, this.plugins, h("div", { class: "card wide" }, h("h2", {}, "Log"), this.lines));
-    setInterval(() => this.refresh(), REFRESH);
+    this.logProblem = h("p", {});
+    this.append(this.figures, this.plugins, h("div", { class: "card wide" }, h("h2", {}, "Log"), this.logProblem, this.lines));
+    this.refresh = poll(store, {
+      read: (options) => Promise.all([get("v1/stats", options), get("v1/plugins", options)]),
+      show: (answers, error) => {
+        this.plugins.hidden = !answers;
+        if (answers) this.#draw(...answers);
+        else this.figures.replaceChildren(h("p", { class: "empty" }, error?.message ?? "Waiting for this node …"));
+      },
+      pause: () => REFRESH,
+      isWanted: () => !this.hidden,
+    });
+    for (const event of ["change", "tick"]) store.addEventListener(event, () => this.#followLogIfSeen());
+    store.addEventListener("session", () => this.#leaveLog()); // an admin gets other lines
   }
 
-  /** Read everything again if the view is visible; follow the log only while it is. */
-  async refresh() {
-    if (this.hidden) {
-      this.#log?.close();
-      this.#log = undefined;
-      return;
-    }
-    if (!this.#log) this.#follow();
+  #followLogIfSeen() {
+    if (this.hidden || document.hidden || this.#store.contact.state !== "live") this.#leaveLog();
+    else this.#stopLog ??= keepConnected((signal) => this.#readLog(signal));
+  }
+
+  #leaveLog() {
+    this.#stopLog?.();
+    this.#stopLog = undefined;
+  }
+
+  /** Each stream begins with the last lines, so it replaces those of the stream before. */
+  async #readLog(signal) {
+    let isFirst = true;
     try {
-      const [stats, { plugins }] = await Promise.all([get("v1/stats"), get("v1/plugins")]);
-      this.#draw(stats, plugins);
+      await stream("GET", "v1/log?level=INFO", { signal }, ({ data }) => {
+        if (isFirst) this.lines.replaceChildren();
+        isFirst = false;
+        this.logProblem.textContent = "";
+        if (data) this.#addLine(data.line);
+      });
     } catch (error) {
-      this.figures.replaceChildren(h("p", { class: "empty" }, error.message));
+      if (signal.aborted) return;
+      this.logProblem.textContent = error.status === 401 ? "Log in to read the log." : `The log is not current. ${error.message}`;
     }
   }
 
-  #follow() {
-    this.lines.replaceChildren();
-    this.#log = new EventSource("v1/log?level=INFO");
-    this.#log.addEventListener("log", this.#line);
-  }
-
-  #line = ({ data }) => {
-    const { line } = JSON.parse(data);
+  #addLine(line) {
     const level = /\[(WARN|ERR)\]/.exec(line)?.[1] ?? "";
     const isAtEnd = this.lines.scrollHeight - this.lines.scrollTop - this.lines.clientHeight < 40;
     this.lines.append(h("span", { class: level.toLowerCase() }, `${line}\n`));
     while (this.lines.childElementCount > LINES_MAX) this.lines.firstElementChild.remove();
     if (isAtEnd) this.lines.scrollTop = this.lines.scrollHeight;
-  };
+  }
 
-  #draw(stats, plugins) {
+  #draw(stats, { plugins }) {
     const { agent, runtime, serf } = stats;
     const about = { name: agent.name, version: agent.version, started: agent.started, runtime: runtime.version };
     this.figures.replaceChildren(

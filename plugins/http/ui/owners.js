@@ -6,6 +6,7 @@ import { LinkedDialog } from "./dialog.js";
 import { age, clock, dot, facts, h, some } from "./dom.js";
 import { FilteredList } from "./list.js";
 import { here, link } from "./place.js";
+import { poll } from "./poll.js";
 
 const REFRESH = 2000;
 const STATES = ["held", "taking", "releasing", "unheld"];
@@ -16,9 +17,8 @@ export class OwnerList extends FilteredList {
   headings = { name: "Resource", host: "Holder", state: "State", since: "Since", tags: "Voters" };
   statuses = STATES;
   shown = new Set(STATES);
-  #resources; // undefined until the first answer
+  #resources; // undefined unless they are current
   #error = "";
-  #isReading = false;
 
   setUp(store) {
     super.setUp(store);
@@ -26,27 +26,23 @@ export class OwnerList extends FilteredList {
     const details = h("resource-details");
     details.setUp(store, () => this.#resources);
     this.append(this.unasked, details);
-    addEventListener("acted", () => this.refresh());
-    setInterval(() => this.refresh(), REFRESH);
+    this.refresh = poll(store, {
+      read: (options) => get("v1/resources", options),
+      show: (answer, error) => this.#show(answer ?? {}, error),
+      pause: () => REFRESH,
+      isWanted: () => !this.hidden,
+    });
+    addEventListener("acted", this.refresh);
   }
 
-  /** Ask again, but only while somebody looks: the node asks all members. */
-  async refresh() {
-    if (this.hidden || document.hidden || this.#isReading) return;
-    this.#isReading = true;
-    try {
-      const { resources, silent, older } = await get("v1/resources");
-      this.#resources = resources.map((each) =>
-        ({ ...each, status: each.state, words: [each.name, each.plugin, ...each.voters].join(" ").toLowerCase() }));
-      this.#error = "";
-      this.unasked.textContent = [
-        silent.length && `No answer from ${some(silent).join("")}.`,
-        older.length && `Members that run Serf hold no resources: ${some(older).join("")}.`,
-      ].filter(Boolean).join(" ");
-    } catch (error) {
-      [this.#resources, this.#error, this.unasked.textContent] = [[], error.message, ""];
-    }
-    this.#isReading = false;
+  #show({ resources, silent = [], older = [] }, error) {
+    this.#resources = resources?.map((each) =>
+      ({ ...each, status: each.state, words: [each.name, each.plugin, ...each.voters].join(" ").toLowerCase() }));
+    this.#error = error?.message ?? "";
+    this.unasked.textContent = [
+      silent.length && `No answer from ${some(silent).join("")}.`,
+      older.length && `Not listed: resources known only to members with Serf (${some(older).join("")}).`,
+    ].filter(Boolean).join(" ");
     this.store.dispatchEvent(new Event("change"));
   }
 
@@ -84,14 +80,15 @@ class ResourceDetails extends LinkedDialog {
 
   subject() {
     const { view, name } = here();
-    if (view !== "owners" || !name || !this.resources()) return null;
+    if (view !== "owners" || !name) return null;
+    if (!this.resources()) return { name, isUnknown: true };
     const found = this.resources().find((each) => fullName(each) === name);
     return found ? { ...found, since: undefined } : { name };
   }
 
   content(resource) {
     const { name, plugin, state, holder, voters, witnesses, answering } = resource;
-    if (!plugin) return [h("h2", {}, name), h("p", {}, "No member reports a resource of that name.")];
+    if (!plugin) return [h("h2", {}, name), h("p", {}, resource.isUnknown ? "Asking the members …" : "No member reports a resource of that name.")];
     const toMember = (member) => link({ view: "members", member }, member);
     return [
       h("h2", {}, dot(lookOf(resource)), name),

@@ -1,9 +1,9 @@
 // The services: how many instances of each are healthy, and a list of the instances.
 
 import { dot, h, tagList } from "./dom.js";
+import { HEALTHS } from "./health.js";
 import { FilteredList } from "./list.js";
 import { go, here } from "./place.js";
-import { HEALTHS } from "./store.js";
 
 const SUMMARY_MAX = 200; // services, the worst first; the filter finds the others
 

@@ -1,28 +1,36 @@
 // What the page knows of the cluster. Views listen for "change" and read it.
 
+import { byName, compare, described, judged, rank } from "./health.js";
+import { sentenceOf } from "./sentences.js";
+
 const EVENTS_MAX = 500;
+const RIGHTS = ["none", "read", "write", "admin"];
 const FLASH = 2500; // milliseconds for which a change is highlighted
 const STATUS = {
   "member-join": "alive", "member-leave": "left", "member-failed": "failed",
 };
-const SERVICES_TAG = "svc~";
-const TROUBLES = ["failed", "critical", "warning", "maint"];
-export const HEALTHS = ["passing", "warning", "critical", "maint"];
 
 export class Store extends EventTarget {
+  contact = { state: "connecting" }; // or live, locked, or lost with `why` and `confirmedAt`
+  nodeName = "";
+  lastEvent = ""; // the id up to which the members follow the stream; empty while they need a snapshot
   members = new Map();
+  #streamed = new Map(); // the members as the stream has them
+  #roundTrips = new Map();
   sorted = []; // trouble first, then by name
+  failed = []; // the names of the failed members that are not switched off
   events = []; // user events and queries, the newest first
-  isConnected = false;
+  maintenanceSince = new Map(); // by member, if the stream has brought its beginning
   instances = []; // trouble first, then by name
   byService = new Map();
   byNode = new Map();
   expected = new Map(); // how many instances a service should have
   #expectedBy = {}; // the same, as "node" and "cluster" have last said it
-  catalogProblem; // why the instances may be outdated; undefined until they can be read
-  cluster; // the last survey of all members; undefined until the first answer, and after an error
+  catalogProblem; // why the instances may be outdated; empty if they are current, undefined while they are read
+  cluster; // the last survey of all members; undefined unless it is current
   clusterError; // why that survey has failed
   #switchedOff = new Set(); // the members that have gone away during their maintenance
+  #surveyedAsFailed = new Set(); // those that a survey lists, and that no event has mentioned since
   session; // the user and the right; undefined until they are read
   #listed = []; // the instances in the catalog
   #missing = []; // those of missing members that the catalog no longer has
@@ -32,35 +40,61 @@ export class Store extends EventTarget {
     return this.session?.right === "admin";
   }
 
+  /** Whether this node has just confirmed the members and their instances. */
+  get isCurrent() {
+    return this.contact.state === "live" && this.catalogProblem === "";
+  }
+
   setSession(session) {
     if (JSON.stringify(session) === JSON.stringify(this.session)) return;
+    const change = this.session ? RIGHTS.indexOf(session.right) - RIGHTS.indexOf(this.session.right) : 0;
     this.session = session;
+    if (change) this.dispatchEvent(new Event(change > 0 ? "promoted" : "demoted"));
     this.dispatchEvent(new Event("session"));
     this.#changed();
   }
 
-  setConnected(isConnected) {
-    this.isConnected = isConnected;
+  setContact(contact) {
+    if (JSON.stringify(contact) === JSON.stringify(this.contact)) return;
+    const isNew = contact.state !== this.contact.state;
+    this.contact = contact;
+    if (isNew) this.dispatchEvent(new Event("contact"));
     this.#changed();
   }
 
-  /** Take in an event of the stream. */
-  happened(kind, data) {
+  /** Take in this node's name, and the instances that it misses and expects. */
+  setStatus({ name, missing_instances: missing = [], expected_instances: expected = {} }) {
+    this.nodeName = name;
+    this.#setMissingInstances(missing);
+    this.#setExpectedInstances("node", expected);
+  }
+
+  /** Whether the stream has brought the event with this id. */
+  hasReached(id) {
+    const [have, wanted] = [this.lastEvent, id].map(parseId);
+    return have.epoch === wanted.epoch && have.number >= wanted.number;
+  }
+
+  /** Take in a record of the stream. One from the past, as before a snapshot, changes no member. */
+  happened({ kind, id = "", data }) {
+    if (kind === "reset" || (id && this.lastEvent && parseId(id).epoch !== parseId(this.lastEvent).epoch)) {
+      this.lastEvent = "";
+      this.events = [];
+      this.maintenanceSince.clear();
+    }
+    const isNext = Boolean(id && this.lastEvent) && !this.hasReached(id);
+    if (isNext || kind === "snapshot") this.lastEvent = id;
+    if (kind === "user" || kind === "query") this.#remember(kind, id, data);
+    if (kind === "member-update") this.#noteMaintenance(data);
     if (kind === "snapshot") {
-      this.members = new Map(data.members.map((member) => [member.name, this.#judged(member)]));
-    } else if (kind === "member-reap") {
-      for (const { name } of data.members) this.members.delete(name);
-    } else if (kind.startsWith("member-")) {
-      for (const member of data.members) this.#update(member, STATUS[kind], data.time);
+      this.#streamed = new Map(data.members.map((member) => [member.name, member]));
+      this.#membersChanged();
+    } else if (isNext && kind?.startsWith("member-")) {
+      for (const member of data.members) this.#update(member, kind, data.time);
+      setTimeout(() => this.#changed(), FLASH); // highlights end
+      this.#membersChanged(data.members);
     }
-    if (kind === "snapshot" || kind.startsWith("member-")) this.#sort();
-    if (kind.startsWith("member-")) setTimeout(() => this.#changed(), FLASH); // highlights end
-    if (kind === "reset") this.events = [];
-    else if (!data.members && !this.events.some((event) => event.id === data.id)) {
-      this.events.unshift({ kind, ...data });
-      this.events.length = Math.min(this.events.length, EVENTS_MAX);
-    }
-    this.#changed();
+    this.dispatchEvent(new Event("progress"));
   }
 
   /** Take in the instances of these members, or of all if `nodes` is null. */
@@ -71,7 +105,7 @@ export class Store extends EventTarget {
   }
 
   /** Take in the instances of missing members, so that a service that is down does not vanish. */
-  setMissingInstances(missing) {
+  #setMissingInstances(missing) {
     if (JSON.stringify(missing) === this.#missingAsSent) return;
     this.#missingAsSent = JSON.stringify(missing);
     this.#missing = missing.map(described);
@@ -81,16 +115,19 @@ export class Store extends EventTarget {
   /** Take in a survey of all members, or the error that it has met. */
   setCluster(status, error) {
     [this.cluster, this.clusterError] = [status, error];
-    this.setExpectedInstances("cluster", status?.expected_instances ?? {});
-    if (status && JSON.stringify(status.switched_off) !== JSON.stringify([...this.#switchedOff])) {
+    if (status) {
+      const missing = () => JSON.stringify([[...this.#switchedOff], [...this.#surveyedAsFailed]]);
+      const before = missing();
       this.#switchedOff = new Set(status.switched_off);
-      this.#group();
+      this.#surveyedAsFailed = new Set(status.failed);
+      if (missing() !== before) this.#group();
+      this.#setExpectedInstances("cluster", status.expected_instances);
     }
     this.#changed();
   }
 
   /** Take the numbers of this node or of the whole cluster. The higher one counts. */
-  setExpectedInstances(source, counts) {
+  #setExpectedInstances(source, counts) {
     this.#expectedBy[source] = counts;
     const all = Object.values(this.#expectedBy).flatMap(Object.entries);
     const expected = new Map(all.sort(([a, m], [b, n]) => compare(a, b) || m - n));
@@ -109,13 +146,12 @@ export class Store extends EventTarget {
   #group() {
     const listed = new Set(this.#missing.length ? this.#listed.map(({ node }) => node) : []);
     const instances = this.#listed.concat(this.#missing.filter(({ node }) => !listed.has(node)))
-      .map((each) => (this.#isSwitchedOff(this.members.get(each.node) ?? { name: each.node }) ? described({ ...each, health: "maint" }) : each));
+      .map((each) => (this.#isSwitchedOff(this.#streamed.get(each.node) ?? { name: each.node }) ? described({ ...each, health: "maint" }) : each));
     this.instances = instances.sort((a, b) =>
       rank(a.health) - rank(b.health) || byName(a, b) || compare(a.node, b.node));
     this.byService = Map.groupBy(instances, ({ name }) => name.toLowerCase());
     this.byNode = Map.groupBy(instances, ({ node }) => node);
-    for (const [name, member] of this.members) this.members.set(name, this.#judged(member));
-    this.#sort();
+    this.#judge();
     this.dispatchEvent(new Event("catalog"));
     this.#changed();
   }
@@ -126,68 +162,81 @@ export class Store extends EventTarget {
   }
 
   /** Take in round-trip times, which change too often to be events. */
-  measured(members) {
-    for (const { name, rtt_ms } of members) {
-      const member = this.members.get(name);
-      if (member) member.rtt_ms = rtt_ms;
-    }
+  setRoundTrips(members) {
+    this.#roundTrips = new Map(members.map(({ name, rtt_ms: rtt }) => [name, rtt]));
+    for (const [name, member] of this.members) member.rtt_ms = this.#roundTrips.get(name);
     this.#changed();
   }
 
-  #update(member, status, time) {
-    const before = this.members.get(member.name) ?? {};
-    const since = status && status !== before.status ? time : before.since;
-    this.members.set(member.name, this.#judged({ ...before, since, ...member, changedAt: performance.now() }));
+  #remember(kind, id, event) {
+    const text = sentenceOf(kind, event);
+    const others = this.events.filter((each) => each.id !== id); // a login may bring it again, with more
+    this.events = (text ? [{ kind, id, time: event.time, text }, ...others] : others).slice(0, EVENTS_MAX);
+    this.#changed();
+  }
+
+  #noteMaintenance({ changes = [], time }) {
+    for (const { member, after } of changes.filter(({ kind, name }) => kind === "tag" && name === "health")) {
+      if (after === "maint") this.maintenanceSince.set(member, time);
+      else this.maintenanceSince.delete(member);
+    }
+  }
+
+  #update(member, kind, time) {
+    const before = this.#streamed.get(member.name) ?? {};
+    const since = STATUS[kind] && STATUS[kind] !== before.status ? time : before.since;
+    if (kind === "member-reap") this.#streamed.delete(member.name);
+    else this.#streamed.set(member.name, { since, ...member, changedAt: performance.now() });
+    if (kind === "member-reap" || member.tags.health !== "maint") this.maintenanceSince.delete(member.name);
+    if (kind !== "member-update") this.#surveyedAsFailed.delete(member.name);
+    if (kind === "member-reap") this.#switchedOff.delete(member.name);
+  }
+
+  #membersChanged(changed) {
+    this.#judge(changed?.map(({ name }) => name));
+    this.dispatchEvent(new Event("members"));
+    this.#changed();
+  }
+
+  /** Derive these members anew, or else all, from the stream, the survey and the instances. */
+  #judge(names) {
+    if (!names) this.members = new Map();
+    for (const name of names ?? new Set([...this.#streamed.keys(), ...this.#surveyedAsFailed, ...this.#switchedOff])) {
+      const member = this.#known(name);
+      if (member) this.members.set(name, this.#judged(member));
+      else this.members.delete(name);
+    }
+    this.sorted = [...this.members.values()].sort((a, b) => rank(a.state) - rank(b.state) || byName(a, b));
+    // Only a survey can tell whether a member that has failed in maintenance is switched off.
+    const isFailed = ({ name, state, tags }) => state === "failed" && (tags.health !== "maint" || this.#surveyedAsFailed.has(name));
+    this.failed = this.sorted.filter(isFailed).map(({ name }) => name);
+  }
+
+  /** The stream lacks a member that has failed before this node's restart, and one that is overdue has left. */
+  #known(name) {
+    const member = this.#streamed.get(name);
+    const isFailed = this.#surveyedAsFailed.has(name);
+    if (member) return isFailed && member.status === "left" ? { ...member, status: "failed" } : member;
+    return isFailed || this.#switchedOff.has(name) ? { name, address: "", status: "failed" } : undefined;
   }
 
   #judged(member) {
-    const found = judged(member, this.byNode.get(member.name));
+    const found = judged({ ...member, rtt_ms: this.#roundTrips.get(member.name) }, this.byNode.get(member.name));
     return this.#isSwitchedOff(member) ? { ...found, state: "maint", health: "switched off" } : found;
   }
 
   /** The survey may be older than the member's return. */
   #isSwitchedOff = ({ name, status }) => status !== "alive" && this.#switchedOff.has(name);
 
-  #sort() {
-    this.sorted = [...this.members.values()].sort((a, b) => rank(a.state) - rank(b.state) || byName(a, b));
-  }
-
   #changed() {
     this.dispatchEvent(new Event("change"));
   }
 }
 
-const rank = (state) => (TROUBLES.includes(state) ? TROUBLES.indexOf(state) : TROUBLES.length);
-const compare = (a, b) => (a > b) - (a < b);
-const byName = (a, b) => compare(a.name, b.name);
-const pairs = (tags) => Object.entries(tags).map(([key, value]) => `${key}=${value}`);
-
-/** Return the text that filters search. */
-const wordsOf = (...texts) => texts.flat().join("\n").toLowerCase();
-
-/** Add an instance's `endpoint`, `status` and `words`. An overdue one is down, so all views show it as critical. */
-function described(instance) {
-  const { name, id, node, address, port, tags, meta } = instance;
-  const health = instance.is_overdue ? "critical" : instance.health;
-  const host = address.includes(":") ? `[${address}]` : address;
-  const endpoint = port ? `${host}:${port}` : host;
-  return { ...instance, endpoint, health, status: health, words: wordsOf(name, id, node, endpoint, health, tags, pairs(meta)) };
-}
-
-/** Add a member's `state`, which gives its colour, its `health` in words, and `words`. */
-function judged(member, instances = []) {
-  const { [SERVICES_TAG]: _, ...tags } = member.tags ?? {};
-  let state = member.status;
-  let health = "";
-  if (state === "alive" && (instances.length || "health" in tags)) {
-    const own = HEALTHS.find((each) => each === (tags.health ?? "passing")) ?? "warning";
-    state = health = own;
-    if ((own !== "maint" || instances[0]?.is_overdue) && rank(instances[0]?.health) < rank(own)) {
-      state = instances[0].health;
-      health = `${instances.filter((each) => each.health === state).length} of ${instances.length} ${state}`;
-    }
-  }
-  return { ...member, tags, state, health, words: wordsOf(member.name, member.address, member.status, state, pairs(tags)) };
+/** Split an event's id: its `epoch` differs in each run of the plugin. */
+function parseId(id) {
+  const [epoch, number] = id.split("-");
+  return { epoch, number: Number(number) };
 }
 
 /** Whether a member has changed so recently that it is highlighted. */

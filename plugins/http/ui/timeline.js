@@ -1,21 +1,24 @@
-// This node's history, together with the user events and queries that it remembers.
+// This node's history, together with the last deploys, and the user events and queries that it remembers.
 
 import { get } from "./api.js";
+import { pollDeploys } from "./deploys.js";
 import { age, clock, h, inNextFrame } from "./dom.js";
 import { here, link } from "./place.js";
+import { poll } from "./poll.js";
 
 const STYLES = { join: "member-join", failed: "member-failed", leave: "member-leave", reap: "member-reap" };
+const DEPLOY_STYLES = { succeeded: "passing", failed: "critical", running: "warning" };
 const ENTRIES_MAX = 500;
 const READ_GAP = 500; // milliseconds
 const REFRESH = 5000; // checks and owners change without an event
 
 export class EventTimeline extends HTMLElement {
   #store;
-  #entries = [];
+  #entries; // undefined unless they are current
+  #deploys = [];
   #member = ""; // whose entries are shown; empty: everybody's
   #error = "";
-  #isReading = false;
-  #isOutdated = false;
+  #readHistory;
   #draw = inNextFrame(() => this.#drawNow());
 
   setUp(store) {
@@ -28,48 +31,52 @@ export class EventTimeline extends HTMLElement {
     });
     this.scope = h("span", { class: "scope" });
     this.append(h("div", { class: "tools" }, this.search, this.scope), this.empty, this.list);
-    store.addEventListener("change", () => this.#read());
-    setInterval(() => document.hidden || this.#read(), REFRESH);
+    this.#readHistory = poll(store, {
+      read: (options) => this.#read(options),
+      show: (answer, error) => {
+        this.#entries = answer?.member === this.#member ? answer.entries.reverse() : undefined;
+        this.#error = error?.message ?? "";
+        this.#draw();
+      },
+      pause: () => REFRESH,
+      gap: () => READ_GAP,
+      isWanted: () => !this.hidden,
+    });
+    pollDeploys(store, this, (answer) => {
+      this.#deploys = (answer?.services ?? []).flatMap(({ service, deploys }) => deploys.map((each) => lineOfDeploy(service, each)));
+      this.#draw();
+    });
+    store.addEventListener("members", this.#readHistory);
+    store.addEventListener("change", this.#draw);
   }
 
   /** Take the chosen member from the URL. */
   refresh() {
     const { name } = here();
-    if (name === this.#member) return;
-    [this.#member, this.#entries] = [name, []];
+    if (name !== this.#member) [this.#member, this.#entries] = [name, undefined];
     this.scope.replaceChildren(...(name ? [`Only ${name}. `, link({ view: "events" }, "Show all")] : []));
+    this.#readHistory();
   }
 
-  async #read() {
-    this.#isOutdated = true;
-    if (this.#isReading) return;
-    this.#isReading = true;
-    while (this.#isOutdated && !this.hidden) {
-      this.#isOutdated = false;
-      try {
-        const query = new URLSearchParams({ limit: ENTRIES_MAX, member: this.#member });
-        this.#entries = (await get(`v1/history?${query}`)).entries.reverse();
-        this.#error = "";
-      } catch (error) {
-        this.#error = error.message;
-      }
-      this.#draw();
-      await new Promise((resolve) => setTimeout(resolve, READ_GAP));
-    }
-    this.#isReading = false;
+  async #read(options) {
+    const member = this.#member;
+    return { member, ...(await get(`v1/history?${new URLSearchParams({ limit: ENTRIES_MAX, member })}`, options)) };
   }
 
   #drawNow() {
+    if (this.hidden) return;
+    const entries = this.#entries ?? [];
     const wanted = this.search.value.toLowerCase().split(/\s+/).filter(Boolean);
-    const events = this.#member ? [] : this.#store.events;
+    const ofCluster = [...this.#store.events.map(({ time, kind, text }) => ({ time, style: kind, member: "", text })), ...this.#deploys];
     const lines = [
-      ...this.#entries.map(({ time, kind, member, text }) => ({ time, style: STYLES[kind] ?? worstIn(text), member, text })),
-      ...events.map((event) => ({ time: event.time, style: event.kind, member: "", text: described(event) })),
+      ...entries.map(({ time, kind, member, text }) => ({ time, style: STYLES[kind] ?? worstIn(text), member, text })),
+      ...(this.#member ? [] : ofCluster),
     ]
       .filter(({ member, text }) => wanted.every((word) => `${member}: ${text}`.toLowerCase().includes(word)))
       .sort((a, b) => Date.parse(b.time) - Date.parse(a.time));
-    const searched = this.#entries.length < ENTRIES_MAX ? "" : ` among the latest ${ENTRIES_MAX}`;
-    this.empty.textContent = this.#error || (lines.length ? "" : `No event matches${searched}.`);
+    const searched = entries.length < ENTRIES_MAX ? "" : ` among the latest ${ENTRIES_MAX}`;
+    const nothing = this.#entries ? `No event matches${searched}.` : "Waiting for this node …";
+    this.empty.textContent = this.#error || (lines.length ? "" : nothing);
     this.list.replaceChildren(
       ...lines.map(({ time, style, member, text }) =>
         h("li", { class: style },
@@ -79,12 +86,12 @@ export class EventTimeline extends HTMLElement {
   }
 }
 
-/** Return a user event or a query as a sentence. */
-function described(event) {
-  const payload = event.payload ? `: ${event.payload}` : "";
-  const source = event.source ? ` from ${event.source}` : "";
-  return `${event.kind === "query" ? "query" : "event"} ${event.name}${source}${payload}`;
-}
+const lineOfDeploy = (service, { time, version, author, result }) => ({
+  time: new Date(time * 1000).toISOString(),
+  style: DEPLOY_STYLES[result] ?? "left",
+  member: "",
+  text: `deploy of ${service}${version && `, version ${version}`}${author && `, by ${author}`}: ${result}`,
+});
 
 /** Return the worst health that an entry's changes have led to, if any. */
 const worstIn = (text) =>

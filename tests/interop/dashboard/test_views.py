@@ -1,23 +1,28 @@
-"""The dashboard in a real browser, Debian's Chromium, served by a real daemon."""
+"""What the views of the dashboard show, and what their buttons do."""
 
-import json
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
 import pytest
-from playwright.sync_api import Browser, BrowserContext, Page, expect, sync_playwright
+from playwright.sync_api import Browser, Page, expect
 
 from serfd.client import connect
-from tests.plugins.http.http_clients import TOKENS
-from tests.programs import CHROMIUM_OPTIONS, require
+from tests.interop.dashboard.pages import (
+    HOSTILE,
+    TIMEOUT,
+    Dashboard,
+    log_in,
+    row,
+    showing,
+    submit,
+    url_of,
+)
 from tests.system.processes import (
-    LIMIT,
     LOCAL,
     SERFCTL,
-    AgentProcess,
     Agents,
     free_port,
     run,
@@ -25,68 +30,6 @@ from tests.system.processes import (
 )
 
 pytestmark = [pytest.mark.interop, pytest.mark.daemon]
-
-HOSTILE = "<img src=x onerror=alert(1)>"
-TIMEOUT = LIMIT * 1000
-expect.set_options(timeout=TIMEOUT)
-
-
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
-    path = require("chromium")
-    with sync_playwright() as playwright:
-        started = playwright.chromium.launch(executable_path=path, args=CHROMIUM_OPTIONS)
-        yield started
-        started.close()
-
-
-class Dashboard:
-    """A daemon with the plugin, and pages that show it."""
-
-    def __init__(self, agent: AgentProcess, port: int, context: BrowserContext) -> None:
-        self.agent = agent
-        self.url = f"http://127.0.0.1:{port}/"
-        self.problems: list[str] = []
-        """Errors that the browser has reported, such as violations of the content policy."""
-        self._context = context
-
-    def open(self, view: str = "", *, setup: Callable[[Page], object] = id) -> Page:
-        """Open a tab; `setup` is called before it loads anything."""
-        page = self._context.new_page()
-        setup(page)
-        page.set_default_timeout(TIMEOUT)
-        page.on("pageerror", lambda error: self.problems.append(str(error)))
-        page.on("console", self._heard)
-        page.on("dialog", lambda dialog: self.problems.append(f"alert {dialog.message}"))
-        page.goto(f"{self.url}#{view}")
-        return page
-
-    def _heard(self, message: Any) -> None:
-        if message.type == "error" and "Failed to load resource" not in message.text:
-            self.problems.append(message.text)
-
-
-@pytest.fixture
-def anonymous() -> str:
-    """The right of pages without a token."""
-    return "read"
-
-
-@pytest.fixture
-def dashboard(agents: Agents, browser: Browser, anonymous: str) -> Iterator[Dashboard]:
-    port = free_port()
-    served = {"listen": [f"127.0.0.1:{port}"], "tokens": TOKENS, "anonymous": anonymous}
-    config = {"tags": {"role": "lb"}, "plugins": {"http": served}}
-    agent = agents.start("serfd", "lb1", LOCAL, config=config)
-    context = browser.new_context()
-    shown = Dashboard(agent, port, context)
-    yield shown
-    context.close()
-    assert shown.problems == []
-
-
-def row(page: Page, name: str) -> Any:
-    return page.locator(".row", has=page.get_by_text(name, exact=True))
 
 
 def test_members_come_and_go_live_in_every_tab(dashboard: Dashboard, agents: Agents) -> None:
@@ -194,21 +137,6 @@ def test_a_filter_selects_by_name_address_and_tags(dashboard: Dashboard, agents:
     expect(page.get_by_text("No member matches")).to_be_visible()
 
 
-def showing(members: Sequence[Mapping[str, object]]) -> Callable[[Page], object]:
-    """Return a `setup` for a page that gets this list instead of the daemon's."""
-    listing = json.dumps({"members": members})
-    stream = f"retry: 3600000\nevent: snapshot\ndata: {listing}\n\n"
-
-    def setup(page: Page) -> None:
-        page.route(
-            "**/v1/events?*",
-            lambda route: route.fulfill(content_type="text/event-stream", body=stream),
-        )
-        page.route("**/v1/members?status=alive&*", lambda route: route.fulfill(body=listing))
-
-    return setup
-
-
 def test_a_filter_of_5000_members_builds_one_page_of_rows_a_key(
     dashboard: Dashboard,
 ) -> None:
@@ -279,15 +207,6 @@ def test_every_view_shows_something(dashboard: Dashboard) -> None:
         expect(page.locator("main > :not([hidden])")).to_contain_text(text)
 
 
-def submit(page: Page, title: str, **values: str) -> Any:
-    """Fill a form in and send it; return where its result appears."""
-    form = page.locator("form", has=page.get_by_role("heading", name=title, exact=True))
-    for name, value in values.items():
-        form.locator(f"input[name={name}]").fill(value)
-    form.locator("button").click()
-    return form.locator("output")
-
-
 @pytest.mark.parametrize("anonymous", ["none"])
 def test_a_page_without_access_asks_for_a_token(dashboard: Dashboard) -> None:
     page = dashboard.open()
@@ -305,12 +224,6 @@ def test_an_event_can_be_sent_with_a_token(dashboard: Dashboard) -> None:
     expect(submit(page, "Event", name="deploy", payload="1.2")).to_have_text("Sent deploy.")
     page.goto(f"{dashboard.url}#events")
     expect(page.get_by_text("event deploy: 1.2")).to_be_visible()
-
-
-def log_in(page: Page, token: str) -> None:
-    page.get_by_role("button", name="Log in", exact=True).click()
-    submit(page, "Token", token=token)
-    expect(page.locator(".account")).to_contain_text(f"{token} ({token})")
 
 
 def agree(page: Page, verb: str) -> Any:
@@ -468,7 +381,7 @@ def test_a_service_that_is_expected_stays_listed_without_an_instance(
     other = agents.start("serfd", "lb2", LOCAL, config=served)
     other.join(agent)
     with browser.new_context() as context:
-        dashboard = Dashboard(agent, port, context)
+        dashboard = Dashboard(agent, url_of(port), context)
         summary = dashboard.open("services").locator("service-list .summary")
         expect(summary).to_have_text("shop 0 of 3 healthy")
         problems = dashboard.open("problems")
@@ -482,7 +395,7 @@ def test_a_service_that_is_expected_stays_listed_without_an_instance(
 
         # Wherever the shortage is shown, the service is counted against the same number.
         for member, at in ((agent, port), (other, other_port)):
-            page = Dashboard(member, at, context).open("services")
+            page = Dashboard(member, url_of(at), context).open("services")
             expect(page.locator(".problems")).to_have_text(
                 "lb1: shop has 1 of 3 expected instances"
             )

@@ -1,0 +1,1 @@
+"""The dashboard in a real browser, Debian's Chromium, served by real daemons."""
