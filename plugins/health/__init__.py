@@ -8,21 +8,18 @@ gives the node the tag health=passing, or health=critical after three checks tha
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Annotated
 
 from serfd.hooks import (
     Agent,
     CheckPlan,
     CheckSettings,
-    Health,
     HttpAnswer,
     HttpRequest,
     Meta,
     Needs,
     NodeChecks,
-    NodeProblem,
-    ProblemSet,
     Query,
     Seconds,
     Struct,
@@ -34,8 +31,6 @@ from .routes import answer_query, answer_request
 RATE_MAX = 5.0
 """Checks that may start per second."""
 
-_WARNINGS_INTERVAL = 2.0
-"""Seconds between two looks at the results, with `report_warnings`."""
 _NAME = re.compile("[A-Za-z0-9_.-]{1,64}")
 
 
@@ -67,7 +62,7 @@ class Plugin:
         services: bool = False
         """Announce each check that is not passing in a tag of its own too, `health-NAME`."""
 
-        report_warnings: bool = False
+        report_warnings: bool = True
         """A check whose status is a warning is a problem in `serfctl status`, and so in alerts."""
 
         def __post_init__(self) -> None:
@@ -99,8 +94,6 @@ class Plugin:
     def __init__(self, agent: Agent, settings: Settings) -> None:
         self._agent = agent
         self._settings = settings
-        self._warnings = ProblemSet(agent.report_problem)
-        self._stop_reporting_warnings: Callable[[], None] = lambda: None
 
     @property
     def _checks(self) -> NodeChecks:
@@ -128,19 +121,16 @@ class Plugin:
     def reload(self, settings: Settings) -> None:
         """Run the checks with the new settings; each keeps its status until its next result."""
         self._settings = settings
-        self._checks.run(settings.plans(), hold=settings.hold, tag_each=settings.services)
-        self._stop_reporting_warnings()
-        if settings.report_warnings:
-            self._stop_reporting_warnings = self._agent.every(
-                _WARNINGS_INTERVAL, self._report_warnings
-            )
-        else:
-            self._warnings.replace([])
+        self._checks.run(
+            settings.plans(),
+            hold=settings.hold,
+            tag_each=settings.services,
+            report_warnings=settings.report_warnings,
+        )
 
     @hookimpl
     async def stop(self) -> None:
         """End the checks under way."""
-        self._stop_reporting_warnings()
         await self._checks.stop()
 
     @hookimpl
@@ -152,16 +142,3 @@ class Plugin:
     def query(self, query: Query) -> str | None:
         """Do the same for the query `_health`."""
         return answer_query(query, self._checks) if query.name == "_health" else None
-
-    def _report_warnings(self) -> None:
-        results = self._checks.results()
-        warned = {
-            name: result for name, result in results.items() if result.status is Health.WARNING
-        }
-        for gone in self._warnings.current.keys() - warned.keys():
-            self._warnings.set(gone, None)
-        for name, result in warned.items():
-            if result.latest is Health.WARNING:  # otherwise the note is that of another status
-                cause = f"check {name!r} warns: {result.note or 'no output'}"
-                remedy = "fix the fault that the check reports, before it becomes critical"
-                self._warnings.set(name, NodeProblem("check", cause, remedy, subject=name))

@@ -110,8 +110,8 @@ class Job(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """With `drain`: the job has failed if that takes so much longer than `healthy_for`."""
 
     stable_for: Seconds = Seconds(0.0)
-    """With `drain`: a deploy fails if an instance that it has finished turns critical or vanishes
-    before the last one has served for this long."""
+    """With `drain`: a deploy watches the instances that it has finished until the last one has
+    served for this long. If this is set, a member that leaves or fails stops the deploy too."""
 
     drain_delay: Seconds = Seconds(2.0)
     """With `drain`: the time for requests in flight, after all readers have dropped an instance."""

@@ -33,6 +33,9 @@ class ServiceCheck(CheckSettings, frozen=True, kw_only=True, omit_defaults=True)
     deregister_after: Seconds | None = None
     """Remove the registered instance when this check has been critical for so long."""
 
+    report_warnings: bool = True
+    """A warning of this check is a problem in `serfctl status`, and so in alerts."""
+
     @property
     def sets_status(self) -> bool:
         """Whether `status` is given, even if as "critical"."""

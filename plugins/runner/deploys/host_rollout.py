@@ -89,8 +89,10 @@ class HostRollout:
         """Why this rollout will fail; it goes on for now, because its program has started."""
         self._gives_way_after_program = False
         self._waits_out_stable_for = False
-        self._stability = Stability(agent, self._service, self._finished)
-        self._watches_stability = bool(job.stable_for) and not reporter.is_catch_up
+        self._stability = Stability(
+            agent, self._service, self._finished, is_strict=bool(job.stable_for)
+        )
+        self._watches_stability = not reporter.is_catch_up
         self._said_at = 0.0
         self._deadline = Timer.in_plugin(agent, self._overdue)
         self._say_wait_timer = Timer.in_plugin(agent, lambda: self._say(self._awaited_text))
@@ -295,7 +297,7 @@ class HostRollout:
     # After the program.
 
     async def _check_and_return(self) -> None:
-        """Put the service back into use once it is healthy, and watch it if `stable_for` asks."""
+        """Put the service back into use once it is healthy, and see that the deploy has held."""
         job = self._job
         self._enter(Step.CHECKING)
         current = self._current()
@@ -323,10 +325,10 @@ class HostRollout:
         agent = self._agent
         job = self._job
         self._deadline.cancel()
-        self._waits_out_stable_for = True
-        self._say(
-            f"watching that {job.drain} stays healthy for {job.stable_for:g} s", is_drained=False
-        )
+        if job.stable_for:
+            self._waits_out_stable_for = True
+            text = f"watching that {job.drain} stays healthy for {job.stable_for:g} s"
+            self._say(text, is_drained=False)
         until = agent.reactor.seconds() + job.stable_for
         while not (self._objection or self._slot.has_failed):
             # A fault keeps the loop going: it either passes, or `Stability` calls `stop`.
@@ -410,7 +412,7 @@ class HostRollout:
             outcome["withdrawn"] = withdrawn[:100]
             text += f"; {withdrawn} stays in maintenance"
         if step is Step.DONE:
-            if faults := list(self._stability.faults().items())[-UNHEALTHY_MAX:]:
+            if faults := list(self._stability.findings().items())[-UNHEALTHY_MAX:]:
                 outcome["unhealthy"] = {name[:64]: fault for name, fault in faults}
             self._reporter.install(is_complete=True)
             # A restart that nobody has asked for does not make up for a failed deploy.

@@ -1,4 +1,4 @@
-"""`Stability`: watches the instances that a deploy has finished, for a job with `stable_for`.
+"""`Stability`: watches the instances that a deploy has finished.
 
 The member whose turn it is watches those before it, and the last one goes on watching for
 `stable_for`. Here an instance counts as serving even if clients use it only as a last resort.
@@ -26,8 +26,14 @@ def any_works(instances: Iterable[Instance]) -> bool:
 class Stability:
     """Notices when an instance on a member that has finished a deploy is critical or gone."""
 
-    def __init__(self, agent: Agent, service: str, finished: Callable[[], Iterable[str]]) -> None:
-        """`finished()` returns the names of the members whose instances must stay healthy."""
+    def __init__(
+        self, agent: Agent, service: str, finished: Callable[[], Iterable[str]], *, is_strict: bool
+    ) -> None:
+        """`finished()` returns the names of the members whose instances must stay healthy.
+
+        With `is_strict`, it is a fault too if such a member leaves or fails, or has no instance.
+        """
+        self._is_strict = is_strict
         self._agent = agent
         self._service = service
         self._finished = finished
@@ -41,10 +47,16 @@ class Stability:
         before = agent.catalog.instances(agent.members(), service)
         self._never_served = {instance.key for instance in before if not instance.is_healthy}
         """The instances that existed when the deploy began, and have not been seen healthy."""
+        self._had_instances = {instance.member.name for instance in before}
         self._failed: Callable[[str], None]
         self._timer = Timer.in_plugin(agent, self._look)
 
     def faults(self) -> dict[str, Fault]:
+        """Return those of `findings` that stop the deploy."""
+        findings = self.findings()
+        return {name: findings[name] for name in findings if self._counts(name, findings[name])}
+
+    def findings(self) -> dict[str, Fault]:
         """Return what is wrong now with the instances of finished members, by their names."""
         faults: dict[str, Fault] = {}
         for name in sorted(self._finished()):
@@ -81,6 +93,14 @@ class Stability:
                 self._failed(self._text(name, fault))
                 return
         self._timer.set(ASK_INTERVAL)
+
+    def _counts(self, name: str, fault: Fault) -> bool:
+        if self._is_strict or fault == "critical":
+            return True
+        # A host that an autoscaler has removed says nothing about the new version.
+        member = self._agent.member(name)
+        is_alive = member is not None and member.status is Status.ALIVE
+        return is_alive and (name in self._had_instances or name in self._instance_counts)
 
     def _text(self, name: str, fault: Fault) -> str:
         what = "turned critical" if fault == "critical" else "vanished"

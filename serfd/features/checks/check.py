@@ -20,7 +20,7 @@ from serfd.features.checks.plan import (
     parse_statuses,
     request_of,
 )
-from serfd.features.checks.verdict import Finding, Health, SilentWarning, one_line
+from serfd.features.checks.verdict import Finding, Health, one_line
 from serfd.http.exchange import tls_context
 from serfd.http.fetch import Request, fetch
 from serfd.http.response import Response
@@ -255,9 +255,10 @@ def judge_command(result: ProcessResult) -> Finding:
     """Return what the exit status of a program means, in the convention of Nagios."""
     note = output_of(result)
     # The values of `Health` are those statuses. A Nagios plugin always prints a line, so a silent 1
-    # may come from a program like `pidof`, for which it means failure.
+    # comes from a program like `test` or `grep -q`, or from a traceback, and means failure.
     if result.status == Health.WARNING and not result.stdout.strip():
-        return SilentWarning(Health.WARNING, note)
+        hint = "exit status 1 (a warning needs a line on stdout)"
+        return Finding(Health.CRITICAL, f"{hint}: {note}" if note else hint)
     if result.status in (Health.PASSING, Health.WARNING):
         return Finding(Health(result.status), note)
     if result.status == Health.CRITICAL:

@@ -6,11 +6,10 @@ caller sets the status by `decide`.
 """
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from math import inf
 from pathlib import Path
 
-from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
@@ -62,6 +61,8 @@ class Rounds:
         """Whether a check's subject is withdrawn, so that its failures are no flapping."""
         self.is_outage: Callable[[str], bool] = lambda _: False
         """Whether it is an outage if a check is critical; see `review_outages`."""
+        self.lists_warning: Callable[[str], bool] = lambda _: True
+        """Whether it is a problem if a check warns; see `review_problems`."""
         self.initial_status: Callable[[str], Health] = lambda _: Health.CRITICAL
         """The status that the caller gives a check with a `ttl` before its first report."""
         self._reports = Reports(agent, file)
@@ -123,8 +124,13 @@ class Rounds:
 
     def review_outages(self) -> None:
         """Update the problems of the critical checks, because `is_outage` may answer otherwise."""
-        for name, problem in self._problems.current.items():
-            self._problems.set(name, replace(problem, is_outage=self.is_outage(str(name))))
+        self.review_problems([str(name) for name in self._problems.current])
+
+    def review_problems(self, names: Iterable[str]) -> None:
+        """Update the problems of these checks, because their settings may have changed."""
+        for name in names:
+            if self.verdicts[name].health is not None:
+                self._list_problem(name)
 
     def reread_authorities(self) -> None:
         """Let the checks read their `ca_file` again."""
@@ -233,13 +239,17 @@ class Rounds:
         self._agent.record("check", text)
 
     def _list_problem(self, name: str) -> None:
-        finding = self.verdicts[name].latest
+        finding = self.verdicts[name].confirmed
         problem = None
         if finding.health is Health.CRITICAL:
             cause = _described(name, finding)
             is_outage = self.is_outage(name)
             remedy = "its service or member is unhealthy until you fix the fault that it reports"
             problem = NodeProblem("check", cause, remedy, subject=name, is_outage=is_outage)
+        elif finding.health is Health.WARNING and self.lists_warning(name):
+            cause = f"check {name!r} warns: {finding.note or 'no output'}"
+            remedy = "fix the fault that the check reports, before it becomes critical"
+            problem = NodeProblem("check", cause, remedy, subject=name)
         self._problems.set(name, problem)
 
     # Reports.

@@ -58,14 +58,6 @@ class Finding(NamedTuple):
     """What was found, one line."""
 
 
-class SilentWarning(Finding):
-    """The warning of a command that has exited with 1, and printed nothing on standard output.
-
-    A Nagios plugin always prints a line. `pidof` and keepalived's scripts do not, and mean by 1
-    that a program is gone.
-    """
-
-
 class Verdict:
     """The status of a check."""
 

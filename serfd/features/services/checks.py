@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred, gatherResults
 from serfd.agent.running_node import RunningNode
 from serfd.errors import CommandError
 from serfd.events import Query, Service
-from serfd.features.checks.verdict import Health, SilentWarning, one_line
+from serfd.features.checks.verdict import Health, one_line
 from serfd.features.services import last_health
 from serfd.features.services.check_owner import NodeCheckOwner, Record
 from serfd.features.services.definitions import NODE, RATE_MAX, DefinedCheck, changed_keys
@@ -136,11 +136,13 @@ class Checks:
             self._rounds = self._owner.rounds(self._result_came, rate=RATE_MAX, file=file)
             self._rounds.is_in_maintenance = self._is_subject_withdrawn
             self._rounds.is_outage = self._takes_node_down
+            self._rounds.lists_warning = self._lists_warning
             self._rounds.initial_status = self._initial_status
         if self._rounds is not None:
             self._rounds.run(
                 {check: definition.plan for check, definition in self._defined.items()}
             )
+            self._rounds.review_problems(check for check in changed if check in defined)
             # A plugin may give the status of an instance that it provides. That status appears as a
             # check which never runs, and whose result is set here.
             for check, finding in self._registrations.provisions.findings().items():
@@ -325,27 +327,6 @@ class Checks:
                 targets.append((instance, *target))
         return targets
 
-    def silent_warning(self, name: str, instances: Sequence[Service]) -> str:
-        """Return a check that lets `name` pass only by a `SilentWarning`; else an empty string.
-
-        That is a command's exit status 1 without output, which may mean a failure. `instances` are
-        those with the id or name `name`.
-        """
-        all_rounds = self._rounds, *(checks.rounds for checks in self._by_plugin.values())
-        named = [
-            (candidate, name)
-            for candidate in all_rounds
-            if candidate is not None and name in candidate.verdicts
-        ]
-        # If an instance really passes, the name does not depend on any warning.
-        if not any(instance.health == Health.PASSING for instance in instances):
-            named += self._checks_of(instance.id for instance in instances)
-        for rounds, check in named:
-            verdict = rounds.verdicts[check]
-            if verdict.health is Health.WARNING and isinstance(verdict.confirmed, SilentWarning):
-                return check
-        return ""
-
     def answer(self, query: Query) -> bytes:
         """Answer `_checks` with the checks that do not pass; the payload may name an instance."""
         wanted = query.payload.decode(errors="replace")
@@ -426,6 +407,9 @@ class Checks:
         authors = self._maintenance.authors
         return bool(authors(self._defined[check].instance) or authors(NODE))
 
+    def _lists_warning(self, check: str) -> bool:
+        return self._defined[check].settings.report_warnings
+
     def _takes_node_down(self, check: str) -> bool:
         """Whether a check's failure is to be listed as an outage: only that of the whole node.
 
@@ -438,13 +422,9 @@ class Checks:
         if self._status(check) is not self.statuses.get(check):
             self._outdated[check] = None
             self._announce()
-        elif is_first or self._maintenance.ending() or self._is_warning_command(check):
-            # The status is the same, but `passes`, a return or `silent_warning` may have changed.
+        elif is_first or self._maintenance.ending():
+            # The status is the same, but `passes` or a return may have changed.
             self._announce()
-
-    def _is_warning_command(self, check: str) -> bool:
-        """Whether a command warns, so that each of its results may change `silent_warning`."""
-        return bool(self._defined[check].settings.command) and self._status(check) is Health.WARNING
 
     def _plan_removals(self) -> None:
         due: set[tuple[str, float]] = {

@@ -47,7 +47,7 @@ class VoterIndex:
         self.tagged: dict[str, frozenset[str]] = {}
         """The candidates that have tags about ownership, with the names of those tags."""
         self._health: dict[str, str] = {}
-        """The health of each ailing or warning member. A change affects what a holder reports."""
+        """The health of each ailing member. A change affects what a holder reports."""
         # With `trusted=False`, changes also arrive while this node does not trust its member list.
         self._watch = agent.watch(self._may_vote, lambda _: self.catch_up(), trusted=False)
 
@@ -104,7 +104,7 @@ class VoterIndex:
             return
         self.hashes[name] = hash_of(name)
         health = health_in(member.tags)
-        if health in AILING or health == "warning":
+        if health in AILING:
             self._health[name] = health
         if health == "maint":
             self.in_maintenance.add(name)

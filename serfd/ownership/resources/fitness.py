@@ -10,7 +10,7 @@ and the resource would run nowhere.
 import math
 from collections.abc import Callable, Collection, Iterator, Sequence
 
-from serfd.events import UNFIT, Member, health_in
+from serfd.events import UNFIT, Member
 from serfd.features.checks.verdict import Health
 from serfd.host.api.plugin_agent import PluginAgent
 from serfd.net.timer import Timer
@@ -109,8 +109,6 @@ class Fitness:
         self._passes: dict[str, bool | None] = dict.fromkeys(requires)
         """For each requirement, whether it passes; None before its first result."""
         self._unknown: list[str] = []
-        self._silent_check = ""
-        """A required check that passes only by exiting with 1 in silence; empty if none does."""
         self._has_old_tag = agent.tags.get(UNFIT + name) == "1"
         """Whether the tag remains from before a restart or a reload, and may have to be deleted."""
         self._critical_since = math.inf
@@ -188,9 +186,7 @@ class Fitness:
             healthy = self._healthy_successor(view, strangers)
         self._makes_way &= may_move and self._is_critical()
         self._make_way_for(healthy if may_move else "")
-        self._report(
-            view, stays_although="" if may_move else healthy, is_held=is_held, strangers=strangers
-        )
+        self._report(view, stays_although="" if may_move else healthy)
 
     def _make_way_for(self, healthy: str) -> None:
         """Become unfit once there has been a `healthy` successor for a minute."""
@@ -209,9 +205,7 @@ class Fitness:
             healthy,
         )
 
-    def _report(
-        self, view: View, *, stays_although: str, is_held: bool, strangers: Collection[str]
-    ) -> None:
+    def _report(self, view: View, *, stays_although: str) -> None:
         """Update what `serfctl status` says. `stays_although` is a healthy successor, or empty."""
         me = self._agent.name
         what = subject_of(self._agent, self._name)
@@ -223,15 +217,6 @@ class Fitness:
         elif stays_although:
             cause = f"{what} stays on {me}, which is critical, although {stays_although} is healthy"
             remedy = "name the checks that it needs in `requires`, or use serfctl owner -move"
-            problem = NodeProblem("owner", cause, remedy, subject=what)
-        elif (
-            is_held and self._silent_check and (passing := self._passing_successor(view, strangers))
-        ):
-            cause = (
-                f"{what} stays on {me}, where the required check {self._silent_check!r} exits with "
-                f"1, which is only a warning, although {passing} is passing"
-            )
-            remedy = "if that status means that the program is gone, add `|| exit 2` to the command"
             problem = NodeProblem("owner", cause, remedy, subject=what)
         self._problem.set(problem)
 
@@ -245,13 +230,6 @@ class Fitness:
         able = self._possible_successors(view, strangers)
         return next((member.name for member in able if member.tags.get(HEALTH) not in AILING), "")
 
-    def _passing_successor(self, view: View, strangers: Collection[str]) -> str:
-        """Return a candidate that could take over, and that has not even a warning."""
-        able = self._possible_successors(view, strangers)
-        return next(
-            (member.name for member in able if health_in(member.tags) == Health.PASSING), ""
-        )
-
     def _possible_successors(self, view: View, strangers: Collection[str]) -> Iterator[Member]:
         """Return the other candidates that could take over."""
         able = (name for name in view.order if name not in view.unfit and name not in strangers)
@@ -263,9 +241,9 @@ class Fitness:
         self._checks_changed()
 
     def _checks_changed(self) -> None:
-        before = dict(self._passes), self._unknown, self._silent_check
+        before = dict(self._passes), self._unknown
         self._read_checks()
-        if (self._passes, self._unknown, self._silent_check) == before:
+        if (self._passes, self._unknown) == before:
             return
         for name, passes in self._passes.items():
             if passes is False and before[0][name]:
@@ -285,5 +263,3 @@ class Fitness:
                 passes = None if self._passes[name] is None else False
             if passes is not None:
                 self._passes[name] = passes
-        silent = map(self._agent.registry.silent_warning, self._passes)
-        self._silent_check = next(filter(None, silent), "")

@@ -277,7 +277,9 @@ def test_a_dns_server_must_know_the_name(run, port):
     ("command", "finding"),
     [
         ("echo OK - 3 users; echo more", (PASSING, "OK - 3 users")),
-        (("sh", "-c", "echo full >&2; exit 1"), (WARNING, "full")),
+        (("sh", "-c", "echo full; exit 1"), (WARNING, "full")),
+        ("test -e /no/such/file", (CRITICAL, "exit status 1 (a warning needs a line on stdout)")),
+        ("echo Traceback >&2; exit 1", (CRITICAL, "exit status 1 (a warning needs a line on st")),
         ("exit 2", (CRITICAL, "")),
         ("echo lost; exit 3", (CRITICAL, "exit status 3: lost")),
         ("kill -9 $$", (CRITICAL, "signal: killed")),

@@ -141,20 +141,9 @@ def test_a_slow_repetition_on_a_holder_that_is_cut_off_overlaps_with_no_other(st
 
 
 @pytest.mark.parametrize("of", ["member", "service"])
-def test_a_silent_exit_status_of_1_is_a_warning_while_another_is_passing(
-    serf_cluster, tmp_path, of
-):
+def test_a_silent_exit_status_of_1_moves_the_resource(serf_cluster, tmp_path, of):
     cluster = serf_cluster(2)
     programs, nodes = Programs(cluster), ["n1", "n2"]
-
-    def problems_with(**scripts):
-        for node, script in scripts.items():
-            (tmp_path / node).write_text(script)
-        cluster.run(8)
-        assert programs.running == {"ip@n1"}
-        assert programs.problems("owner", "n2") == []
-        return programs.problems("owner", "n1")
-
     programs.load("owner", {"ip": table("ip", requires=["proxy"], prefer=nodes)}, on=nodes)
     for node in nodes:
         (tmp_path / node).write_text("true")
@@ -165,15 +154,13 @@ def test_a_silent_exit_status_of_1_is_a_warning_while_another_is_passing(
         else:
             cluster.load("health", on=node, hold="0s", checks={"proxy": check})
     cluster.run(15)
-    check = "service:proxy" if of == "service" else "proxy"
-    warning = (
-        f"owner ip stays on n1, where the required check {check!r} exits with 1, which is only a "
-        "warning, although n2 is passing"
-    )
-    assert problems_with(n1="echo 'WARNING - busy'; exit 1") == []
-    assert problems_with(n1="echo 'no process found' >&2; exit 1") == [warning]
-    assert problems_with(n2="exit 1") == []
-    assert problems_with(n2="true") == [warning]
-    assert problems_with(n1="echo 'WARNING - busy'; exit 1") == []
-    assert problems_with(n1="exit 1") == [warning]
-    assert problems_with(n1="true") == []
+
+    (tmp_path / "n1").write_text("echo 'WARNING - busy'; exit 1")
+    cluster.run(8)
+    assert programs.running == {"ip@n1"}
+    (warning,) = cluster.problems()
+    assert (warning.cause.endswith("warns: WARNING - busy"), warning.is_outage) == (True, False)
+
+    (tmp_path / "n1").write_text("echo 'no process found' >&2; exit 1")
+    cluster.run(8)
+    assert programs.running == {"ip@n2"}

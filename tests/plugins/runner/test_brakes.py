@@ -164,9 +164,11 @@ def die(site, name):
     site.cluster.fail(name)
 
 
-@pytest.mark.parametrize("fault", [turn_critical, vanish, die])
-def test_a_deploy_does_not_go_on_over_an_instance_that_has_died(site, fault):
-    site = site(stable_for="5s", healthy_for="10s")  # time to notice a dead member
+@pytest.mark.parametrize(
+    ("fault", "stable_for"), [(turn_critical, "0s"), (vanish, "0s"), (vanish, "5s"), (die, "5s")]
+)
+def test_a_deploy_does_not_go_on_over_an_instance_that_has_died(site, fault, stable_for):
+    site = site(stable_for=stable_for, healthy_for="10s")  # time to notice a dead member
     site.deploy(2, seconds=0)
     run_until(site, lambda: ("n3", 2) in site.runs)
     fault(site, "n2")
@@ -226,9 +228,9 @@ def test_only_the_last_member_waits_and_maintenance_is_no_fault(site):
     assert last_deploy(site).result == "succeeded"
 
 
-def test_without_stable_for_the_later_members_name_the_instance(site):
+def test_without_stable_for_the_later_members_only_name_a_member_that_has_left(site):
     site = site()
-    site.cluster.plugin("idle").agent.later(6, turn_critical, site, "n2")
+    site.cluster.plugin("idle").agent.later(6, site.cluster.simulation.leave, "n2")
     answers = site.cluster.query("run", site.request(2), timeout=20)
-    assert json.loads(answers["n4"])["unhealthy"] == {"n2": "critical"}
+    assert json.loads(answers["n4"])["unhealthy"] == {"n2": "gone"}
     assert last_deploy(site).result == "succeeded"
