@@ -48,6 +48,11 @@ class Caller(NamedTuple):
     """The name of a token, a user of this machine, or a certificate; empty if unknown."""
     right: Right
 
+    @property
+    def sees_payloads(self) -> bool:
+        """Whether the operator has named this client, or lets every local user write."""
+        return bool(self.user) or self.right >= Right.WRITE
+
 
 class Rules(NamedTuple):
     """The settings for access."""

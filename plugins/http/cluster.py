@@ -23,6 +23,7 @@ from .directory import member_named
 from .encoding import answer_json, json_of
 from .events import NDJSON, SSE, Streams, format_for
 from .router import Call, Route
+from .withheld import status_for
 
 
 class UndrainBody(Struct, kw_only=True, forbid_unknown_fields=True):
@@ -74,7 +75,7 @@ class Cluster:
         ]  # fmt: skip
 
     async def _status(self, call: Call) -> HttpAnswer:
-        return answer_json(await self._agent.cluster_status())
+        return answer_json(status_for(call.caller, await self._agent.cluster_status()))
 
     async def _deploys(self, call: Call) -> HttpAnswer:
         return answer_json(await self._agent.cluster_deploys())

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from serfd.hooks import Agent, HttpAnswer, HttpRequest, HttpStream
 
+from .access import Caller, Right
 from .encoding import json_of, time_json
 from .router import Refused
 
@@ -53,21 +54,30 @@ class Record(NamedTuple):
     """JSON on one line."""
     public_data: bytes | None = None
     """What clients without the right `admin` get, if `data` may have a secret."""
+    anonymous_data: bytes | None = None
+    """What clients get that may see no payloads, if `data` has one."""
 
     @property
     def size(self) -> int:
         """Its bytes of JSON."""
-        return len(self.data) + len(self.public_data or b"")
+        return len(self.data) + len(self.public_data or b"") + len(self.anonymous_data or b"")
 
-    def data_for(self, *, is_admin: bool) -> bytes:
+    def data_for(self, caller: Caller) -> bytes:
         """Return the JSON that a client gets."""
-        return self.data if is_admin or self.public_data is None else self.public_data
+        if not caller.sees_payloads:
+            return self.anonymous_data or self.data
+        return self.data if caller.right >= Right.ADMIN else self.public_data or self.data
 
 
 class Types(NamedTuple):
     """The events that a client wants."""
 
     wanted: frozenset[str]
+
+    @property
+    def names_payloads(self) -> bool:
+        """Whether the client has asked for user events or queries by their type."""
+        return any(name.partition(":")[0] in ("user", "query") for name in self.wanted)
 
     def include(self, record: Record) -> bool:
         """Whether the client gets this record."""
@@ -184,8 +194,8 @@ class EventLog:
         self._size = 0
         self._last = 0
         self._follow_services: Callable[[], object] | None = follow_services
-        self._followers: dict[HttpStream, tuple[Types, Format, bool]] = {}
-        """For each stream, what it wants, its format, and whether its client is an admin."""
+        self._followers: dict[HttpStream, tuple[Types, Format, Caller]] = {}
+        """For each stream, what it wants, its format, and its client."""
 
     @property
     def last_id(self) -> str:
@@ -207,15 +217,19 @@ class EventLog:
         self._last += 1
         time = time_json()
         public_data = None if public_fields is None else json_of({"time": time, **public_fields})
-        record = Record(self._last, kind, name, json_of({"time": time, **fields}), public_data)
+        bare = {key: value for key, value in fields.items() if not key.startswith("payload")}
+        has_payload = len(bare) < len(fields)
+        anonymous_data = json_of({"time": time, **bare, "withheld": True}) if has_payload else None
+        data = json_of({"time": time, **fields})
+        record = Record(self._last, kind, name, data, public_data, anonymous_data)
         self._records.append(record)
         self._size += record.size
         while len(self._records) > HISTORY_MAX or self._size > HISTORY_SIZE_MAX:
             self._size -= self._records.popleft().size
         written: dict[tuple[Format, bytes], bytes] = {}
-        for stream, (wanted, form, is_admin) in tuple(self._followers.items()):
+        for stream, (wanted, form, caller) in tuple(self._followers.items()):
             if wanted.include(record):
-                data = record.data_for(is_admin=is_admin)
+                data = record.data_for(caller)
                 if (form, data) not in written:
                     written[form, data] = form.record(kind, data, self.last_id)
                 stream.write(written[form, data])
@@ -229,7 +243,7 @@ class EventLog:
         since: str,
         history: int = 0,
         snapshot: bytes | None,
-        is_admin: bool,
+        caller: Caller,
     ) -> Callable[[], object]:
         """Send events to a stream from now on; return a function that ends it.
 
@@ -241,7 +255,7 @@ class EventLog:
             history: the number of past events that a client gets first if it is new, or if the
                 events that it missed are no longer stored.
             snapshot: the list of members, which such a client gets after the past events.
-            is_admin: whether it may read secrets.
+            caller: decides which payloads it gets.
         """
         if SERVICE_CHANGED in wanted.wanted and self._follow_services is not None:
             self._follow_services()
@@ -249,9 +263,7 @@ class EventLog:
         missed = self._missed(since) if since else None
         past = self._records if missed is None else missed
         first = [
-            form.record(
-                record.kind, record.data_for(is_admin=is_admin), f"{self._epoch}-{record.number}"
-            )
+            form.record(record.kind, record.data_for(caller), f"{self._epoch}-{record.number}")
             for record in past
             if wanted.include(record)
         ]
@@ -265,7 +277,7 @@ class EventLog:
             if snapshot is not None:
                 first.append(form.record("snapshot", snapshot, self.last_id))
         stream.write(b"".join(first) or form.idle(self.last_id))
-        self._followers[stream] = wanted, form, is_admin
+        self._followers[stream] = wanted, form, caller
         return lambda: self._followers.pop(stream, None)
 
     def _missed(self, since: str) -> Sequence[Record] | None:

@@ -9,7 +9,6 @@ from math import inf
 from msgspec import UNSET
 
 from serfd.hooks import (
-    NOT_WELL,
     Agent,
     Catalog,
     HistoryEntry,
@@ -44,6 +43,7 @@ from .models import (
 )
 from .openapi import describe
 from .router import Call, Refused, Route, seconds_of
+from .withheld import history_text_for, plugin_for, require_name, status_for, without_script_output
 
 LOG_LEVELS = ("TRACE", "DEBUG", "INFO", "WARN", "ERR")
 
@@ -71,22 +71,21 @@ class Reads:
             for member in agent.missing_members()
             if not _is_failed(agent.member(member.name))
         ]
-        return answer_json(
-            NodeStatus(
-                name=agent.name,
-                version=agent.version,
-                status=agent.me.status.text,
-                isolated=agent.is_isolated,
-                encrypted=agent.stats()["serf"]["encrypted"] == "true",
-                # `if status` leaves out the status `none`.
-                members={status.text: counts[status] for status in Status if status},
-                last_event=self._log.last_id,
-                plugins=[PluginState(plugin.name, plugin.state) for plugin in agent.plugins()],
-                problems=agent.problems(),
-                missing_instances=list(map(instance_json, agent.catalog.instances(gone))) or UNSET,
-                expected_instances=expected_instances(agent) or UNSET,
-            )
+        status = NodeStatus(
+            name=agent.name,
+            version=agent.version,
+            status=agent.me.status.text,
+            isolated=agent.is_isolated,
+            encrypted=agent.stats()["serf"]["encrypted"] == "true",
+            # `if status` leaves out the status `none`.
+            members={status.text: counts[status] for status in Status if status},
+            last_event=self._log.last_id,
+            plugins=[PluginState(plugin.name, plugin.state) for plugin in agent.plugins()],
+            problems=agent.problems(),
+            missing_instances=list(map(instance_json, agent.catalog.instances(gone))) or UNSET,
+            expected_instances=expected_instances(agent) or UNSET,
         )
+        return answer_json(status_for(call.caller, status))
 
     def session(self, call: Call) -> HttpAnswer:
         """Return the client's name and right."""
@@ -99,7 +98,8 @@ class Reads:
 
     def plugins(self, call: Call) -> HttpAnswer:
         """Return the figures of `serfctl plugins`."""
-        return answer_json(Plugins(self._agent.plugins()))
+        plugins = [plugin_for(call.caller, plugin) for plugin in self._agent.plugins()]
+        return answer_json(Plugins(plugins))
 
     def metrics(self, call: Call) -> HttpAnswer:
         """Return all metrics."""
@@ -184,7 +184,7 @@ class Reads:
         )
 
     def targets(self, call: Call) -> Response:
-        """Return the healthy members as Prometheus's `http_sd_configs` expects them."""
+        """Return the members as Prometheus's `http_sd_configs` expects them."""
         port = call.option("port")
         port_tag = call.option("port_tag")
         service = call.option("service")
@@ -195,14 +195,20 @@ class Reads:
             raise Refused(400, "service excludes port and port_tag")
         if port and not is_port(port):
             raise Refused(400, f"port is {port!r}, expected a number from 1 to 65535")
-        wanted = selection(call, status="alive", exclude=NOT_WELL)
+        wanted = selection(call, status="alive,failed", exclude=["health=maint"])
         number = int(port or 0) or None
+        needs_health = "health=critical" in call.options.get("exclude", ())
+        displaced = self._displaced()
 
         def encode(member: Member) -> bytes:
+            if member.name in displaced:
+                return b""
             # `as_served` shows a critical member as a warning if it is the last resort for the
             # service, so that it remains a target.
             if has_service and wanted(self._agent.catalog.as_served(member, service)):
                 found = self._agent.catalog.instances([member], service)
+                if needs_health:
+                    found = [instance for instance in found if instance.service.is_healthy]
                 return json_of(prometheus_instances(found))[1:-1]
             with suppress(ValueError):  # without a port it is not a target
                 if wanted(member):
@@ -210,10 +216,19 @@ class Reads:
             return b""
 
         return self._directory.listings.answer(
-            (wanted, port, port_tag, service),
-            lambda: Listing(encode, service=service),
+            (wanted, port, port_tag, service, displaced),
+            lambda: Listing(encode, service=service, has_remembered=True),
             lambda listing: HttpAnswer(200, JSON, listing.body, CURRENT),
         )
+
+    def _displaced(self) -> frozenset[str]:
+        """Return the absent members whose address a living one has: they would seem to be up."""
+        agent = self._agent
+        absent = [*agent.members(status=Status.FAILED), *agent.missing_members()]
+        if not absent:
+            return frozenset()
+        living = {(member.addr, member.port) for member in agent.members(status=Status.ALIVE)}
+        return frozenset(member.name for member in absent if (member.addr, member.port) in living)
 
     # Events.
 
@@ -228,8 +243,9 @@ class Reads:
             raise Refused(400, str(error)) from None
 
         def dated(entry: HistoryEntry) -> EntryJson:
+            text = history_text_for(call.caller, entry)
             return EntryJson(
-                datetime.fromtimestamp(entry.time, UTC), entry.kind, entry.member, entry.text
+                datetime.fromtimestamp(entry.time, UTC), entry.kind, entry.member, text
             )
 
         return reading.addCallback(lambda entries: answer_json(History([*map(dated, entries)])))
@@ -237,6 +253,8 @@ class Reads:
     def events(self, call: Call) -> Response:
         """Return a stream of events."""
         wanted = types(call.option("types"))
+        if wanted.names_payloads:  # such a client must not take a missing payload for an empty one
+            require_name(call.caller, "a stream of user events or queries")
         form = format_for(call.request)
         since = call.request.headers.get("last-event-id") or call.option("since")
         has_snapshot = call.option("snapshot").lower() not in ("", "0", "false")
@@ -250,7 +268,7 @@ class Reads:
                 since=since,
                 history=history,
                 snapshot=snapshot,
-                is_admin=call.caller.right >= Right.ADMIN,
+                caller=call.caller,
             )
             return self._streams.answer(form, begin, lambda: form.idle(self._log.last_id))
 
@@ -260,6 +278,7 @@ class Reads:
         """Return a stream of log lines."""
         level = call.option("level", "INFO").upper()
         form = format_for(call.request)
+        require_name(call.caller, "the log")
         if level not in LOG_LEVELS:
             raise Refused(400, f"level is {level!r}, expected {', '.join(LOG_LEVELS)}")
         if level in ("TRACE", "DEBUG") and call.caller.right < Right.ADMIN:
@@ -269,7 +288,7 @@ class Reads:
         def begin(stream: HttpStream) -> Callable[[], object]:
             def write(lines: Sequence[str]) -> None:
                 if call.caller.right < Right.ADMIN:
-                    lines = public_log(self._agent, lines)
+                    lines = public_log(self._agent, map(without_script_output, lines))
                 stream.write(
                     b"".join(form.record("log", json_of({"line": line})) for line in lines)
                 )

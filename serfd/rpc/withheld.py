@@ -15,10 +15,10 @@ _KINDS_WITHOUT_PAYLOADS: Final = frozenset({
 """The kinds of problems that no handler of events reports. A plugin may invent any other kind."""
 
 
-def withhold_errors(problems: Iterable[dict[str, Any]]) -> None:
+def withhold_errors(problems: Iterable[dict[str, Any]], remedy: str = WITHHELD) -> None:
     """Replace the texts of the problems that handlers have; each is a map of its fields."""
     for problem in problems:
         if problem["kind"] not in _KINDS_WITHOUT_PAYLOADS:
             name = f"{problem['kind']} {problem['subject']}".strip()
             problem["cause"] = f"{name} has a problem"
-            problem["remedy"] = WITHHELD
+            problem["remedy"] = remedy

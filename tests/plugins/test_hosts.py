@@ -214,8 +214,8 @@ def test_all_settings_have_defaults_and_the_domain_is_checked():
 def test_a_member_that_needs_repair_keeps_its_name(serf_cluster, tmp_path):
     cluster = serf_cluster(3)
     cluster.load("hosts", target=str(tmp_path / "hosts"))
-    cluster.set_tags("n2", {"health": "maint"})
-    cluster.set_tags("n3", {"health": "critical"})
+    cluster.update_tags("n2", health="maint")
+    cluster.update_tags("n3", health="critical")
     cluster.run(5)
     lines = (tmp_path / "hosts").read_text().splitlines()[1:-1]
     assert [line.split()[-1] for line in lines] == ["n1", "n2", "n3"]

@@ -242,6 +242,8 @@ def test_a_request_over_http_runs_on_all_members(serf_cluster):
     reply = ask(cluster, "POST", "/v1/runner/run", {"job": "greet"}, token="write")
     assert reply.status == 202
     assert get(cluster, f"/v1/runner/runs/{reply.json['id']}", token="read")["stdout"] == "hi\n"
+    anonymous = get(cluster, f"/v1/runner/runs/{reply.json['id']}")
+    assert (anonymous["exit"], anonymous["withheld"], "stdout" in anonymous) == (0, True, False)
     assert ask(cluster, "GET", f"/v1/runner/runs/{0:016}", token="read").status == 404
     assert ask(cluster, "POST", "/v1/runner/run", {"job": "other"}, token="write").status == 403
 

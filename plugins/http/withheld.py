@@ -1,0 +1,64 @@
+"""Hides the texts that may quote a payload, a job's arguments or a program's output.
+
+Any user of the host may read members, services and status. These texts are only for the clients
+that the operator has named, and the error output of scripts only for admins.
+"""
+
+import re
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from serfd.hooks import HistoryEntry, PluginStats
+from serfd.hooks._bundled import HIDDEN, withhold_errors
+
+from .access import Caller
+from .router import Refused
+
+WITHHELD: Final = "withheld: this needs a token or a named user"
+
+_PUBLIC_HISTORY: Final = frozenset({
+    "check", "failed", "join", "leave", "maint", "owner", "problem", "reap", "reload", "start",
+    "stop", "update",
+})  # fmt: skip
+"""The kinds of history entries that no handler or job writes. A plugin may invent any other."""
+_SCRIPT_OUTPUT = re.compile(r"\A([^']*[\]:] '.*?': ).*", re.DOTALL)
+"""Matches a line of the log in which the plugin `script` quotes what a script has printed."""
+
+
+def require_name(caller: Caller, what: str) -> None:
+    """Raise Refused unless the client may see payloads."""
+    if not caller.sees_payloads:
+        why = f"{what} needs a token or a named user"
+        raise Refused(401, why, headers={"WWW-Authenticate": "Bearer"})
+
+
+def status_for(caller: Caller, status: msgspec.Struct) -> object:
+    """Return a node's or the cluster's status, with its `problems` as the client gets them."""
+    if caller.sees_payloads:
+        return status
+    fields: dict[str, Any] = msgspec.to_builtins(status)
+    withhold_errors(fields["problems"], WITHHELD)
+    return fields
+
+
+def plugin_for(caller: Caller, plugin: PluginStats) -> PluginStats:
+    """Return a plugin's figures as the client gets them."""
+    if caller.sees_payloads:
+        return plugin
+    return replace(
+        plugin,
+        last_error=plugin.last_error and WITHHELD,
+        hook_error=plugin.hook_error and WITHHELD,
+    )
+
+
+def history_text_for(caller: Caller, entry: HistoryEntry) -> str:
+    """Return the text of an entry in the history as the client gets it."""
+    return entry.text if caller.sees_payloads or entry.kind in _PUBLIC_HISTORY else WITHHELD
+
+
+def without_script_output(line: str) -> str:
+    """Return a line of the log without what a script has printed."""
+    return _SCRIPT_OUTPUT.sub(lambda found: found[1] + HIDDEN, line)

@@ -1,0 +1,72 @@
+"""The plugin `http`: what may be secret is only for the clients that the operator has named."""
+
+import pytest
+
+from serfd.hooks import hookimpl
+from tests.plugins.http.http_clients import TOKENS, ask, follow, get
+
+pytestmark = pytest.mark.slow
+
+
+class Quoting:
+    """Fails with the payload in its error, and writes it into the history."""
+
+    def __init__(self, agent):
+        self.agent = agent
+
+    @hookimpl
+    def user_event(self, event):
+        self.agent.record("login", event.payload.decode())
+        raise ValueError(event.payload.decode())
+
+
+@pytest.fixture
+def cluster(serf_cluster):
+    cluster = serf_cluster(2)
+    cluster.load("http", tokens=TOKENS)
+    return cluster
+
+
+def test_an_anonymous_stream_marks_payloads_as_withheld(cluster):
+    anonymous, named = follow(cluster), follow(cluster, token="read")
+    cluster.user_event("login", "hunter2")
+    late = follow(cluster, "/v1/events?history=1")
+    for client in (anonymous, late):
+        ((_, _, data),) = client.records()
+        assert (data["name"], data["withheld"], "payload" in data) == ("login", True, False)
+    assert named.records()[0][2]["payload"] == "hunter2"
+
+
+@pytest.mark.parametrize(
+    "path", ["/v1/events?types=user:login", "/v1/events?types=member-*,query", "/v1/log"]
+)
+def test_streams_that_are_useless_without_payloads_need_a_name(cluster, path):
+    assert ask(cluster, "GET", path).status == 401
+    assert ask(cluster, "GET", path, token="read").status == 200
+
+
+@pytest.mark.parametrize("path", ["/v1/status", "/v1/cluster", "/v1/plugins", "/v1/history"])
+def test_errors_that_quote_a_payload_need_a_name(cluster, path):
+    cluster.load(Quoting, "quoting")
+    with cluster.errors_allowed():
+        for _ in range(3):
+            cluster.user_event("login", "hunter2", coalesce=False)
+        clients = follow(cluster, path), follow(cluster, path, token="read")
+        cluster.run(5)
+    anonymous, named = (client.reply().body for client in clients)
+    assert (b"hunter2" in anonymous, b"withheld" in anonymous) == (False, True)
+    assert b"hunter2" in named
+
+
+def test_what_a_script_prints_is_in_the_log_only_for_admins(cluster):
+    cluster.load("script", handlers=["user:login=cat >&2"])
+    reader, admin = (follow(cluster, "/v1/log", token=right) for right in ("read", "admin"))
+    cluster.user_event("login", "hunter2")
+    cluster.run(2)
+    assert b"'cat >&2': hunter2" in admin.received()
+    public = reader.received()
+    assert (b"hunter2" in public, b"<hidden>" in public) == (False, True)
+
+
+def test_members_stay_open(cluster):
+    assert "n2" in str(get(cluster, "/v1/members"))
