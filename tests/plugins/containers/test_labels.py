@@ -110,7 +110,7 @@ def test_a_check_of_the_image_can_be_declined(host, engine, kind, value):
 @pytest.mark.parametrize("tags", ['"a,b"', "'a', 'b'", '["a", "b"]'])
 def test_quotes_belong_only_to_free_text(host, engine, tags):
     engine.run("c", {**WEB, "serfd.tags": tags, "serfd.meta.motto": '"x"'})
-    engine.run("d", env=['SERVICE_NAME="web"', f"SERVICE_TAGS={tags}", 'SERVICE_MOTTO="x"'])
+    engine.run("d", {"SERVICE_MOTTO": '"x"'}, env=['SERVICE_NAME="web"', f"SERVICE_TAGS={tags}"])
     found = [(it.name, it.tags, it.meta) for it in host.instances().values()]
     assert found == [("web", ("a", "b"), {"motto": '"x"'})] * 2
 

@@ -41,7 +41,7 @@ def test_it_runs_again_if_the_other_holder_has_crashed_meanwhile(serf_cluster):
 
 def test_it_is_repeated_until_it_succeeds_and_no_follower_is_disturbed(serf_cluster):
     cluster, programs = pair(serf_cluster)
-    programs.load("more", {"web": table("web", follows="ip")}, on="n1")
+    programs.load("more", {"web": table("web", follows="ip", repeat_gained=False)}, on="n1")
     cluster.run(1)
     assert programs.story() == "+web@n1"
     programs.failing.add("+ip@n1")
