@@ -96,7 +96,7 @@ def test_a_stream_ends_at_break_and_reconnects_before_that() -> None:
     async def restart(agent: FakeAgent) -> None:
         await until(lambda: agent.streams)
         agent.emit(Event="user", Name="before", Payload=None)
-        await until(lambda: ("event", {"Coalesce": True, "Name": "go", "Payload": None}) in said())
+        await until(lambda: ("event", {"Coalesce": False, "Name": "go", "Payload": None}) in said())
         agent.stop()
         await until(lambda: not agent.connections)
         await agent.start()

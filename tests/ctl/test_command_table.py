@@ -25,12 +25,12 @@ from tests.fake_agent import HELLO, RecordedAgent, frames, reply
     [
         (
             "go-event",
-            ["event", "deploy", "v1.2"],
+            ["event", "-coalesce", "deploy", "v1.2"],
             "Event 'deploy' dispatched! Coalescing enabled: true\n",
         ),
         (
             "go-event-nopayload",
-            ["event", "-coalesce=false", "deploy"],
+            ["event", "deploy"],
             "Event 'deploy' dispatched! Coalescing enabled: false\n",
         ),
         (
@@ -249,7 +249,7 @@ def test_misuse_prints_the_commands_help(run, argv, message):
 @pytest.mark.parametrize(
     ("name", "argv", "found"),
     [
-        ("go-event", ["event", "-format=json", "deploy", "v1.2"],
+        ("go-event", ["event", "-coalesce=true", "-format=json", "deploy", "v1.2"],
          {"event": "deploy", "coalesce": True}),
         ("go-event-nopayload", ["event", "-coalesce=false", "-format=json", "deploy"],
          {"event": "deploy", "coalesce": False}),
@@ -388,3 +388,14 @@ def test_examples_are_valid_command_lines(command):
     assert words[:2] == ["serfctl", command.name]
     parsed = parse(words[2:], command.options, options_first=command.options_first)
     assert bool(parsed.arguments) <= bool(command.arguments)
+
+
+@pytest.mark.parametrize(
+    ("name", "argv"),
+    [("go-event", ["deploy", "v1.2"]), ("go-event-nopayload", ["-coalesce=false", "deploy"])],
+)
+def test_a_link_named_serf_coalesces_as_serf_does(run, monkeypatch, name, argv):
+    monkeypatch.setattr(sys, "argv", ["/usr/local/bin/serf"])
+    with recorded(name) as agent:
+        run("event", "--rpc-addr", agent.address, *argv)
+    assert agent.received == frames(name, "client")

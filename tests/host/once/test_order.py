@@ -20,7 +20,6 @@ from serfd.wire.serf_messages import UserEventMessage
 from serfd.wire.swim_messages import User
 from tests.host.once.desk import Desk
 from tests.host.snapshots import snapshots
-from tests.system.pages import blocks
 
 __all__ = ["snapshots"]
 
@@ -115,15 +114,10 @@ def give_up_v2_while_a_member_is_down(cluster, desk, *, coalesce):
     cluster.run(90)
 
 
-def test_a_given_up_deploy_does_not_run_last_if_it_is_sent_as_in_the_recipe(cluster, desk):
-    [command] = (it.text for it in blocks("guides/recipes.md") if "deploy v1.2" in it.text)
-    give_up_v2_while_a_member_is_down(cluster, desk, coalesce="-coalesce=false" not in command)
+@pytest.mark.parametrize("coalesce", [True, False])
+def test_a_member_that_returns_does_not_run_a_given_up_deploy_last(cluster, desk, coalesce):
+    give_up_v2_while_a_member_is_down(cluster, desk, coalesce=coalesce)
     assert deploys(desk) == ["v1", "v3"]
-
-
-def test_a_member_that_returns_runs_a_given_up_event_that_does_not_coalesce(cluster, desk):
-    give_up_v2_while_a_member_is_down(cluster, desk, coalesce=False)
-    assert deploys(desk) == ["v1", "v3", "v2"]
 
 
 @pytest.mark.parametrize("coalesce", [True, False])

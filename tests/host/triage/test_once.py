@@ -123,3 +123,21 @@ def test_a_change_of_members_is_skipped_on_one_member(operate):
         "only current user events are skipped on the other members too"
     ]
     assert [op.states(on=it)["member-leave"] for it in ("n1", "n2")] == ["skipped", "failed"]
+
+
+@pytest.mark.parametrize("on", ["n1", "n3"])
+def test_a_superseded_event_that_a_replay_brings_is_listed_and_can_be_retried(operate, on):
+    op = operate(once=True)
+    op.send("v1")
+    op.cluster.fail("n3")
+    fail_everywhere(op, "v2")
+    op.send("v3", wait=5)
+    op.cluster.restart("n3")
+    for event in op.cluster.user_events("n1")[1:]:
+        op.cluster._hosts["n3"].daemon.agent.publish(event)
+    op.wait(10)
+    assert op.done == ["v1", "v3"]
+    assert op.states(on="n3")["v2"] == "failed"
+    assert "has been handled" in refusal(op.retry("v2", on=on))
+    op.retry("v2", on=on, force=True, wait=10)
+    assert op.done == ["v1", "v3", "v2"]
