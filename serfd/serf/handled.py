@@ -27,12 +27,30 @@ DIGESTS_MAX = 2048
 
 _TIME_SIZE = 8
 _DIGEST_SIZE = 16
+_DISTANCE_SIZE = 2
+_LINK_SIZE = _DISTANCE_SIZE + _DIGEST_SIZE - _TIME_SIZE
 
 
 def digest_of(ltime: int, content: bytes) -> bytes:
     """Return the digest of a message."""
     hashed = blake2b(content, digest_size=_DIGEST_SIZE - _TIME_SIZE).digest()
     return ltime.to_bytes(_TIME_SIZE) + hashed
+
+
+def link_to(digest: bytes, ltime: int) -> bytes:
+    """Return how a message with the time `ltime` names an earlier one; empty if that is too old."""
+    distance = ltime - time_of(digest)
+    if not 0 < distance < RING_SIZE:
+        return b""
+    return distance.to_bytes(_DISTANCE_SIZE) + digest[_TIME_SIZE:]
+
+
+def linked_digest(link: bytes, ltime: int) -> bytes | None:
+    """Return the digest that `link_to` has got; None if the link is empty or invalid."""
+    distance = int.from_bytes(link[:_DISTANCE_SIZE])
+    if len(link) != _LINK_SIZE or not 0 < distance < min(ltime, RING_SIZE):
+        return None
+    return (ltime - distance).to_bytes(_TIME_SIZE) + link[_DISTANCE_SIZE:]
 
 
 def is_encoding(data: bytes) -> bool:
@@ -58,7 +76,11 @@ class Handled:
         """Whether a snapshot has told what this node handled in its earlier life."""
 
     def __contains__(self, digest: bytes) -> bool:
-        return digest in self._digests or _time(digest) < self._floor
+        return digest in self._digests or time_of(digest) < self._floor
+
+    def may_have_had(self, digest: bytes) -> bool:
+        """Whether a message is handled, or so old that its digest may have been dropped."""
+        return digest in self._digests or time_of(digest) < self._complete_from
 
     def add(self, digest: bytes, *, at: float | None = -math.inf) -> None:
         """Remember a message that was delivered `at` this time; None adopts the digest."""
@@ -69,18 +91,20 @@ class Handled:
         self.unsaved_count += 1
         # Besides the limit, a digest goes when it is over `RING_SIZE` behind the new one: the
         # ring of recent messages refuses a message of that age anyway.
-        while len(digests) > DIGESTS_MAX or _time(next(iter(digests))) < _time(digest) - RING_SIZE:
+        while (
+            len(digests) > DIGESTS_MAX or time_of(next(iter(digests))) < time_of(digest) - RING_SIZE
+        ):
             oldest, delivered_at = digests.popitem(last=False)
-            self._complete_from = max(self._complete_from, _time(oldest) + 1)
+            self._complete_from = max(self._complete_from, time_of(oldest) + 1)
             # That ring has the messages delivered here, but not the adopted ones. Only a higher
             # floor keeps such a message from being delivered again.
             if delivered_at is None:
-                self._add_all_before(_time(oldest) + 1)
+                self._add_all_before(time_of(oldest) + 1)
 
     def restore(self, encodings: Sequence[bytes], *, clock: int) -> None:
         """Continue from a snapshot; if it has no digests, everything before `clock` is handled."""
         for encoded in encodings or [clock.to_bytes(_TIME_SIZE)]:
-            self._add_all_before(min(_time(encoded), clock))
+            self._add_all_before(min(time_of(encoded), clock))
             for digest in _digests(encoded):
                 self.add(digest, at=None)
         # A clock starts at 1, so a snapshot with that time has seen no message.
@@ -97,9 +121,9 @@ class Handled:
         # Messages from before the member's list is complete count as handled, unless a snapshot has
         # told which ones this node really handled.
         if not self._is_restored:
-            self._add_all_before(min(_time(encoded), clock))
+            self._add_all_before(min(time_of(encoded), clock))
         for digest in _digests(encoded):
-            if _time(digest) < clock:
+            if time_of(digest) < clock:
                 self.add(digest, at=None)
 
     def encoded(self, before: float = math.inf) -> bytes:
@@ -125,5 +149,6 @@ def _digests(encoded: bytes) -> Iterator[bytes]:
     return (encoded[at : at + _DIGEST_SIZE] for at in range(_TIME_SIZE, len(encoded), _DIGEST_SIZE))
 
 
-def _time(digest: bytes) -> int:
+def time_of(digest: bytes) -> int:
+    """Return the Lamport time in a digest."""
     return int.from_bytes(digest[:_TIME_SIZE])

@@ -84,6 +84,8 @@ class UserEventMessage(NamedTuple):
     payload: bytes
     coalesce: bool
     """Whether only the newest of several events with this name matters."""
+    previous: bytes = b""
+    """Names the sender's previous event. Serf sends none, ignores it, and passes it on."""
 
 
 class QueryMessage(NamedTuple):
@@ -277,6 +279,7 @@ _SIMPLE: tuple[Form[Any], ...] = (
         Field("Name", string),
         Field("Payload", raw, IfEmpty.NIL),
         Field("CC", boolean),
+        Field("Prev", raw, IfEmpty.OMITTED),
     ),
     Form(
         QUERY,

@@ -87,7 +87,7 @@ def test_a_prune_right_after_an_exchange_about_the_same_leave_is_not_too_old() -
 
 @pytest.mark.parametrize("heard", [[], [509]], ids=["first events", "later events"])
 def test_events_of_a_state_are_emitted_in_order_though_the_ring_is_not(heard: list[int]) -> None:
-    one = OneNode("n2")
+    one = OneNode("n2", replay_on_join=True)
     for ltime in heard:
         one.hear_serf(user_event(ltime))
     one.effects.clear()
@@ -146,7 +146,7 @@ def test_a_state_with_more_members_than_a_cluster_can_have_is_invalid(
 
 
 def test_between_the_steps_other_inputs_are_handled() -> None:
-    one = OneNode("n2")
+    one = OneNode("n2", replay_on_join=True)
     times = {f"m{n}": 1 for n in range(20 * STEP_MEMBERS)}
     state = PushPullState(1, times, [], 2, [(1, [("late", b"")])], 1)
     one.accept(encode_push_pull([], encode(state), join=False))

@@ -61,12 +61,12 @@ def test_nothing_is_written_twice() -> None:
 def test_a_file_that_has_grown_long_is_replaced() -> None:
     lines = [f"alive: n2 10.0.0.2:{port}" for port in range(1, 6000)]
     assert sum(len(line) + 1 for line in lines) > COMPACTION_SIZE_MIN
-    one = OneNode(remembered=lines)
+    one = OneNode(remembered=lines, replay_on_join=True)
     (effect,) = one.take_effects(WriteSnapshot)
     assert effect.replace
     assert "alive: n2 10.0.0.2:5999" in effect.lines
     assert len(effect.lines) < 10
-    one.hear_serf(user_event(7))
+    one.hear_serf(query(ltime=7))
     assert [effect.replace for effect in one.take_effects(WriteSnapshot)] == [False]
 
 
@@ -92,7 +92,8 @@ def test_the_clocks_of_a_restarted_node_are_later_than_all_it_saw_before() -> No
 
 
 def test_events_and_queries_from_before_the_restart_are_not_emitted_again() -> None:
-    one = OneNode("n2", remembered=PAST)
+    one = OneNode("n2", remembered=PAST, replay_on_join="restart")
+    one.learn_clocks()
     one.hear_serf(user_event(30), user_event(31), query(ltime=20), query(ltime=21))
     emitted = [e.event for e in one.take_effects(Emit)]
     assert [e.ltime for e in emitted if isinstance(e, UserEvent)] == [31]
@@ -111,7 +112,8 @@ def test_an_event_that_is_held_back_during_a_crash_is_emitted_after_the_restart(
     one.hear_serf(user_event(7), later)
     lines = written(one)
     assert replay(lines, rejoin_after_leave=False).event_clock == 7
-    again = OneNode("n2", remembered=lines)
+    again = OneNode("n2", remembered=lines, replay_on_join="restart")
+    again.learn_clocks()
     again.hear_serf(user_event(7), later._replace(coalesce=False))
     again.run_until(1.0)
     assert [event.ltime for event in again.user_events()] == [later.ltime]

@@ -9,8 +9,9 @@ from serfd.config.durations import Seconds
 from serfd.effects import Connect, Emit
 from serfd.errors import CommandError
 from serfd.events import UserEvent
+from serfd.serf.event_order import EventOrder
 from serfd.serf.recent_ring import KEPT_SIZE_MAX
-from serfd.serf.user_events import EVENT_SIZE_MAX, QUEUED_MAX, EventOrder, EventSender
+from serfd.serf.user_events import EVENT_SIZE_MAX, QUEUED_MAX, EventSender
 from serfd.wire.push_pull_state import PushPullState
 from serfd.wire.serf_messages import UserEventMessage, encode
 from tests.contexts import new_context
@@ -157,7 +158,7 @@ def test_events_held_back_are_emitted_in_order_when_a_join_skips_what_is_missing
 
 
 def test_an_event_that_is_longer_than_any_agent_may_send_is_dropped() -> None:
-    one = OneNode("n2")
+    one = OneNode("n2", replay_on_join=True)
     one.effects.clear()
     one.hear_serf(UserEventMessage(5, "eé", bytes(EVENT_SIZE_MAX - 2), coalesce=False))
     events = [("é", bytes(EVENT_SIZE_MAX)), ("f", b"")]

@@ -50,15 +50,15 @@ def test_a_state_that_arrives_before_the_join_repeats_nothing():
     assert sorted(handled(process)) == ["new", "new?"]
 
 
-@pytest.mark.parametrize(("snapshots", "again"), [(False, ["old"]), (True, [])])
-def test_without_a_join_list_only_a_snapshot_keeps_old_events_from_being_repeated(snapshots, again):
+@pytest.mark.parametrize("snapshots", [False, True])
+def test_a_member_without_a_join_list_repeats_no_old_event(snapshots):
     cluster = make(2, 1, snapshots=snapshots)
     send(cluster, "n1", "old")
     cluster.run(30)  # Gossip about it ends.
     process = cluster.restart("n0", rejoin=False)
     cluster.run_until(cluster.all_list_all, 100)
     cluster.run(60)
-    assert handled(process) == again
+    assert handled(process) == []
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,9 @@ def test_a_snapshot_tells_what_was_handled(appended, new):
     one.hear_serf(user_event(7), query(ltime=7))
     lines = written(one) + appended
     later = written(OneNode("n2", remembered=lines))
-    one = OneNode("n2", remembered=later if "event-clock: 7" in later else lines + later)
+    lines = later if "event-clock: 7" in later else lines + later
+    one = OneNode("n2", remembered=lines, replay_on_join=True)
+    one.learn_clocks(asked=False)
     for ltime in (3, 7, 8):
         one.hear_serf(user_event(ltime), query(ltime=ltime))
     one.run_until(1.0)
