@@ -42,6 +42,7 @@ from cluster import (
     until,
 )
 from crowds import intake, merge, storm
+from default_path import default_path
 from events import event, events, query, query_command
 from failures import fail_after, fail_after_simulated
 from footprint import connections, ctl, start, stats
@@ -247,7 +248,7 @@ BENCHMARKS = {
         idle, ctl, start, stats, connections, join, storm, intake, merge, kill, leave, exchange,
         simulator, fail_after, fail_after_simulated,
         events, event, query, query_command, members_rpc, subscribers, slow_handler,
-        script, plugins, plugin_memory, unruly,
+        script, default_path, plugins, plugin_memory, unruly,
     )
 }  # fmt: skip
 
