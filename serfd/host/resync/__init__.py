@@ -10,6 +10,9 @@ For each such plugin, a `ResyncRecord` has every state that the plugin may hold:
 When the plugin is idle, its `Resync` compares the record with the live members, and makes up the
 calls that take away every state that is no longer true.
 
+With `resync_members = true`, that includes the calls that have failed. By default, a call that has
+been given up counts as a success here, and the record notes an end or a reap before its call.
+
 Terms:
 
 - A *state* of a member is its address and, for a plugin with `member_update`, its tags and
