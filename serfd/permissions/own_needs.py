@@ -10,8 +10,8 @@ def declare_own_needs(config: Config, needs: Needs) -> None:
     needs.listen(config.rpc_addr, "listens at `rpc_addr`", group=config.rpc_socket_group)
     if config.state_dir:
         needs.directory(config.state_dir, "keeps its files in `state_dir`")
-    if config.snapshot_path:
-        needs.file(config.snapshot_path, "writes `snapshot_path`")
+    if config.snapshot_file:
+        needs.file(config.snapshot_file, "writes `snapshot_path`")
     if config.tags_file:
         needs.file(config.tags_file, "writes `tags_file`")
     if config.keyring_file and not config.keys_from_file_only:

@@ -82,6 +82,7 @@ class PluginNode:
             self._wait.coroutine(self.daemon.stop())
         finally:
             self._simulation.stop(self.name)
+            _ = self.daemon.close()
             self.end()
 
     def end(self) -> None:

@@ -67,6 +67,11 @@ class OutcomeNotes:
             return
         self._notes[_key_of(event)] = OutcomeNote(event, state, detail, self._seconds())
 
+    def forget(self, event: object) -> None:
+        """Remove the note of an event, if it has one."""
+        if type(event) is UserEvent:
+            self._notes.pop(_key_of(event), None)
+
     def keep(self, note: OutcomeNote) -> None:
         """Make a note the last to be evicted, because somebody is waiting for its event."""
         self._notes.renew(_key_of(note.event), note)
@@ -76,7 +81,7 @@ class OutcomeNotes:
         return self._seconds() - note.time
 
     def lose_runs(self) -> None:
-        """Mark running scripts as unknown, because the process that would report them has ended."""
+        """Mark running posts as unknown, because the process that would report them has ended."""
         for note in self._notes.values():
             if note.state is OutcomeState.RUNNING:
                 note.state = OutcomeState.UNKNOWN

@@ -1,0 +1,52 @@
+"""`Fate`: what has been done for one event of a mailbox, by a hook, by scripts or by a post.
+
+It is stored beside its event, so after a restart it alone says what may still run. An event that
+merely waits has none.
+"""
+
+from collections.abc import Mapping
+from typing import Literal, TypeAlias
+
+from msgspec import Struct
+
+HOOK = ""
+"""The key of the record for the call of a hook, which includes a webhook's post."""
+
+
+class RunRecord(Struct, frozen=True, omit_defaults=True):
+    """What has become of a hook's call, or of one script for one part of an event."""
+
+    handler: str = ""
+    """A digest of the script's command line, since that may hold a secret."""
+    state: Literal["waiting", "running", "succeeded", "failed"] = "waiting"
+    token: str = ""
+    """Names the script's last execution, whose exit status may outlast the daemon."""
+    failures: int = 0
+    cut_offs: int = 0
+    """How many executions have ended without an exit status, as in a reboot."""
+    error: str = ""
+    output: str = ""
+    is_silent: bool = False
+    """Whether the script has failed without error output, and so may only be a filter."""
+
+
+Runs: TypeAlias = Mapping[str, RunRecord]
+
+
+class Fate(Struct, frozen=True, omit_defaults=True):
+    """The state of an event that has begun, or is about to."""
+
+    runs: dict[str, RunRecord] = {}
+    allowed_in: str = ""
+    """The boot in which the event may begin without a further sync. A kill loses no write, so in
+    that boot `runs` is complete. After a power cut, the event may have begun."""
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether a hook or a script is known to have started for the event."""
+        return any(record.state != "waiting" for record in self.runs.values())
+
+
+NO_RUNS: Runs = {}
+UNTOUCHED = Fate()
+IN_HOOK = Fate({HOOK: RunRecord(state="running")})

@@ -1,0 +1,77 @@
+"""`Keeping`: what a plugin's options promise about its events across a restart."""
+
+from typing import NamedTuple
+
+from serfd.agent.mailbox import Lost, Pending
+from serfd.config.outside_types import typed
+from serfd.events import UserEvent
+from serfd.host.loading.building import LoadedPlugin
+
+WITH_HANDLERS = ("script", "webhook")
+"""The bundled plugins that have handlers. Others only pass events on, or start jobs."""
+
+
+class Keeping(NamedTuple):
+    """What a mailbox stores if the daemon has a `state_dir`."""
+
+    user_events: bool = False
+    changes: bool = False
+    """Whether changes of members and services are stored. For hooks, catching up replaces that."""
+    is_durable: bool = False
+    """Whether stored events run however old they are, and even if they had begun."""
+    guards_hook: bool = False
+    """Whether a user event begins with its hook, and not only with one of its scripts."""
+
+    @property
+    def marks(self) -> bool:
+        """Whether the journal must say which user events have begun."""
+        return self.user_events and not self.is_durable
+
+    def stores(self, event: Pending) -> bool:
+        """Return whether an event gets a row in the journal."""
+        return self.user_events if isinstance(event, UserEvent | Lost) else self.changes
+
+
+def keeping_of(plugin: LoadedPlugin) -> Keeping:
+    """Return what a plugin's mailbox stores."""
+    is_script = plugin.is_bundled and plugin.options.plugin == "script"
+    guards_hook = handles_user_events(plugin) and not is_script
+    if plugin.options.durable is None:
+        is_stored = is_script or (guards_hook and not has_stand_ins(plugin))
+        return Keeping(user_events=is_stored, changes=is_script, guards_hook=guards_hook)
+    is_durable = plugin.options.durable
+    return Keeping(
+        user_events=is_durable and "user_event" in plugin.hooks,
+        changes=is_durable,
+        is_durable=is_durable,
+        guards_hook=guards_hook,
+    )
+
+
+def stores_failures(plugin: LoadedPlugin) -> bool:
+    """Return whether a plugin's failed events outlast the daemon."""
+    if plugin.options.event_retries:
+        return True
+    if plugin.options.durable is None:
+        return not plugin.is_bundled or keeping_of(plugin).user_events
+    return plugin.options.durable
+
+
+def handles_user_events(plugin: LoadedPlugin) -> bool:
+    """Return whether a plugin does something for user events that must be done once."""
+    has_handlers = not plugin.is_bundled or plugin.options.plugin in WITH_HANDLERS
+    return has_handlers and "user_event" in plugin.hooks
+
+
+def has_stand_ins(plugin: LoadedPlugin) -> bool:
+    """Return whether one member's call stands for all. `webhook` has a `once` of its own."""
+    if plugin.options.once:
+        return True
+    return plugin.is_bundled and typed(plugin.table.get("once"), bool) is True
+
+
+def repeats_cut_off(plugin: LoadedPlugin) -> bool:
+    """Return whether a call is repeated after a reload or the end of its process has cut it off."""
+    options = plugin.options
+    # A bundled plugin knows what an earlier attempt has left running.
+    return bool(options.durable or options.once or options.event_retries or plugin.is_bundled)
