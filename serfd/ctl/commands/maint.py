@@ -81,7 +81,7 @@ def _check_options(given: Parsed) -> None:
     """Raise Misuse if the options contradict each other or are incomplete."""
     if given.flag("enable") == given.flag("disable"):
         raise Misuse("Either -enable or -disable must be specified.")
-    if given.arguments or ("service" in given.values and not given.text("service")):
+    if "service" in given.values and not given.text("service"):
         raise Misuse("Name the instance with -service ID.")
     if "node" in given.values and not given.text("node"):
         raise Misuse("Name the member with -node NAME.")
@@ -114,7 +114,7 @@ def _request(given: Parsed) -> Request[Any, Any]:
         )
     else:
         request = commands.undrain(instance, timeout=timeout, delay=given.seconds("delay", 0.0))
-    if node := given.text("node"):  # a command of its own, which an older agent cannot mistake
+    if node := given.text("node"):
         user = os.environ.get("SUDO_USER") or os.environ.get("USER", "")
         fields = {"By": user, "Enable": enable, "Node": node, "Wait": given.flag("wait")}
         command = "member-maintenance" + ("-until-gone" if given.flag("until-gone") else "")

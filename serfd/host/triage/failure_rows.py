@@ -68,7 +68,9 @@ class FailureRows:
 
     def write(self) -> None:
         """Pass the changes of the logbook to the journal."""
-        failed = self._book.failed
+        # A filter such as grep fails all day, and its events must not stay on the disk.
+        listed = self._book.failed.items()
+        failed = {identity: entry for identity, entry in listed if not entry.failure.is_silent}
         gone = [identity for identity in self._stored if identity not in failed]
         changes: dict[str, bytes | None] = {self._stored.pop(each).name: None for each in gone}
         last_rank = 0
