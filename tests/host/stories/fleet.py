@@ -53,9 +53,8 @@ class Joining(JoinOnce):
         fleet = self._fleet
         if others := [name for name in fleet.up if name != self._agent.name]:
             with suppress(JoinFailed):
-                await self._agent.join(
-                    [fleet.rng.choice(others)], replay=fleet.setup.joining == "replay"
-                )
+                replay = fleet.setup.joining == "replay" or self._agent.event_intake.replays_on_join
+                await self._agent.join([fleet.rng.choice(others)], replay=replay)
                 self._is_over = True
 
 
@@ -116,7 +115,7 @@ class Fleet(ExitStack):
             failure.raiseException()
 
     def send(self, member, name, *, coalesces):
-        event = Event(len(self.record.events), name, coalesces)
+        event = Event(len(self.record.events), name, coalesces, sender=member, sent_at=self.sim.now)
         self.record.events.append(event)
         self.sim.user_event(member, name, b"%d" % event.number, coalesce=coalesces)
         self.record.note(member, "SENDS", event)
@@ -167,7 +166,7 @@ class Fleet(ExitStack):
         def end():
             if self._daemons.get(member) is daemon:
                 self.sim.stop(member)
-                daemon.close()
+                self._close(member)
                 self._end(member, down_for)
 
         self.record.note(member, "LEAVES" if leaves else "STOPS")
@@ -278,12 +277,18 @@ class Fleet(ExitStack):
             life.mailbox = dict.fromkeys(life.earlier.stored(), life.began)
         self._observe(process := self.sim.processes[member], life)
         daemon = self._daemons[member] = VirtualDaemon(
-            self._machine(process), self._config(member), lambda it: Joining(it, self)
+            self._machine(process), self._config(member), self._joining
         )
         self._begin(run())
 
     def _machine(self, process):
         return VirtualMachine(self.sim, process)
+
+    def _joining(self, agent):
+        return Joining(agent, self)
+
+    def _close(self, member):
+        self._daemons[member].close()
 
     def _end(self, member, down_for=None):
         self.record.note(member, "has ended")
@@ -328,6 +333,8 @@ class Fleet(ExitStack):
         for member in self.serving:
             daemon, statuses = self._daemons[member], self._lives[member].statuses
             agent, (stats,) = daemon.agent, daemon.host.stats()
+            if agent.outages.has_met_peer:
+                self._lives[member].met_at = min(self._lives[member].met_at, self.sim.now)
             # A stall is measured in real time, and so depends on the machine.
             problems = [
                 it for it in agent.problems() if it.subject == PLUGIN and it.kind != "stall"

@@ -29,6 +29,8 @@ class Event:
     coalesces: bool
     ltime: int = 0
     calls: list["Call"] = field(default_factory=list)
+    sender: str = ""
+    sent_at: float = 0.0
 
     def __repr__(self):
         return f"{self.name} #{self.number} (time {self.ltime})"
@@ -59,6 +61,12 @@ class Life:
     ended: float = inf
     is_killed: bool = False
     has_left: bool = False
+    has_lost_power: bool = False
+    boot: str = ""
+    met_at: float = inf
+    """When it had first merged another member's state, as far as the statuses show."""
+    listed: set[Event] = field(default_factory=set)
+    """The events that it lists as failed when the story ends."""
     accepted: dict[Event, float] = field(default_factory=dict)
     coalesced: list[Event] = field(default_factory=list)
     """Those of the accepted events that came with the flag, which a replay lacks."""
@@ -130,6 +138,12 @@ class Cut(NamedTuple):
     ended: float
 
 
+class FullDisk(NamedTuple):
+    member: str
+    began: float
+    ended: float
+
+
 @dataclass
 class Order:
     """An operator's retry or skip of an event, which the daemon has not refused."""
@@ -159,6 +173,9 @@ class Record:
         self.events, self.lives, self.calls, self.cuts = [], [], [], []
         self.retries, self.skips = [], []
         self.waits_of_clients = []
+        self.full_disks = []
+        self.kept = set()
+        """The events that some member still has for a replay when the story ends."""
         self.losses = []
         """From when to when packets were lost."""
         self.warnings = []

@@ -40,6 +40,9 @@ class Story:
     steps: dict[str, int]
     """The weight of each step."""
     judges: list
+    fleet_type = Fleet
+    coalesces = True
+    """Whether some events may be replaced by newer ones."""
 
     def __init__(self, seed):
         self.seed, self.rng = seed, (rng := Random(f"{type(self).__name__} {seed}"))
@@ -58,7 +61,7 @@ class Story:
 
     def play(self):
         """Return the violations of the invariants."""
-        with Fleet(self.setup, self.seed) as self.fleet:
+        with self.fleet_type(self.setup, self.seed) as self.fleet:
             self.record = self.fleet.record
             self.tell()
             self._come_to_rest()
@@ -89,7 +92,7 @@ class Story:
         is_favored = favorite in fleet.serving and rng.random() < 0.6
         member = favorite if is_favored else rng.choice(fleet.serving)
         name = rng.choice(["deploy", "deploy", "flush", "job", "job"])
-        event = fleet.send(member, name, coalesces=name != "job")
+        event = fleet.send(member, name, coalesces=self.coalesces and name != "job")
         if (luck := rng.random()) < 0.12:
             (fleet.hooks.poisoned if luck < 0.04 else fleet.hooks.flaky).add(event)
 
