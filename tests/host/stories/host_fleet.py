@@ -3,6 +3,8 @@
 from collections import Counter
 from math import inf
 
+from twisted.internet.defer import execute
+
 from serfd.config.load import load
 from serfd.effects import WriteSnapshot
 from serfd.storage.snapshot_file import SnapshotFile
@@ -76,13 +78,13 @@ class HostFleet(Fleet):
             super()._run_daemon(member)
 
     def _machine(self, process):
-        def run(*args, **kwargs):
+        def run(_pool, function, /, *args, **kwargs):  # a real thread would only take longer
             with disk.in_use():
-                return in_thread(*args, **kwargs)
+                return execute(function, *args, **kwargs)
 
         machine, disk = VirtualMachine(self.sim, process), self._disks[process.key]
         machine.boot_id = self._lives[process.key].boot = f"boot {self._boots[process.key]}"
-        in_thread, machine.threads.run = machine.threads.run, run
+        machine.threads.run = run
         return machine
 
     def _joining(self, agent):
