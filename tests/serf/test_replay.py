@@ -219,6 +219,28 @@ def test_a_restart_replays_nothing_from_a_member_that_is_unmet_since_the_boot():
     assert (names(one), missed) == ([], ["poweroff"])
 
 
+@pytest.mark.parametrize("by_gossip", [False, True])
+def test_a_missed_event_that_the_first_peer_lacks_is_reported_too(by_gossip):
+    cluster = make(3, 1, snapshots=True)
+    cluster.stop("n0")
+    cluster.run(0.1 if by_gossip else 40)
+    with cluster.partition(["n1"]):
+        cluster.user_event("n1", "stale")
+        cluster.user_event("n2", "seen")
+        cluster.run(0.1 if by_gossip else 1.5)
+        back = cluster.restart("n0", rejoin=False)
+        if by_gossip:
+            back.node.layer.refuse_replay()
+        missed = []
+        back.node.layer.event_receiver.notify_missed = missed.extend
+        cluster.join("n0", "n2")
+        cluster.run(0.1)
+    cluster.run(0.5)
+    cluster.user_event("n2", "new")
+    cluster.run(60)
+    assert (emitted(back), sorted(event.name for event in missed)) == (["new"], ["seen", "stale"])
+
+
 def test_a_restart_into_another_cluster_replays_nothing():
     one = OneNode("n9", remembered=MEMBER)
     one.node.layer.resume(unmet=frozenset())

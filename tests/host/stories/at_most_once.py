@@ -40,9 +40,10 @@ def vanished_events(record):
             has_ended = any(call.has_worked and call.life in lives for call in event.calls)
             if has_ended or event in last.listed or _may_be_unwritten(record, lives, event):
                 continue
-            if any(event in life.accepted and not _is_unsynced(life, event) for life in lives):
+            holders = [life for life in lives if event in life.accepted]
+            if not all(_is_unsynced(life, event) for life in holders):
                 yield f"{last} has accepted {event}, and neither ends nor lists it"
-            elif event in record.kept and _is_missed(lives, event):
+            elif not holders and event in record.kept and _is_missed(lives, event):
                 yield f"{last} has missed {event}, and neither runs nor lists it"
 
 
