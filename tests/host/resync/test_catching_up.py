@@ -88,6 +88,13 @@ def test_false_makes_up_nothing(cluster, inventory):
     assert inventory.ends == []
 
 
+def test_false_at_the_top_level_holds_for_scripts_too(serf_cluster, tmp_path):
+    cluster = serf_cluster(2, state_dir=str(tmp_path), resync_members=False)
+    cluster.load("script", handlers=[f"member-join=cat >> {tmp_path}/joins"])
+    cluster.run(10)
+    assert not (tmp_path / "joins").exists()
+
+
 def test_a_script_hears_of_a_failure_during_a_restart(cluster, tmp_path):
     pages = tmp_path / "pages"
     cluster.load("script", handlers=[f"member-failed=cut -f1 >> {pages}; false"])
