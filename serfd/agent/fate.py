@@ -1,7 +1,7 @@
 """`Fate`: what has been done for one event of a mailbox, by a hook, by scripts or by a post.
 
 It is stored beside its event, so after a restart it alone says what may still run. An event that
-merely waits has none.
+merely waits has none, unless it is a webhook's.
 """
 
 from collections.abc import Mapping
@@ -40,6 +40,8 @@ class Fate(Struct, frozen=True, omit_defaults=True):
     allowed_in: str = ""
     """The boot in which the event may begin without a further sync. A kill loses no write, so in
     that boot `runs` is complete. After a power cut, the event may have begun."""
+    arrived_at: float = 0.0
+    """For a webhook, when the event reached this member, in seconds since 1970; else 0."""
 
     @property
     def has_begun(self) -> bool:

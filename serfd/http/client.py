@@ -90,6 +90,7 @@ class HttpPost:
         self._connection = connection
         self._path = path
         self._headers = headers
+        self._has_connected = False
 
     def run(self, body: bytes, headers: Mapping[str, str] = {}) -> HttpReply:
         """Make the request and block until the answer; an error is a reply without a status."""
@@ -101,6 +102,7 @@ class HttpPost:
         exchange = Exchange("POST", self._path, headers, body, body_max=0)
         try:
             connection.connect()
+            self._has_connected = True
             connection.sock.sendall(exchange.request)
             while (response := exchange.received(_next_bytes(connection.sock))) is None:
                 pass

@@ -6,6 +6,7 @@ from serfd.agent.mailbox import Lost, Pending
 from serfd.config.outside_types import typed
 from serfd.events import UserEvent
 from serfd.host.loading.building import LoadedPlugin
+from serfd.host.loading.webhook_table import user_filters
 
 WITH_HANDLERS = ("script", "webhook")
 """The bundled plugins that have handlers. Others only pass events on, or start jobs."""
@@ -21,11 +22,18 @@ class Keeping(NamedTuple):
     """Whether stored events run however old they are, and even if they had begun."""
     guards_hook: bool = False
     """Whether a user event begins with its hook, and not only with one of its scripts."""
+    posted: frozenset[str] | None = None
+    """For a webhook, the filters of the user events that it posts. It gets no others, and the
+    time of their arrival is stored too."""
 
     @property
     def marks(self) -> bool:
         """Whether the journal must say which user events have begun."""
         return self.user_events and not self.is_durable
+
+    def wants(self, event: UserEvent) -> bool:
+        """Return whether a user event may enter the mailbox."""
+        return self.posted is None or not self.posted.isdisjoint(("user", f"user:{event.name}"))
 
     def stores(self, event: Pending) -> bool:
         """Return whether an event gets a row in the journal."""
@@ -36,15 +44,20 @@ def keeping_of(plugin: LoadedPlugin) -> Keeping:
     """Return what a plugin's mailbox stores."""
     is_script = plugin.is_bundled and plugin.options.plugin == "script"
     guards_hook = handles_user_events(plugin) and not is_script
+    is_webhook = plugin.is_bundled and plugin.options.plugin == "webhook"
+    posted = user_filters(plugin.table) if is_webhook else None
     if plugin.options.durable is None:
         is_stored = is_script or (guards_hook and not has_stand_ins(plugin))
-        return Keeping(user_events=is_stored, changes=is_script, guards_hook=guards_hook)
+        return Keeping(
+            user_events=is_stored, changes=is_script, guards_hook=guards_hook, posted=posted
+        )
     is_durable = plugin.options.durable
     return Keeping(
         user_events=is_durable and "user_event" in plugin.hooks,
         changes=is_durable,
         is_durable=is_durable,
         guards_hook=guards_hook,
+        posted=posted,
     )
 
 

@@ -176,9 +176,7 @@ def test_a_reload_switches_the_setting(cluster, receiver, table, own_process, in
     ("change", "error"),
     [
         ({"once": False}, "in_order needs once = true"),
-        ({"events": ["user", "problems"]}, "user events only, but events contains 'problems'"),
-        ({"events": ["*"]}, "user events only"),
-        ({"once_tags": {"role": "web"}}, "in_order excludes once_tags"),
+        ({"events": ["problems"]}, "in_order is for user events, but events has none"),
     ],
 )
 def test_settings_that_rule_out_the_order_are_refused(cluster, table, change, error):

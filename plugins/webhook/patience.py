@@ -1,0 +1,38 @@
+"""`Patience`: decides whether a user event goes on waiting for the receiver. It has no I/O.
+
+If nothing was sent, or the receiver says that it is busy, the event cannot be at fault, and waits
+long. But a post that crashes the application behind a proxy gets 502 or no answer each time, and
+must not hold up the later events for a day.
+"""
+
+from serfd.hooks import HttpReply
+
+from .timing import DOUBT_WAIT, OUTAGE_WAIT
+
+_BUSY = (429, 503)
+_DOUBTFUL = (0, 502, 504)
+
+
+class Patience:
+    """Follows the attempts to post one user event. Times are in seconds since 1970."""
+
+    def __init__(self, arrived_at: float) -> None:
+        self._arrived_at = arrived_at
+        self._doubtful_for = 0.0
+        self._doubtful_at: float | None = None
+        """The time of the last attempt, if the event may have caused its failure."""
+        self._is_awaited = False
+        """Whether the last attempt has failed in a way that is worth waiting out."""
+
+    def note(self, reply: HttpReply, now: float, *, was_sent: bool) -> None:
+        """Record a failed attempt."""
+        if self._doubtful_at is not None:
+            self._doubtful_for += max(0.0, now - self._doubtful_at)
+        is_doubtful = was_sent and reply.status in _DOUBTFUL
+        self._doubtful_at = now if is_doubtful else None
+        self._is_awaited = is_doubtful or not was_sent or reply.status in _BUSY
+
+    def lasts(self, now: float) -> bool:
+        """Whether the event waits for a further attempt."""
+        is_in_time = now < self._arrived_at + OUTAGE_WAIT and self._doubtful_for < DOUBT_WAIT
+        return self._is_awaited and is_in_time

@@ -1,0 +1,155 @@
+"""A `webhook` with only the required keys loses no user event, and keeps their order."""
+
+from datetime import datetime
+
+import pytest
+
+from tests.host.triage.operating import Operator
+from tests.plugins.webhook.test_in_order import posted, send
+from tests.plugins.webhook.webhook_host import webhook
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def load(serf_cluster, receiver):
+    """Return a function that starts a cluster whose members all post deploys."""
+
+    def start(size=1, events=("user:deploy",), **table):
+        cluster = serf_cluster(size)
+        url = f"http://{receiver.address}/"
+        cluster.load("webhook", on=cluster.names, url=url, events=list(events), **table)
+        return cluster
+
+    return start
+
+
+def refuse(receiver, text, status):
+    """Refuse the posts of one event, and return the list of the members that try it."""
+    tried = []
+
+    def refuses(post):
+        if post.get("text") == text:
+            tried.append(post["node"])
+        return post.get("text") == text
+
+    receiver.refuses, receiver.refusal = refuses, (status, {})
+    return tried
+
+
+def test_events_wait_for_the_receiver_and_across_a_restart_with_their_time(load, receiver):
+    cluster = load()
+    receiver.unplug()
+    began = cluster.plugin("webhook")._agent.wall_clock()
+    send(cluster, "v1", "v2")
+    cluster.run(900)
+    with cluster.errors_allowed():
+        cluster.restart("n1")
+    receiver.plug_in()
+    cluster.run(70)
+    posts = receiver.posts()
+    assert [post["text"] for post in posts] == ["v1", "v2"]
+    assert all(datetime.fromisoformat(post["time"]).timestamp() - began < 2 for post in posts)
+
+
+def test_events_of_other_names_take_no_room_and_stay_off_the_disk(load, receiver):
+    cluster = load()
+    receiver.unplug()
+    send(cluster, "v1")
+    send(cluster, "unwanted-marker", name="rotate")
+    assert cluster.stats("webhook").waiting == 1
+    folder = cluster.plugin("webhook")._agent.state_dir.parent
+    stored = b"".join(path.read_bytes() for path in folder.rglob("*") if path.is_file())
+    assert (b"deploy" in stored, b"unwanted-marker" in stored) == (True, False)
+    receiver.plug_in()
+    assert posted(cluster, receiver) == ["v1"]
+
+
+@pytest.mark.parametrize(
+    ("status", "table", "seconds"),
+    [(502, {}, 600), (500, {}, 15), (503, {"hook_timeout": "60s"}, 45)],
+)
+def test_an_event_that_keeps_failing_holds_up_the_next_only_for_a_time(
+    load, receiver, status, table, seconds
+):
+    cluster = load(**table)
+    refuse(receiver, "v1", status)
+    with cluster.errors_allowed():
+        send(cluster, "v1", "v2")
+        assert posted(cluster, receiver, seconds) == []
+        assert posted(cluster, receiver, 120) == ["v2"]
+    assert Operator(cluster, "webhook").rows()["v1"]["state"] == "failed"
+
+
+def test_patience_with_a_busy_receiver_ends_after_a_day():
+    patience = webhook.events.everywhere.Patience(1000.0)
+    patience.note(webhook.posting.HttpReply("busy", 503), 2000.0, was_sent=True)
+    assert (patience.lasts(87_399.0), patience.lasts(87_400.0)) == (True, False)
+
+
+def test_a_waiting_event_can_be_skipped(load, receiver):
+    cluster = load()
+    operator = Operator(cluster, "webhook")
+    refuse(receiver, "v1", 503)
+    send(cluster, "v1", "v2")
+    cluster.run(100)
+    operator.skip("v1")
+    assert posted(cluster, receiver, 60) == ["v2"]
+
+
+def test_a_member_that_was_cut_off_reports_no_false_failures_afterwards(load, receiver):
+    cluster = load(3, events=["user:deploy", "member-failed"])
+    cluster.unload("webhook", on=["n2", "n3"])
+    receiver.unplug()
+    send(cluster, "v1")
+    with cluster.partition("n1"):
+        cluster.run(120)
+    receiver.plug_in()
+    cluster.run(90)
+    assert [post["event"] for post in receiver.posts()] == ["user"]
+
+
+@pytest.mark.parametrize("events", [["user:deploy"], ["user:deploy", "member-failed"]])
+def test_with_once_an_event_that_waits_is_not_overtaken(load, receiver, events):
+    cluster = load(3, events, once=True)
+    refuse(receiver, "v1", 503)
+    send(cluster, "v1", "v2", "v3")
+    assert posted(cluster, receiver, 200) == []
+    receiver.refuses = lambda post: False
+    assert posted(cluster, receiver, 60) == ["v1", "v2", "v3"]
+    cluster.fail("n3")
+    cluster.run(20)
+    assert [post["event"] for post in receiver.posts()] == events[1:]
+
+
+@pytest.mark.parametrize(
+    ("status", "table", "members"), [(400, {}, 1), (403, {}, 3), (400, {"in_order": True}, 5)]
+)
+def test_with_once_few_members_try_a_refused_event(load, receiver, status, table, members):
+    cluster = load(5, once=True, **table)
+    tried = refuse(receiver, "v1", status)
+    with cluster.errors_allowed():
+        send(cluster, "v1", "v2")
+        assert posted(cluster, receiver, 40) == ["v2"]
+    assert len(set(tried)) == members
+
+
+def test_only_members_with_the_once_tags_post_in_order(load, receiver):
+    cluster = load(3, once=True, once_tags={"role": "ops"})
+    for name in ("n2", "n3"):
+        cluster.update_tags(name, role="ops")
+        send(cluster, name)
+        cluster.run(10)
+        assert [(post["text"], post["node"]) for post in receiver.posts()] == [(name, name)]
+        cluster.update_tags(name, role=None)
+
+
+@pytest.mark.parametrize("format_", ["slack", "alertmanager"])
+def test_receivers_for_people_get_problems(serf_cluster, receiver, format_):
+    cluster = serf_cluster(2)
+    cluster.load("webhook", url=f"http://{receiver.address}/", format=format_)
+    cluster.set_service("n2", "web", port=80)
+    cluster.run(40)
+    cluster.set_service("n2", "web", "critical")
+    cluster.run(40)
+    assert "web" in str(receiver.posts())
