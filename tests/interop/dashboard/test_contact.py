@@ -220,6 +220,7 @@ def test_the_log_appears_after_a_login(dashboard: Dashboard) -> None:
 
 def test_the_log_has_each_line_once_after_a_new_connection(dashboard: Dashboard) -> None:
     page = dashboard.open("node")
+    log_in(page, "read")
     started = page.locator(".log span", has_text="serving at")
     expect(started).to_have_count(1)
     config = dashboard.agent.folder / "lb1.toml"

@@ -34,7 +34,9 @@ def test_it_works_behind_nginx_and_tells_when_only_nginx_answers(
         agent.join(agents.start("serfd", "web1", LOCAL))
         expect(row(page, "web1")).to_contain_text("alive")
         expect(submit(dashboard.open("send"), "Event", name="hello")).to_have_text("Sent hello.")
-        expect(dashboard.open("node").locator(".log")).to_contain_text("serving at")
+        node_page = dashboard.open("node")
+        log_in(node_page, "read")
+        expect(node_page.locator(".log")).to_contain_text("serving at")
 
         agent.signal(signal.SIGSTOP)
         expect(notice).to_contain_text("This node does not answer", timeout=15_000)

@@ -141,13 +141,13 @@ def test_prometheus_gets_targets_but_not_from_a_node_that_sees_nobody(cluster):
 
 
 def test_the_log_is_a_stream(cluster):
-    client = follow(cluster, "/v1/log?level=warn")
+    client = follow(cluster, "/v1/log?level=warn", token="read")
     cluster.plugin()._agent.logger.warning("the disk is full")
     cluster.plugin()._agent.logger.info("never mind")
     cluster.run(1)
     lines = [data["line"] for _, kind, data in client.records() if kind == "log"]
     assert [("disk is full" in line, "never mind" in line) for line in lines] == [(True, False)]
-    assert ask(cluster, "GET", "/v1/log?level=loud").status == 400
+    assert ask(cluster, "GET", "/v1/log?level=loud", token="read").status == 400
 
 
 def test_only_administrators_see_debug_lines(cluster):

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow  # together they take several seconds
 @pytest.fixture
 def cluster(serf_cluster):
     cluster: SerfCluster = serf_cluster(4)
-    cluster.load("http")
+    cluster.load("http", anonymous="write")  # which sees payloads
     return cluster
 
 
