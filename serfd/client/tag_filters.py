@@ -22,4 +22,5 @@ def _anchored(pattern: str) -> str:
     is_text = isinstance(pattern, str)  # agents also accept None and bytes
     if not is_text or re.search(_ANCHOR, re.sub(_LITERAL, "", pattern)):
         return pattern
-    return f"^(?:{pattern})$" if "|" in pattern else f"^{pattern}$"
+    # Members match an anchored word without loading an engine for patterns.
+    return f"^{pattern}$" if re.fullmatch(r"[\w-]+", pattern) else f"^(?:{pattern})$"

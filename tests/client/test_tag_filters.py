@@ -51,3 +51,9 @@ def test_a_plugins_query_and_the_kits_reach_only_the_role_that_they_name(serf_cl
     cluster.run(10)
     assert asker.reached == ["n2"]
     assert cluster.query("restart", tags={"role": "db"}, source="n1") == {"n2": b"done"}
+
+
+def test_an_invalid_pattern_stays_invalid():
+    sent = commands.query("load", tags={"role": "*"}).body["FilterTags"]["role"]
+    with pytest.raises(ValueError, match="repetition"):
+        matcher(sent, whole=False)

@@ -40,7 +40,7 @@ def test_a_stranger_is_refused_and_named_until_this_node_joins_it(network):
     cluster.join("n1", "n0")
     cluster.run(30)
     assert (alive(cluster), alive(cluster, "n1")) == (["n0"], ["n1"])
-    assert causes(cluster) == [f"this node has no key, and refuses public senders: {PUBLIC}"]
+    assert causes(cluster) == [f"this node asks for no key, so it refuses public senders: {PUBLIC}"]
     cluster.join("n0", "n1")
     cluster.run(60)
     assert (alive(cluster), causes(cluster)) == (["n0", "n1"], [])
@@ -61,6 +61,14 @@ def test_a_public_sender_joins_where_that_is_intended(network, options):
     cluster.join("n1", "n0")
     cluster.run(5)
     assert (alive(cluster), causes(cluster)) == (["n0", "n1"], [])
+
+
+def test_a_key_that_is_not_yet_required_admits_no_stranger(network):
+    first_round = Config(encrypt_verify_incoming=False, encrypt_verify_outgoing=False)
+    cluster = network(keys=[bytes(16)], config=first_round)
+    cluster.join("n1", "n0")
+    cluster.run(5)
+    assert alive(cluster) == ["n0"]
 
 
 def test_a_public_member_returns_after_gossip_has_forgotten_it(network):

@@ -263,6 +263,14 @@ def test_an_admin_that_is_known_may_use_the_keys(rules, caller):
     assert rules.trusts_with_keys(caller)
 
 
+def test_a_new_client_authority_gives_nothing_to_a_client_that_has_connected_without_one(host):
+    daemon = host()
+    stranger, shop = map(daemon.client, (STRANGER, SHOP))
+    daemon.clients.apply(Rules(needs_certificate=True))
+    assert error_of(stranger, "members").startswith("Permission denied")
+    assert shop.hung_up_on
+
+
 def test_capped_rules_lower_rights_and_raise_none():
     shop = Caller(is_local=True, uid=SHOP, account=ACCOUNTS[SHOP])
     opened = Rules().capped_by(CLOSED)
