@@ -103,3 +103,19 @@ class Site:
     def states(self):
         (web,) = self.listing().services
         return {name: (it.version, it.state) for name, it in web.versions.items()}
+
+
+def configure(site, on=None, **jobs):
+    site.jobs = jobs
+    site.cluster.reload("runner", on=on or site.webs, secret=SECRET, jobs=jobs)
+
+
+def run(site, job, version=None, seconds=25):
+    arguments = {} if version is None else {"version": str(version), "password": PASSWORD}
+    site.runs.clear()
+    site.agent("n1").user_event("run", request(job, arguments, SECRET), coalesce=False)
+    site.cluster.run(seconds)
+
+
+def causes(site):
+    return [found.cause for name in site.webs for found in site.cluster.problems(on=name)]

@@ -5,11 +5,10 @@ from msgspec.structs import replace
 from twisted.internet.defer import succeed
 
 from serfd.config.load import load
-from serfd.ctl.commands.run import request
 from serfd.hooks import ProcessResult
 from tests.plugins.agents import Idle
 from tests.plugins.runner.deploy_brakes import last_deploy, run_until
-from tests.plugins.runner.recording_site import JOB, PASSWORD, RESTART, SECRET, Site
+from tests.plugins.runner.recording_site import JOB, RESTART, SECRET, Site, causes, configure, run
 
 pytestmark = pytest.mark.slow
 
@@ -17,27 +16,11 @@ CONVERGING = JOB | {"converge": True}
 SCHEDULED = RESTART | {"every": "100s"}
 
 
-def configure(site, on=None, **jobs):
-    site.jobs = jobs
-    site.cluster.reload("runner", on=on or site.webs, secret=SECRET, jobs=jobs)
-
-
-def run(site, job, version=None, seconds=25):
-    arguments = {} if version is None else {"version": str(version), "password": PASSWORD}
-    site.runs.clear()
-    site.agent("n1").user_event("run", request(job, arguments, SECRET), coalesce=False)
-    site.cluster.run(seconds)
-
-
 def restart(site, name, **tags):
     site.cluster.stop(name)
     site.cluster.run(10)
     site.cluster.restart(name, tags=tags)
     site.cluster.run(25)
-
-
-def causes(site):
-    return [found.cause for name in site.webs for found in site.cluster.problems(on=name)]
 
 
 def is_held(site, name):

@@ -7,8 +7,7 @@ from twisted.internet.defer import succeed
 
 from serfd.hooks import ProcessResult
 from tests.plugins.runner.deploy_brakes import last_deploy
-from tests.plugins.runner.recording_site import JOB, Site
-from tests.plugins.runner.test_combined_jobs import causes, configure, run
+from tests.plugins.runner.recording_site import JOB, Site, causes, configure, run
 
 pytestmark = pytest.mark.slow
 
