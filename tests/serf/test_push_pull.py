@@ -4,6 +4,7 @@ import pytest
 
 from serfd.events import UserEvent
 from serfd.serf.query_values import EVERYBODY
+from serfd.wire.missing_messages import LeaveRow, encode_missing
 from serfd.wire.push_pull_state import STEP_EVENTS, STEP_MEMBERS, PushPullState
 from serfd.wire.serf_messages import JoinIntent, LeaveIntent, UserEventMessage, decode, encode
 from serfd.wire.stream import UserState
@@ -155,3 +156,12 @@ def test_between_the_steps_other_inputs_are_handled() -> None:
     assert [query.name for query in one.queries()] == ["now"]
     one.run_until(1.0, answering=["n2"])
     assert one.user_events() == [UserEvent(1, "late", b"", coalesce=False)]
+
+
+def test_a_node_refutes_a_leave_that_a_peer_remembers_of_it() -> None:
+    """Without a later join intent, Serf and serfd 0.16.0 would list the node as leaving."""
+    one = OneNode("n2")
+    remembered = encode_missing([], [LeaveRow(b"n1", 4, 0)])
+    one.merge(claiming_left()._replace(missing=remembered))
+    one.run_until(1.0, answering=["n2"])
+    assert one.gossiped(JoinIntent) == [JoinIntent(5, "n1")]

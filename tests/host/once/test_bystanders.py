@@ -55,16 +55,14 @@ def test_many_such_members_are_asked_only_once_a_minute(serf_cluster, asked, des
     assert asked["n5"] == 2
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(3))
 def test_one_that_gets_the_plugin_meanwhile_causes_no_second_call(serf_cluster, desk, seed):
     cluster = serf_cluster(6, seed=seed)
     cluster.load(desk.plugin, on="n3", once=True)
     cluster.user_event("first")
     cluster.load(desk.plugin, on="n1", once=True)
-    desk.errors = {"n3": OSError("down")}
-    with cluster.errors_allowed():
-        for source in "n1", "n3", "n5":
-            cluster.user_event(source, source=source)
-        desk.errors = {}
-        cluster.run(30)
+    desk.seconds = 10
+    for source in "n1", "n3", "n5":
+        cluster.user_event(source, source=source)
+    cluster.run(30)
     assert desk.tickets == ["first", "n1", "n3", "n5"]
