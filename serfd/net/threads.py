@@ -8,10 +8,16 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import ContextVar
+from functools import partial
+from queue import SimpleQueue
+from threading import Lock, Thread
 from typing import Any, ParamSpec, Protocol, TypeVar
+from weakref import finalize
 
 from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
+
+from serfd.storage.writer import HANDED_OVER
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -48,17 +54,48 @@ class ThreadPools:
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
         self._executors = Executors()
+        self._first_thread = _FirstThread()
 
     def run(
         self, pool: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
     ) -> "Deferred[T]":
         """Run a function in a thread of the named pool; fires with its result."""
-        result, work = for_a_thread(self._reactor, lambda: function(*args, **kwargs))
+        is_own = pool in (FILES, PROGRAMS)
+        call = partial(function, *args, **kwargs)
+        result, work = for_a_thread(self._reactor, call, may_hand_over=is_own)
         try:
-            _ = self._executors.named(pool).submit(work)
+            if not (is_own and self._first_thread.take(work)):
+                _ = self._executors.named(pool).submit(work)
         except RuntimeError:  # the system allows no more threads, or the process is ending
             return fail()
         return result
+
+
+class _FirstThread:
+    """Takes serfd's own work whenever it is idle. An executor costs more than a small write."""
+
+    def __init__(self) -> None:
+        self._queue: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self._busy = Lock()
+        self._has_started = False
+        finalize(self, self._queue.put, None)
+
+    def take(self, work: Callable[[], None]) -> bool:
+        """Begin the work and return True, unless other work is under way. Raises RuntimeError."""
+        if not self._has_started:
+            Thread(target=_serve, args=(self._queue, self._busy), name=FILES, daemon=True).start()
+            self._has_started = True
+        is_taken = self._busy.acquire(blocking=False)
+        if is_taken:
+            self._queue.put(work)
+        return is_taken
+
+
+def _serve(queue: "SimpleQueue[Callable[[], None] | None]", busy: Lock) -> None:
+    while (work := queue.get()) is not None:
+        work()
+        del work  # it must not keep its owner alive while this thread waits
+        busy.release()
 
 
 class Executors(ThreadPoolExecutor):
@@ -79,9 +116,12 @@ class Executors(ThreadPoolExecutor):
 
 
 def for_a_thread(
-    reactor: Any, function: Callable[[], T]
+    reactor: Any, function: Callable[[], T], *, may_hand_over: bool = False
 ) -> "tuple[Deferred[T], Callable[[], None]]":
-    """Return a Deferred for the result of `function`, and the callable that a thread must run."""
+    """Return a Deferred for the result of `function`, and the callable that a thread must run.
+
+    With `may_hand_over`, the result `HANDED_OVER` does not wake the reactor, and never fires.
+    """
     result: Deferred[T] = Deferred()
 
     def work() -> None:
@@ -90,6 +130,8 @@ def for_a_thread(
             outcome = function()
         except BaseException:  # noqa: BLE001 - passed on
             outcome = Failure()
+        if may_hand_over and outcome is HANDED_OVER:
+            return
         with suppress(RuntimeError):  # an application has closed its asyncio loop meanwhile
             reactor.callFromThread(result.callback, outcome)
 

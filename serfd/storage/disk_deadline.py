@@ -54,6 +54,8 @@ class DiskDeadline:
 
         This is for a caller that must know the real outcome, however late it comes.
         """
+        if work.called and not work.paused:  # the usual case with `eagerly`, which needs no timer
+            return work
         key = object()
 
         def ended(outcome: T) -> T:

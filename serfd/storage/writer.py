@@ -23,6 +23,9 @@ RETRY_AFTER = 30.0
 InThread: TypeAlias = Callable[..., Deferred[Any]]
 """Calls a function with its arguments in another thread; fires with its result in this one."""
 
+HANDED_OVER = object()
+"""The result of work in a thread whose real result `eagerly` has, so that nobody awaits it."""
+
 _log = logging.getLogger("serfd.agent")
 
 
@@ -153,15 +156,21 @@ def eagerly(in_thread: InThread) -> InThread:
         results: list[object] = []
         running = Lock()  # an Event would cost several times as much
         running.acquire()
+        undecided = Lock()  # the thread takes it when it is done, and this one when it gives up
 
         def work() -> object:
             results.append(function(*args))
+            if not undecided.acquire(blocking=False):
+                return results[0]
             running.release()
-            return results[0]
+            return HANDED_OVER
 
         later = in_thread(work)
+        if later.called and not results:
+            return later
         # If `function` raises, the lock stays held: the wait runs out, and `later` has the error.
-        if not later.called and patience.wait(lambda seconds: running.acquire(timeout=seconds)):
+        is_done = bool(results) or patience.wait(lambda seconds: running.acquire(timeout=seconds))
+        if is_done or not undecided.acquire(blocking=False):
             return succeed(results[0])
         return later
 
