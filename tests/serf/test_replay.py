@@ -241,6 +241,19 @@ def test_a_missed_event_that_the_first_peer_lacks_is_reported_too(by_gossip):
     assert (emitted(back), sorted(event.name for event in missed)) == (["new"], ["seen", "stale"])
 
 
+def test_a_join_that_heals_a_partition_reports_the_events_that_it_takes_for_past():
+    cluster = make(2, 1)
+    missed = []
+    cluster.processes["n0"].node.layer.event_receiver.notify_missed = missed.extend
+    with cluster.partition(["n0"]):
+        cluster.run(30)
+        cluster.user_event("n1", "deploy")
+        cluster.run(5)
+    cluster.join("n0", "n1")
+    cluster.run(60)
+    assert emitted(cluster.processes["n0"]) + [event.name for event in missed] == ["deploy"]
+
+
 def test_a_restart_into_another_cluster_replays_nothing():
     one = OneNode("n9", remembered=MEMBER)
     one.node.layer.resume(unmet=frozenset())
