@@ -47,7 +47,8 @@ _TARGETS = {
     "port_tag": "a tag with the member's own port, or several separated by commas",
     "name": SELECTING["name"],
     "tag": SELECTING["tag"],
-    "exclude": SELECTING["exclude"] + "; by default health=critical and health=maint",
+    "exclude": SELECTING["exclude"] + "; by default health=maint",
+    "status": SELECTING["status"] + "; by default alive,failed",
 }
 
 
@@ -157,7 +158,7 @@ def all_routes(reads: Reads, writes: Writes) -> list[Route]:
         ),
         Route(
             "GET", "/v1/prometheus/targets", _READ, reads.targets,
-            "The healthy members as targets for `http_sd_configs` of Prometheus",
+            "The members as targets for `http_sd_configs` of Prometheus",
             options=_TARGETS, returns=list[models.Targets],
         ),
         Route(

@@ -198,3 +198,32 @@ def test_prometheus_follows_the_members_and_keeps_them_while_the_node_is_isolate
         webs[0].kill()
         until("Prometheus gets an error", lambda: "503 Service Unavailable" in log.read_text())
         assert targets() == ["web0"]
+
+
+def test_prometheus_alerts_when_a_host_dies(agents: Agents, tmp_path: Path) -> None:
+    port, served, exported = free_port(), free_port(), free_port()
+    first = start(agents, "first", port)
+    agents.start("serfd", "other", LOCAL).join(first)
+    metrics = {"plugins": {"metrics": {"listen": f"127.0.0.1:{exported}"}}}
+    tags = ("-tag=role=web", f"-tag=metrics={exported}")
+    web = agents.start("serfd", "web", LOCAL, *tags, config=metrics)
+    web.join(first)
+    rules = "groups: [{name: hosts, interval: 1s, rules: [{alert: Down, expr: up == 0}]}]"
+    (tmp_path / "rules.yml").write_text(rules)
+    config = tmp_path / "prometheus.yml"
+    scraping = PROMETHEUS.format(url=f"http://127.0.0.1:{port}")
+    config.write_text(f"global: {{scrape_interval: 1s}}\nrule_files: [rules.yml]\n{scraping}")
+    argv = [
+        require("prometheus"), f"--config.file={config}", f"--storage.tsdb.path={tmp_path}/data",
+        f"--web.listen-address=127.0.0.1:{served}",
+    ]  # fmt: skip
+
+    def shown(path: str) -> str:
+        asked = [require("curl"), "-sf", f"http://127.0.0.1:{served}/api/v1/{path}"]
+        return subprocess.run(asked, capture_output=True, text=True).stdout
+
+    with running(argv, tmp_path / "prometheus.log"):
+        until("the host is up", lambda: '"health":"up"' in shown("targets"))
+        web.kill()
+        until("it is listed as failed", lambda: '"__meta_serf_status":"failed"' in shown("targets"))
+        until("the alert fires", lambda: '"state":"firing"' in shown("alerts"))

@@ -67,7 +67,7 @@ def test_each_unit_that_works_nowhere_is_one_alert_and_the_others_are_none(
         assert "db: taken" in two.log()
         assert alerts() == ["owner crashing", "owner db"]
         assert alerts("?receiver=on-call") == ["owner db"]
-        assert not any(f"{name}: taken" in two.log() for name in UNITS.keys() - {"db"})
+        assert not any(f"{name}: taken" in two.log() for name in UNITS.keys() - {"db", "crashing"})
 
         for machine in one, two:
             machine.run("touch /run/repaired")
@@ -76,6 +76,41 @@ def test_each_unit_that_works_nowhere_is_one_alert_and_the_others_are_none(
         one.run("systemctl stop alerts")
         for machine in one, two:
             machine.run("systemctl stop serfd; rm -f /run/address /run/repaired")
+            machine.run(f"cd /etc/systemd/system; rm -f {' '.join(units)}")
+
+
+def test_by_default_a_crashing_unit_moves_and_one_that_was_stopped_stays(
+    one: Machine, two: Machine
+) -> None:
+    works_on_two = "test -e /run/repaired && exec sleep infinity"
+    kinds = {
+        "restarted": ("Restart=always\nRestartSec=3", f"{works_on_two}; sleep 1; exit 1"),
+        "limited": ("Restart=always", f"{works_on_two}; exit 1"),
+        "stopped": ("Restart=always", 'trap "exit 143" TERM; sleep infinity & wait'),
+    }
+    units = {
+        f"{name}.service": f"[Service]\n{keys}\nExecStart=sh -c '{script}'\n"
+        for name, (keys, script) in kinds.items()
+    }
+    tables = "".join(
+        f'[plugins.owner.things.{name}]\nunit = "{name}.service"\nprefer = ["one"]\n'
+        for name in kinds
+    )
+    try:
+        two.run("touch /run/repaired")
+        for machine, join in ((one, ""), (two, 'start_join = ["10.9.0.1"]\n')):
+            add_units(machine, units)
+            machine.configure(join + tables)
+            machine.run("systemctl start serfd")
+        one.until("systemctl is-active stopped")
+        one.run("systemctl stop stopped; systemctl is-failed stopped")
+        for name in ("limited", "restarted"):
+            until(f"{name} moves", lambda name=name: f"{name}: taken" in two.log(), limit=180)
+            two.until(f"systemctl is-active {name}")
+        assert "stopped: taken" not in two.log()
+    finally:
+        for machine in one, two:
+            machine.run("systemctl stop serfd; rm -f /run/repaired; systemctl reset-failed")
             machine.run(f"cd /etc/systemd/system; rm -f {' '.join(units)}")
 
 
