@@ -26,7 +26,6 @@ ALERTS = """
 [plugins.webhook]
 url = "http://10.9.0.1:9093/api/v2/alerts"
 format = "alertmanager"
-events = ["problems"]
 once = true
 """
 RECEIVERS = "receivers: [{name: mail}, {name: on-call}]\n"

@@ -88,7 +88,7 @@ def test_a_job_of_the_runner_is_no_success(cluster, client):
     assert "serfctl run" in wait.detail("n1")
 
 
-@pytest.mark.parametrize("table", [{}, {"once": True}, {"once": True, "in_order": True}])
+@pytest.mark.parametrize("table", [{}, {"once": True}, {"once": True, "in_order": False}])
 @pytest.mark.parametrize(("status", "result"), [(204, "succeeded"), (403, "failed")])
 def test_a_webhook_has_succeeded_if_its_post_was_accepted(
     cluster, client, receiver, table, status, result
@@ -138,9 +138,14 @@ def test_the_reason_on_stdout_is_shown_too(cluster, client):
 def test_a_post_that_another_member_takes_over_is_awaited(cluster, client, receiver):
     """The member whose turn it is cannot connect. The other one's first attempt is refused."""
     url = f"http://{receiver.address}/"
-    cluster.load("webhook", on="n1", url=url, events=["user"], once=True)
+    cluster.load("webhook", on="n1", url=url, events=["user"], once=True, in_order=False)
     cluster.load(
-        "webhook", on="n2", url=f"http://127.0.0.1:{free_port()}/", events=["user"], once=True
+        "webhook",
+        on="n2",
+        url=f"http://127.0.0.1:{free_port()}/",
+        events=["user"],
+        once=True,
+        in_order=False,
     )
     cluster.run(5)
     for number in range(6):

@@ -16,7 +16,8 @@ def start(serf_cluster, receiver):
     def start(*, on="n1", **settings):
         cluster = serf_cluster(4)
         cluster.update_tags("n3", role="web", **{"a-b": '"<\n'})
-        table = {"url": f"http://{receiver.address}", "format": "alertmanager", **settings}
+        table = {"url": f"http://{receiver.address}", "format": "alertmanager"}
+        table |= {"events": ["member-failed"], **settings}
         cluster.load("webhook", on=on, **table)
         return cluster, Firing(cluster, receiver), table
 

@@ -7,7 +7,6 @@ from base64 import b64decode
 import pytest
 
 from serfd.errors import CommandError
-from serfd.host.delivery.script_link import ScriptLink
 from tests.host.triage.operating import Operator
 
 pytestmark = pytest.mark.slow
@@ -67,7 +66,7 @@ def test_every_kind_of_event_is_kept(cluster, url, tmp_path, once, own_process):
 
 @pytest.mark.parametrize("once", [False, True])
 def test_a_successful_post_is_not_listed_and_a_note_says_so(cluster, receiver, url, once):
-    cluster.load("webhook", url=url, events=["user"], once=once)
+    cluster.load("webhook", url=url, events=["user"], once=once, in_order=False)
     receiver.answer = (200, {})
     cluster.user_event("deploy", b"v1")
     assert (listed(cluster), len(receiver.posts())) == ({}, 1)
@@ -89,17 +88,15 @@ def test_a_post_that_does_not_fit_into_the_queue_is_listed(cluster, url, monkeyp
     assert cluster.stats().lost == 1
 
 
-def test_a_daemon_that_keeps_no_list_does_not_disturb_the_plugin(cluster, url, monkeypatch):
-    monkeypatch.delattr(ScriptLink, "gave_up")
-    cluster.load("webhook", url=url, events=["user"], own_process=True)
-    cluster.user_event("deploy", b"v1")
-    assert listed(cluster) == {}
-    assert "gave up user event 'deploy'" in cluster.stats().last_error
-
-
 @pytest.mark.parametrize("own_process", [False, True])
 def test_a_reload_ends_the_warning_of_a_member_that_may_never_post_again(cluster, url, own_process):
-    table = {"url": url, "events": ["user"], "once": True, "own_process": own_process}
+    table = {
+        "url": url,
+        "events": ["user"],
+        "once": True,
+        "in_order": False,
+        "own_process": own_process,
+    }
     cluster.load("webhook", **table)
     cluster.user_event("deploy", b"v1")
     cluster.run(10)

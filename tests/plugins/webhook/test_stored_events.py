@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow
 def cluster(serf_cluster, receiver):
     cluster = serf_cluster(3)
     settings = {"url": f"http://{receiver.address}", "events": ["user"], "hook_timeout": "10m"}
-    cluster.load("webhook", on=cluster.names, once=True, durable=True, **settings)
+    cluster.load("webhook", on=cluster.names, once=True, in_order=False, durable=True, **settings)
     cluster.run(1)
     return cluster
 
@@ -105,7 +105,7 @@ def test_a_new_member_does_not_replace_events_that_were_not_coalesced(
 ):
     cluster = serf_cluster(2)
     settings = {"url": f"http://{receiver.address}", "events": ["user"], "hook_timeout": "10m"}
-    settings |= {"once": True, "durable": True, "own_process": own_process}
+    settings |= {"once": True, "in_order": False, "durable": True, "own_process": own_process}
     cluster.load("webhook", **settings)
     receiver.refuses = lambda post: True
     with cluster.errors_allowed():

@@ -270,7 +270,7 @@ def test_events_wait_for_a_retry_after_that_is_longer_than_a_hook_may_take(
 
 def test_a_receiver_that_always_asks_for_a_long_pause_gets_each_event_twice(serf_cluster, receiver):
     cluster = serf_cluster(1)
-    cluster.load("webhook", url=f"http://{receiver.address}", events=["user"])
+    cluster.load("webhook", url=f"http://{receiver.address}", events=["user"], hook_timeout="30s")
     receiver.answer = (429, {"Retry-After": "60"})
     for name in "ab":
         cluster.user_event(name)
