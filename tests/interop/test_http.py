@@ -212,7 +212,7 @@ def test_prometheus_alerts_when_a_host_dies(agents: Agents, tmp_path: Path) -> N
     (tmp_path / "rules.yml").write_text(rules)
     config = tmp_path / "prometheus.yml"
     scraping = PROMETHEUS.format(url=f"http://127.0.0.1:{port}")
-    config.write_text(f"global: {{scrape_interval: 1s}}\nrule_files: [rules.yml]\n{scraping}")
+    config.write_text(f"rule_files: [rules.yml]\n{scraping}")
     argv = [
         require("prometheus"), f"--config.file={config}", f"--storage.tsdb.path={tmp_path}/data",
         f"--web.listen-address=127.0.0.1:{served}",

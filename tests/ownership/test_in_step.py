@@ -754,11 +754,19 @@ def failing(cluster):
     return [name for name in cluster.names if problems(cluster, name)]
 
 
-def test_without_give_up_after_the_holder_stays_and_its_remedy_names_that(held, outside):
+def test_by_default_a_holder_whose_calls_fail_gives_up_after_a_minute(held, outside):
     outside.unreachable_from = {holder := outside.caller}
     with held.errors_allowed():
-        held.run(150)
-    [problem] = agent_of(held, holder).problems()
+        held.run(200)
+    assert outside.caller != holder
+
+
+def test_with_give_up_after_0_the_holder_stays_and_its_remedy_names_that(web, outside):
+    holder = giving_up(web, outside, after=0)
+    outside.unreachable_from = {holder}
+    with web.errors_allowed():
+        web.run(150)
+    [problem] = agent_of(web, holder).problems()
     assert (outside.caller, "`give_up_after`" in problem.remedy) == (holder, True)
 
 

@@ -103,15 +103,15 @@ def test_an_address_that_another_machine_has_is_not_taken(nodes):
     other.host.ip(f"addr del {ADDRESS}/24 dev eth0")
     until("the address is free", first.has)
     assert "valid_lft forever" not in first.host.ip(f"addr show to {ADDRESS}")
-    assert "eth0:serfd" in first.host.ip(f"addr show to {ADDRESS}")
+    assert "eth0:serfd" not in first.host.ip(f"addr show to {ADDRESS}")
 
 
-def test_an_address_without_a_label_is_renewed_and_removed_like_any_other(nodes):
+def test_an_address_with_a_label_is_renewed_and_removed_like_any_other(nodes):
     first = nodes[0]
-    first.configure(label=False)
+    first.configure(label=True)
     first.start()
     until("it has the address", first.has)
-    assert "eth0:serfd" not in first.host.ip("addr")
+    assert "eth0:serfd" in first.host.ip("addr")
     first.host.ip(f"addr del {ADDRESS}/32 dev eth0")
     until("a renewal has brought it back", first.has)
     first.agent.signal(signal.SIGINT)

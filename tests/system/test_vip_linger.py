@@ -78,11 +78,14 @@ def test_lost_runs_when_the_last_connection_has_ended(nodes, tmp_path):
     until("`lost` has run", lost.exists)
 
 
-def test_by_default_an_address_lingers_although_its_lease_has_expired(nodes, tmp_path):
+def test_without_linger_needs_lease_an_address_lingers_although_its_lease_has_expired(
+    nodes, tmp_path
+):
     first, *voters = nodes
     asked = tmp_path / "asked"
     start(
         nodes, quorum="majority of 3", lease="2s", lifetime="60s", linger="30s",
+        linger_needs_lease=False,
         close_connections=["touch", str(asked)],
     )  # fmt: skip
     with (
@@ -99,7 +102,7 @@ def test_by_default_an_address_lingers_although_its_lease_has_expired(nodes, tmp
 
 
 @pytest.mark.parametrize(("is_moving", "voters"), [(False, ""), (True, ""), (True, LAST)])
-def test_with_linger_needs_lease_an_address_lingers_while_its_lease_is_renewed_and_no_longer(
+def test_by_default_an_address_lingers_while_its_lease_is_renewed_and_no_longer(
     nodes, switch, tmp_path, is_moving, voters
 ):
     if voters:

@@ -185,7 +185,6 @@ class OutagePlan:
             "owner": {"things": things},
             "health": {
                 "checks": {"disk": {"command": ["disk"], "interval": "10s"}},
-                "report_warnings": True,
             },
         }
         if name in self.engines:
