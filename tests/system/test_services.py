@@ -50,7 +50,7 @@ def test_instances_of_every_origin_survive_a_reload_and_a_crash(agents, tmp_path
         agent.signal(signal.SIGHUP)
         agent.wait_for_log("nothing is changed: [services.db]")
         expect(app="passing")
-        tables.write_text(web + '[services.db]\ncheck.command = "exit 1"')
+        tables.write_text(web + '[services.db]\ncheck.command = "echo slow; exit 1"')
         agent.signal(signal.SIGHUP)
         expect(app="passing", db="warning")
 
