@@ -11,6 +11,7 @@ import msgspec
 
 from serfd.agent.agent import PluginStats
 from serfd.config.settings import Config
+from serfd.host.delivery.keeping import handles_user_events, keeping_of
 from serfd.host.loading.building import ModulePlugin
 from serfd.sim.cluster import Cluster
 from serfd.sim.process import Process
@@ -47,6 +48,8 @@ class PluginNode:
         self._folders = folders
         self._tables: Tables = config.plugins
         self._daemon: VirtualDaemon | None = None
+        self.stores_user_events = False
+        """Whether a plugin of the daemon that has ended last did so."""
 
     @property
     def is_running(self) -> bool:
@@ -87,6 +90,10 @@ class PluginNode:
 
     def end(self) -> None:
         """Release the daemon, whose process has ended."""
+        self.stores_user_events = any(
+            handles_user_events(plugin) and keeping_of(plugin).user_events
+            for plugin in self.daemon.plugins
+        )
         self.daemon.end()
         for plugin in self.daemon.plugins:
             # Drop the plugin's module from `sys.modules`.

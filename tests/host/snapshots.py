@@ -1,13 +1,10 @@
-"""Lets the testing kit's nodes keep snapshots, as those of `serfctl init` do."""
-
-from functools import partial
+"""Lets all nodes of the testing kit keep their snapshots across a restart."""
 
 import pytest
 
-from serfd.sim.cluster import Cluster
-from serfd.testing import cluster
+from serfd.testing import SerfCluster
 
 
 @pytest.fixture
 def snapshots(monkeypatch):
-    monkeypatch.setattr(cluster, "Cluster", partial(Cluster, snapshots=True))
+    monkeypatch.setattr(SerfCluster, "_keeps_snapshot", lambda *_: True)

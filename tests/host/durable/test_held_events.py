@@ -76,7 +76,7 @@ def start(snapshots, serf_cluster, heard, tmp_path, monkeypatch):
     def start(size):
         cluster = serf_cluster(size, state_dir=str(tmp_path))
         cluster.load(Listener, "kept", durable=True)
-        cluster.load(Listener, "plain")
+        cluster.load(Listener, "plain", durable=False)
         send(cluster, "first", coalesce=False)
         cluster.run(3)
         for each in heard.values():
@@ -129,8 +129,8 @@ def test_events_during_a_stop_wait_for_the_next_start_and_the_log_counts_them(st
     node.daemon.close()
     cluster.run(0.1)
     assert heard["kept"] == []
-    assert "plugin plain: is not durable, and misses 2 user events" in cluster.log
-    assert "plugin kept: is not durable" not in cluster.log
+    assert "plugin plain: stores no events, and misses 2 user events" in cluster.log
+    assert "plugin kept: stores no events" not in cluster.log
     kill(cluster)
     cluster.restart("n1")
     assert heard == {"kept": ["a", "b"], "plain": []}

@@ -12,6 +12,8 @@ from serfd.events import UserEvent
 from serfd.hooks import hookimpl
 from serfd.host.durable.journal import SqliteJournal
 from serfd.host.durable.syncer import SYNC_WITHIN, Syncer
+from serfd.metrics import Metrics
+from serfd.storage.snapshot_file import SnapshotFile
 from tests.host.durable.journals import SlowDisk
 from tests.host.hosting import outcome
 
@@ -33,16 +35,9 @@ class Files:
 
     def __init__(self, folder):
         self.clock, self.syncs, self.writes = Clock(), SlowDisk(), SlowDisk()
-        (folder / "snapshot").touch()
         self.problems = []
-        self.snapshot_rewrites = []
-        self.syncer = Syncer(
-            str(folder / "snapshot"),
-            self.clock,
-            self.syncs.in_thread,
-            rewrite_snapshot=lambda: self.snapshot_rewrites.append(self.clock.seconds()),
-            report=self.report,
-        )
+        self.snapshot = SnapshotFile(str(folder / "snapshot"), self.clock, execute, Metrics())
+        self.syncer = Syncer(self.snapshot, self.clock, self.syncs.in_thread, report=self.report)
         self.quick = SqliteJournal(folder / "quick", self.clock, execute)
         self.slow = SqliteJournal(folder / "slow", self.clock, self.writes.in_thread)
         self.quick.changed = self.slow.changed = self.syncer.sync_soon
@@ -63,6 +58,7 @@ def files(tmp_path):
     files.quick.close()
     files.slow.close()
     files.writes.catch_up()
+    files.snapshot.abandon()
 
 
 def test_changes_share_a_sync_and_an_idle_mailbox_gets_none(files, synced):
@@ -71,28 +67,27 @@ def test_changes_share_a_sync_and_an_idle_mailbox_gets_none(files, synced):
     files.run_rounds()
     assert synced == ["quick-wal", "snapshot"]
     files.run_rounds(60)
-    assert synced[2:] == ["snapshot"]  # for the lines that were written later
+    assert synced[2:] == []
 
 
-def test_a_change_during_a_sync_is_written_at_once_and_synced_before_the_snapshot(files, synced):
+def test_a_change_during_a_sync_is_written_at_once_and_synced_in_the_next_round(files, synced):
     files.quick.change({1: EVENT})
     files.clock.advance(SYNC_WITHIN)
     files.quick.change({2: EVENT})
     assert files.quick.catching_up() is None
     files.syncs.catch_up()
     files.run_rounds()
-    assert synced == ["quick-wal", "quick-wal", "snapshot"]
+    assert synced == ["quick-wal", "snapshot"] * 2
 
 
 def test_the_snapshot_waits_for_the_mailbox_whose_write_lags(files, synced):
     files.quick.change({1: EVENT})
     files.slow.change({1: EVENT})
     files.run_rounds(3)
-    assert set(synced) == {"quick-wal", "slow-wal"}
-    synced.clear()
+    assert synced == []
     files.writes.catch_up()
     files.run_rounds()
-    assert synced == ["slow-wal", "snapshot"]
+    assert synced == ["quick-wal", "slow-wal", "snapshot"]
 
 
 def test_a_sync_that_hangs_takes_one_thread(files):
@@ -112,8 +107,9 @@ def test_a_failed_sync_is_logged_once_and_tried_again(files, synced, monkeypatch
         patch.setattr(os, "fsync", fail)
         files.run_rounds(3)
     files.run_rounds()
-    assert caplog.text.count("cannot be synced") == 1
-    assert synced == ["quick-wal", "snapshot"]
+    assert caplog.text.count("quick-wal: cannot be synced") == 1
+    assert caplog.text.count("snapshot: cannot be synced") == 1
+    assert (synced[0], synced[-1]) == ("quick-wal", "snapshot")
 
 
 def test_after_a_failed_sync_the_whole_log_is_written_again_before_the_next(files, monkeypatch):
@@ -174,12 +170,15 @@ def test_a_sync_that_fails_twice_is_a_problem_until_that_ends(files, monkeypatch
 
 
 def test_a_snapshot_whose_sync_has_failed_is_written_again(files, monkeypatch):
+    rewrites = []
+    files.snapshot.rewrite = lambda: rewrites.append(files.clock.seconds())
     files.quick.change({1: EVENT})
     files.run_rounds()
-    assert files.snapshot_rewrites == []
+    assert rewrites == []
     monkeypatch.setattr(os, "fsync", fail)
-    files.run_rounds(5)
-    assert files.snapshot_rewrites == [2 * SYNC_WITHIN]
+    files.quick.change({2: EVENT})
+    files.run_rounds()
+    assert rewrites == [2 * SYNC_WITHIN]
 
 
 def test_a_stop_waits_for_the_sync_under_way_and_begins_no_other(files, synced):

@@ -163,7 +163,7 @@ def test_a_reload_that_cancels_a_skipped_call_does_not_repeat_it(operate, durabl
 
 
 def test_an_event_that_the_plugins_process_has_in_advance_cannot_be_skipped(operate):
-    op = operate(own_process=True)
+    op = operate(own_process=True, durable=False)
     op.slow = {"a", "b"}
     op.send("a", "b", "c", "d")
     op.slow = {"b"}

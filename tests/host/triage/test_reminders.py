@@ -128,10 +128,11 @@ def test_an_event_without_a_handler_is_not_kept_waiting(operate):
     op.slow.clear()
 
 
-def test_a_script_in_the_background_has_no_note(operate):
+def test_a_script_that_fails_with_error_output_has_a_note(operate):
     op = operate("script", handlers=["user=echo no >&2; exit 3"])
     op.cluster.user_event("deploy", "v1")
-    assert (op.states(), notes(op)) == ({"v1": "failed"}, [])
+    assert op.states()["v1"] == "failed"
+    assert "has 1 failed event(s) to retry or skip" in notes(op)[0]
 
 
 def test_an_event_that_another_member_still_tries_has_no_note(operate):

@@ -2,10 +2,7 @@
 
 import pytest
 
-from serfd.errors import CommandError
-from serfd.hooks import _bundled
-from serfd.host.delivery.script_link import ScriptLink
-from tests.host.triage.operating import refusal
+from tests.host.triage.operating import notes
 
 pytestmark = pytest.mark.usefixtures("both_modes")
 
@@ -15,7 +12,12 @@ def send(op, payload):
     op.cluster.run(1)
 
 
-def test_only_the_failed_runs_of_plain_handlers_are_listed(operate):
+def failed_names(op):
+    rows = op.listing(is_brief=True)["Deliveries"]
+    return [row["name"] for row in rows if row["state"] == "failed"]
+
+
+def test_the_runs_of_plain_handlers_are_listed(operate):
     fails = "sh -c 'seq 1000 >&2; exit 3'"
     op = operate("script", handlers=["user=grep -q good", f"member-leave,query={fails}"])
     send(op, "good")
@@ -23,14 +25,12 @@ def test_only_the_failed_runs_of_plain_handlers_are_listed(operate):
     op.cluster.query("load")
     op.cluster.leave("n3")
     rows = op.rows()
-    assert op.states() == dict.fromkeys(["bad", "query", "member-leave"], "failed")
+    failed = dict.fromkeys(["bad", "query", "member-leave"], "failed")
+    assert op.states().items() >= {"good": "handled", **failed}.items()
     assert rows["bad"]["error"] == "script 'grep': exit status 1"
     assert (rows["query"]["name"], rows["member-leave"]["members"]) == ("load", ["n3"])
     assert rows["member-leave"]["error"].startswith("script 'sh': exit status 3: 1 | 2 | 3")
     assert rows["member-leave"]["error"].endswith("999 | 1000")
-    assert "set wait = true in [plugins.script]" in op.listing(is_brief=True)["Notes"][0]
-    with pytest.raises(CommandError, match="wait = true"):
-        op.retry("all")
 
 
 def test_a_filter_neither_pushes_real_failures_out_nor_is_stored(operate, tmp_path):
@@ -38,23 +38,21 @@ def test_a_filter_neither_pushes_real_failures_out_nor_is_stored(operate, tmp_pa
     send(op, "v1")
     op.cluster.user_event("e", times=25)
     op.cluster.run(1)
-    assert [it["name"] for it in op.listing(is_brief=True)["Deliveries"]] == ["deploy"] + ["e"] * 10
+    assert failed_names(op) == ["deploy"] + ["e"] * 10
     op.cluster.restart("n1")
-    assert op.states() == {"v1": "failed"}
+    assert failed_names(op) == ["deploy"]
 
 
-def test_the_advised_setting_allows_the_retry(operate):
+def test_a_retry_runs_the_handler_that_has_replaced_the_failed_ones(operate):
     op = operate("script", handlers=["user=cat >&2; false", "user=exit 126"])
     send(op, "v1")
     assert (
         op.rows()["v1"]["error"]
         == "script 'cat': exit status 1: v1; script 'exit': exit status 126"
     )
-    op.cluster.reload(handlers=["user=true"], wait=True)
-    assert "failed in the background" in refusal(op.retry("v1"))
-    op.retry("v1", force=True)
-    op.cluster.run(1)
-    assert op.states() == {"v1": "handled"}
+    op.cluster.reload(handlers=["user=true"])
+    op.retry("v1")
+    assert failed_names(op) == []
 
 
 def test_with_wait_stderr_is_in_the_list_but_reaches_no_alert(operate):
@@ -144,7 +142,7 @@ def test_the_output_of_each_failed_script_is_kept(operate, tmp_path, wait):
     error = op.rows()["v1"]["error"]
     for name in "abc":
         assert f"{tmp_path}/{name}: no {name}" in error
-    assert error.endswith("cat: v1" if wait else "script 'cat': exit status 1: v1")
+    assert error.endswith("script 'cat': exit status 1: v1")
 
 
 def test_a_script_keeps_its_path_in_the_messages_of_its_shell(operate, tmp_path):
@@ -159,7 +157,7 @@ def test_a_script_keeps_its_path_in_the_messages_of_its_shell(operate, tmp_path)
 @pytest.mark.parametrize(
     ("table", "can_retry"),
     [
-        ({"handlers": ["user=exit 126"]}, False),
+        ({"handlers": ["user=exit 126"]}, True),
         ({"handlers": ["user=exit 126"], "wait": True}, True),
         ({"handlers": ["member-join=exit 126"], "wait": True, "resync_members": True}, False),
     ],
@@ -186,17 +184,12 @@ def test_events_without_a_script_are_the_first_to_leave_the_list(operate, tmp_pa
     assert list(op.states()) == ["v1", *map(str, range(3, 12))]
 
 
-def test_a_daemon_of_0_13_runs_a_failing_script(operate, monkeypatch):
-    for name in ("HIDDEN", "URL", "as_one_line", "script_path_of"):
-        monkeypatch.delattr(_bundled, name)
-    monkeypatch.delattr(ScriptLink, "note_stderr")
-    op = operate("script", handlers=["user=cat >&2; false"], wait=True)
+@pytest.mark.parametrize("wait", [False, True])
+def test_the_problem_names_the_event_and_ends_when_that_is_skipped(operate, wait):
+    op = operate("script", handlers=["user=echo no >&2; exit 3"], wait=wait)
     send(op, "v1")
-    assert op.cluster.stats().last_error.endswith("script 'cat': exit status 1")
-
-
-def test_a_daemon_of_0_14_lists_the_output(operate, monkeypatch):
-    monkeypatch.delattr(_bundled, "script_path_of")
-    op = operate("script", handlers=["user=cat >&2; false"])
-    send(op, "v1")
-    assert op.rows()["v1"]["error"] == "script 'cat': exit status 1: v1"
+    (problem,) = op.cluster.problems()
+    assert problem.cause == "script 'echo' failed for the event 'deploy': exit status 3"
+    op.skip("all")
+    assert (op.cluster.problems(), notes(op)) == ([], [])
+    assert op.cluster._hosts["n1"].daemon.host.lost_events() == []
