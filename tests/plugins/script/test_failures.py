@@ -1,4 +1,4 @@
-"""A script that keeps failing is a warning in `serfctl status`."""
+"""A script that fails is a warning in `serfctl status`."""
 
 import pytest
 
@@ -13,6 +13,7 @@ def handler(tmp_path):
 
 
 NOISY = "echo cannot page >&2; exit 1"
+PAGE = "the event 'page'"
 
 
 def causes_after(cluster, *commands):
@@ -23,14 +24,14 @@ def causes_after(cluster, *commands):
 
 
 @pytest.mark.parametrize(
-    ("command", "why"), [(NOISY, "exit status 1"), ("kill -9 $$", "signal: killed")]
+    ("command", "why"), [(NOISY, "exit status 1"), ("kill -9 $$", "exit status 137")]
 )
-def test_three_failures_in_a_row_are_a_warning_until_a_success(serf_cluster, handler, command, why):
+def test_a_failure_is_a_warning_until_a_success(serf_cluster, handler, command, why):
     cluster = serf_cluster(1)
     cluster.load("script", handlers=[f"user={handler}", "user=true"])
-    assert causes_after(cluster, command, command, "true", command, command) == []
-    (cause,) = causes_after(cluster, command)
-    assert cause == f"script '{handler}' keeps failing, last for user: {why}"
+    assert causes_after(cluster, command) == [f"script '{handler}' failed for {PAGE}: {why}"]
+    (cause,) = causes_after(cluster, command, command)
+    assert cause == f"script '{handler}' keeps failing, last for {PAGE}: {why}"
     assert cluster.problems()[0].severity == "warning"
     assert causes_after(cluster, "true") == []
 
@@ -38,7 +39,7 @@ def test_three_failures_in_a_row_are_a_warning_until_a_success(serf_cluster, han
 def test_a_silent_failure_neither_counts_nor_ends_the_warning(serf_cluster, handler):
     cluster = serf_cluster(1)
     cluster.load("script", handlers=[f"user={handler}"])
-    assert causes_after(cluster, NOISY, *["echo 0; exit 1"] * 3, NOISY) == []
+    assert causes_after(cluster, *["echo 0; exit 1"] * 3) == []
     assert len(causes_after(cluster, NOISY, "exit 1")) == 1
 
 
@@ -50,7 +51,8 @@ def test_a_reload_that_changes_nothing_ends_the_warning(serf_cluster, handler, o
     handler.chmod(0o644)
     assert "Permission denied" in causes_after(cluster, "", "", "")[0]
     cluster.reload(**settings)
-    assert causes_after(cluster) == causes_after(cluster, "", "") == []
+    assert causes_after(cluster) == []
+    assert "keeps failing" not in causes_after(cluster, "", "")[0]
 
 
 def test_a_handler_for_queries_that_cannot_start_is_a_warning(serf_cluster, handler):
@@ -95,7 +97,7 @@ def test_the_warning_names_only_the_program(serf_cluster, handler, command):
     cluster = serf_cluster(1)
     cluster.load("script", handlers=[f"user:page={command.format(handler)}"])
     (cause,) = causes_after(cluster, NOISY, NOISY, NOISY)
-    assert cause == f"script '{handler}' keeps failing, last for user: exit status 1"
+    assert cause == f"script '{handler}' keeps failing, last for {PAGE}: exit status 1"
     assert "hunter2" not in repr(cluster.problems())
 
 

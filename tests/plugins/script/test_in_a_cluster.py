@@ -13,6 +13,8 @@ def test_a_script_runs_for_joins_failures_and_leaves(serf_cluster, output):
     cluster = serf_cluster(5)
     script = f'(echo "$SERF_EVENT"; cat) >> {output}'
     cluster.load("script", handlers=[f"member-join,member-failed,member-leave={script}"])
+    assert output.read_text().split().count("member-join") == 1  # for the members so far
+    output.unlink()
     cluster.join("n6", tags={"role": "db"})
     cluster.fail("n3")
     cluster.leave("n4")

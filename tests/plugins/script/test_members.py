@@ -33,25 +33,27 @@ def test_a_return_does_not_overtake_a_leave_that_waits():
     assert plugin.running == ["remove b"]
 
 
-def test_a_slow_handler_delays_neither_other_members_nor_user_events():
-    plugin = Running(*PAIR, "user=deploy")
+def test_members_share_one_lane_and_user_events_another():
+    plugin = Running(*PAIR, "user:stop=stop", "user:start=start")
+    plugin.user("stop", b"1")
+    plugin.user("start", b"2")
     plugin.happen(LEAVE, member("a"))
     plugin.join(member("b"))
+    assert plugin.running == ["stop 1", "remove a"]
+    plugin.end("remove", result(1, stderr=b"a failure causes no pause"))
+    plugin.end("stop")
+    assert plugin.running == ["add b", "start 2"]
+
+
+@pytest.mark.parametrize(
+    ("more", "settings"),
+    [((), {"wait": True}), ((), {"concurrency": 1}), (("log",), {}), (("member-reap=deploy",), {})],
+)
+def test_the_lanes_can_be_one(more, settings):
+    plugin = Running(*PAIR, "user=deploy", *more, **settings)
     plugin.user("deploy", b"v1")
-    assert plugin.running == ["remove a", "add b", "deploy v1"]
-
-
-def test_a_handler_that_gets_both_changes_neither_waits_nor_holds_up():
-    slow_log = Running(*PAIR, "log")
-    slow_log.join(member("a"))
-    slow_log.end("add")
-    slow_log.happen(LEAVE, member("a"))
-    assert slow_log.running == ["log a", "remove a"]
-    slow_add = Running("log", *PAIR)
-    slow_add.join(member("a"))
-    slow_add.end("log")
-    slow_add.happen(LEAVE, member("a"))
-    assert slow_add.running == ["add a", "log a"]
+    plugin.join(member("a"))
+    assert plugin.running == ["deploy v1"]
 
 
 def services_appear(plugin, *names):
@@ -63,85 +65,14 @@ def services_appear(plugin, *names):
     plugin.clock.pump([0, 0])
 
 
-def test_a_members_services_do_not_pass_its_failure_but_those_of_others_do():
-    plugin = Running("member-join=add", "member-failed,service-changed=balance")
-    plugin.join(member("a"))
-    plugin.happen(FAILED, member("a"))
-    services_appear(plugin, "a", "b")
-    plugin.end("balance")
-    assert plugin.running == ["add a"]
-    for script in ("add", "balance", "balance"):
-        plugin.end(script)
-    inputs = [each.stdin.split() for each in plugin.agent.started if each.script == "balance"]
-    assert [(it[0], it.count(b"a"), it.count(b"b")) for it in inputs] == [
-        (b"web", 0, 2),
-        (b"a", 1, 0),
-        (b"web", 2, 0),
-    ]
-
-
-def test_a_script_for_services_neither_waits_for_another_handler_nor_holds_it_up():
+def test_services_take_their_turn_among_the_members():
     plugin = Running(*PAIR, "service-changed=balance")
     plugin.join(member("a"))
     services_appear(plugin, "a")
-    assert plugin.running == ["add a", "balance web"]
-    plugin.end("add")
     plugin.happen(FAILED, member("a"))
-    assert plugin.running == ["balance web", "remove a"]
-
-
-def test_a_run_that_waits_for_another_handler_is_passed():
-    plugin = Running(*PAIR)
-    plugin.join(member("a"))
-    for name in "abc":
-        plugin.happen(FAILED, member(name))
-    assert plugin.running == ["add a", "remove b"]
-    plugin.end("add")
-    assert plugin.running == ["remove b"]
-    plugin.end("remove")
-    assert plugin.running == ["remove a"]
-
-
-def test_the_later_scripts_of_an_event_that_waits_are_passed_too():
-    plugin = Running("member-failed=remove", "log", "member-failed=page", "member-join=add")
-    plugin.join(member("a"))
-    plugin.end("log")
-    plugin.happen(FAILED, member("a"))
-    plugin.happen(FAILED, member("b"))
-    plugin.end("remove")
-    plugin.end("log")
-    assert plugin.running == ["add a", "page b"]
-
-
-def test_no_run_passes_one_about_the_same_member():
-    plugin = Running("member-failed=remove", "log", "member-join=add")
-    plugin.join(member("a"))
-    plugin.end("log")
-    plugin.happen(FAILED, member("a"))
-    plugin.happen(UPDATE, member("a"))
-    plugin.user("deploy", b"v1")
-    assert plugin.running == ["add a", "log v1"]
-    for script in ("log", "add", "remove", "log"):
+    for script, then in (("add", "balance web"), ("balance", "remove a")):
         plugin.end(script)
-    events = [each.env["SERF_EVENT"] for each in plugin.agent.started if each.script == "log"]
-    assert events == ["member-join", "user", "member-failed", "member-update"]
-
-
-def test_an_event_is_split_only_if_some_of_its_members_wait():
-    plugin = Running(*PAIR, "member-failed=page")
-    plugin.join(member("a"))
-    plugin.happen(FAILED, *map(member, "bac"))
-    for script in ("remove", "page", "add", "remove", "page"):
-        plugin.end(script)
-    plugin.happen(LEAVE, *map(member, "de"))
-    assert [(each.script, names_of(each)) for each in plugin.agent.started] == [
-        ("add", "a"),
-        ("remove", "bc"),
-        ("page", "bc"),
-        ("remove", "a"),
-        ("page", "a"),
-        ("remove", "de"),
-    ]
+        assert plugin.running == [then]
 
 
 def names_of(started):
@@ -179,7 +110,8 @@ def test_a_run_that_was_dropped_holds_up_nothing():
         plugin.happen(LEAVE, member(name))
         if name == "b":
             plugin.join(member("b"))
-    assert plugin.running == ["remove a", "add b"]
+    plugin.end("remove")
+    assert plugin.running == ["add b"]
 
 
 class Balancer:
