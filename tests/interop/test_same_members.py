@@ -5,6 +5,7 @@ handles the messages of a round does not matter.
 """
 
 import socket
+from collections.abc import Container
 from random import Random
 
 import pytest
@@ -13,6 +14,7 @@ from serfd.gossip.peer import State
 from serfd.wire.envelope import Envelope
 from serfd.wire.packet import PacketCodec
 from serfd.wire.serf_messages import JoinIntent, LeaveIntent, UserEventMessage, encode_tags
+from serfd.wire.serf_messages import decode as decode_serf
 from serfd.wire.serf_messages import encode as encode_serf
 from serfd.wire.swim_messages import Alive, Dead, Message, Suspect, User, encode
 from tests.one_node import VSN, OneNode, state
@@ -56,6 +58,14 @@ def drawn(rng: Random, name: str, turn: int) -> Message:
             return User(encode_serf(LeaveIntent(ltime, name, prune=False)))
 
 
+def as_for_serf(message: Message, known: Container[str]) -> Message:
+    """On purpose, serfd takes the leave of an unknown member as Serf takes its join intent."""
+    intent = decode_serf(message.payload) if isinstance(message, User) else None
+    if isinstance(intent, LeaveIntent) and intent.node not in known:
+        return User(encode_serf(JoinIntent(intent.ltime, intent.node)))
+    return message
+
+
 @pytest.mark.parametrize("seed", [1, 2])
 def test_the_same_packets_make_the_same_members(agents, seed):
     def event_time() -> str:
@@ -94,11 +104,12 @@ def test_the_same_packets_make_the_same_members(agents, seed):
             # The event's time shows when Serf has received the round's last packet.
             last = UserEventMessage(turn, "round", b"", coalesce=False)
             messages.append(User(encode_serf(last)))
+            known = core.statuses()
             for start in range(0, len(messages), 20):
-                parts = [encode(message) for message in messages[start : start + 20]]
-                packet = codec.seal(parts, crc=False, nonce=bytes)
-                udp.sendto(packet, (host, int(port)))
-                core.hear_bytes(packet)
+                batch = messages[start : start + 20]
+                parts = [encode(as_for_serf(message, known)) for message in batch]
+                udp.sendto(codec.seal(parts, crc=False, nonce=bytes), (host, int(port)))
+                core.hear_bytes(codec.seal(list(map(encode, batch)), crc=False, nonce=bytes))
             until_is("the clock of events", event_time, str(turn + 1))
             # Serf empties its queues newest first, so the event may have overtaken other messages.
             until_is(f"the differences after round {turn}", differences, {})
