@@ -16,7 +16,9 @@ def starts_after(path: Path, row: int) -> int:
 
 
 def _number(path: Path, query: str, *values: int) -> int:
-    address = f"{path.absolute().as_uri()}?mode=rw"  # which creates no file
-    with suppress(sqlite3.Error), closing(sqlite3.connect(address, uri=True)) as database:
+    with (
+        suppress(sqlite3.Error),
+        closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True)) as database,
+    ):
         return int(database.execute(query, values).fetchone()[0] or 0)
     return 0

@@ -42,7 +42,7 @@ def test_a_snapshot_whose_sync_has_failed_is_replaced_by_a_copy(hand_turned, tmp
     node = LocalNode(Agent, config, hand_turned, Metrics(), stop=print)
     node.start()
     inode = path.stat().st_ino
-    node.agent.event_intake.rewrite_snapshot()
+    node.agent.event_intake.snapshot_file.rewrite()
     for _ in range(round(LIMIT / 0.01)):
         if path.stat().st_ino == inode:
             hand_turned.iterate(0.01)

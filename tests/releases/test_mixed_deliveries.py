@@ -84,12 +84,13 @@ def test_the_last_release_is_healthy_with_the_failures_that_today_has_stored(
     new.wait_for_log("set-aside.jsonl")
     new.signal(signal.SIGINT)
     new.exit_code()
-    files = state / "deliveries.d/deployer.json", state / "deployer/set-aside.jsonl"
-    stored = [each.read_text() for each in files]
-    assert all("no such image" in each for each in stored)
+    files = state / "deployer/mailbox.sqlite", state / "deployer/set-aside.jsonl"
+    assert all(b"no such image" in each.read_bytes() for each in files)
 
     old = start_release("n1", config=config)
     until_is("the state", lambda: re.findall("State: +(.*)", status_of(old)), ["healthy"])
     send(old, "next")
     until("the plugin works", lambda: "next" in (tmp_path / "calls").read_text())
-    assert [each.read_text() for each in files] == stored
+    old.signal(signal.SIGINT)
+    old.exit_code()
+    assert all(b"no such image" in each.read_bytes() for each in files)
