@@ -101,7 +101,7 @@ def test_a_reload_ends_the_warning_of_a_member_that_may_never_post_again(cluster
     cluster.user_event("deploy", b"v1")
     cluster.run(10)
     assert [problem.kind for problem in cluster.problems()] == ["webhook"]
-    with pytest.raises(CommandError, match="its posts cannot be retried or skipped"):
+    with pytest.raises(CommandError, match="its failed posts cannot be retried or skipped"):
         Operator(cluster, "webhook").retry("all")
     cluster.reload(**table)
     assert cluster.problems() == []
