@@ -231,7 +231,6 @@ def test_only_the_last_member_waits_and_maintenance_is_no_fault(site):
 def test_without_stable_for_the_later_members_only_name_a_member_that_has_left(site):
     site = site()
     site.cluster.plugin("idle").agent.later(6, site.cluster.simulation.leave, "n2")
-    answers = site.cluster.query("run", site.request(2), timeout=60)
-    assert "n4" in answers, (answers, last_deploy(site))
+    answers = site.cluster.query("run", site.request(2), source="n1", timeout=30)
     assert json.loads(answers["n4"])["unhealthy"] == {"n2": "gone"}
     assert last_deploy(site).result == "succeeded"
