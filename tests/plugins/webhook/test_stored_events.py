@@ -58,12 +58,12 @@ def test_an_event_that_the_node_has_emitted_during_its_stop_is_replaced_too(clus
 
 
 def test_an_event_is_not_posted_while_the_post_of_its_replacement_is_retried(cluster, receiver):
-    receiver.refuses = lambda post: post["text"] == "v2"
+    refused_until = cluster.now + 60
+    receiver.refuses = lambda post: post["text"] == "v2" and cluster.now < refused_until
     kill_n3_and_send(cluster, "deploy", b"v2", coalesce=True)
-    assert posted_after_restart(cluster, receiver) == []
-    receiver.refuses = lambda post: False
-    cluster.run(70)
-    assert receiver.post()["text"] == "v2"
+    posted = posted_after_restart(cluster, receiver)
+    cluster.run(130)
+    assert posted + [post["text"] for post in receiver.posts()] == ["v2"]
 
 
 def test_an_event_that_another_member_has_posted_is_not_posted_again(cluster, receiver):
