@@ -87,6 +87,21 @@ def test_patience_with_a_busy_receiver_ends_after_a_day():
     assert (patience.lasts(87_399.0), patience.lasts(87_400.0)) == (True, False)
 
 
+def test_an_event_that_is_over_a_day_old_is_listed_instead_of_posted(load, receiver, monkeypatch):
+    cluster = load()
+    agent = cluster.plugin("webhook")._agent
+    receiver.unplug()
+    send(cluster, "v1", "v2")
+    clock = agent.wall_clock
+    monkeypatch.setattr(agent, "wall_clock", lambda: clock() + 2 * 86_400)
+    with cluster.errors_allowed():
+        cluster.run(60)
+    receiver.plug_in()
+    assert posted(cluster, receiver, 70) == []
+    rows = Operator(cluster, "webhook").rows()
+    assert (rows["v1"]["state"], "over a day" in rows["v2"]["error"]) == ("failed", True)
+
+
 def test_a_waiting_event_can_be_skipped(load, receiver):
     cluster = load()
     operator = Operator(cluster, "webhook")
