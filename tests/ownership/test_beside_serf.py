@@ -3,6 +3,7 @@
 import pytest
 
 from serfd.features.resources.serf_agents import is_from_serf
+from serfd.gossip.member_table import META_SIZE_MAX
 from serfd.hooks import Owners
 from serfd.serf.own_tags import OwnTags
 from serfd.wire.serf_messages import encode_tags
@@ -70,6 +71,11 @@ def test_a_serf_agent_that_moves_to_serfd_becomes_a_candidate(mixed):
     assert starts() == ["n1", "n3"]
 
 
+class Reader:
+    def __init__(self, agent):
+        agent.add_reader(lambda change: None, service="web")
+
+
 class Elector:
     def __init__(self, agent):
         self.owners = Owners(agent, settle=0)
@@ -86,6 +92,17 @@ def test_no_key_belongs_to_a_serf_agent(serf_cluster):
     for name in "n3", "n4":
         as_serf_agent(cluster, name)
     assert elector.owner_names() == {"n1", "n2"}
+
+
+@pytest.mark.parametrize("room", [1, 2, 3, 4])
+def test_a_holder_that_reads_services_keeps_its_resource_when_its_tags_are_nearly_full(mixed, room):
+    cluster = mixed(2)
+    assert starts() == ["n1"]
+    cluster.load(Reader, on="n1")
+    used = len(encode_tags({"note": "x" * 300}, protocol=5)) - 300
+    cluster.update_tags("n1", note="x" * (META_SIZE_MAX - used - room))
+    cluster.run(30)
+    assert (starts(), RUNNING) == ([], {"n1"})
 
 
 @pytest.mark.parametrize("protocol", [2, 5])
