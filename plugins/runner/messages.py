@@ -87,8 +87,7 @@ class Progress(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Says what one member is doing in a rolling deploy.
 
     If `total` is set, it instead names some of the `total` members that take part, and `text` is
-    the name of the service. If `author` is set, it only says who has asked for the deploy: older
-    members refuse a request with that key.
+    the name of the service. If `author` is set, it only says who has asked for the deploy.
     """
 
     id: Id

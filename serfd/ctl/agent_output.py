@@ -83,7 +83,7 @@ def status_of(
         status["holding_back"] = True
     findings = report.get("Problems")
     if findings is None:
-        status["problems"] = _inferred_problems(status, here, stats)
+        status["problems"] = _inferred_problems(status, here)
     else:
         status["problems"] = [
             finding["cause"] for finding in findings if finding["severity"] == "error"
@@ -92,30 +92,18 @@ def status_of(
     return status
 
 
-def _inferred_problems(
-    status: Mapping[str, Any], own_member: Mapping[str, Any], stats: Mapping[str, Mapping[str, str]]
-) -> list[str]:
-    """Deduce the errors of an agent that lacks the command `problems`."""
+def _inferred_problems(status: Mapping[str, Any], own_member: Mapping[str, Any]) -> list[str]:
+    """Deduce the errors of a Serf agent, which lacks the command `problems`."""
     problems = []
-    serf = stats["serf"]
     members = status["members"]
     score = status["health_score"]
-    internal_errors = int(serf.get("internal_errors") or 0)
-    # serfd reports whether it is isolated. For Serf's agents, the failed members have to show it.
     alone = members["alive"] + members["leaving"] < 2
-    isolated = serf.get("isolated", "true" if alone and members["failed"] else "false")
     if own_member.get("Status") != "alive":
         problems.append(f"it is {own_member.get('Status') or 'not a member'}")
-    elif isolated == "true":
-        failed = f": {members['failed']} failed" if members["failed"] else ""
-        problems.append(f"isolated, no other member is alive{failed}")
+    elif alone and members["failed"]:
+        problems.append(f"isolated, no other member is alive: {members['failed']} failed")
     if score > HEALTH_SCORE_FINE and not alone:
         problems.append(f"health score {score}: it is slow, or its network loses packets")
-    if internal_errors:
-        problems.append(f"{internal_errors} internal errors: see its log")
-    for name, summary in sorted(stats.get("plugins", {}).items()):
-        if summary.startswith("failing"):
-            problems.append(f"plugin {name} is failing: see serfctl plugins")
     return problems
 
 
@@ -168,14 +156,6 @@ def status_rows(status: Mapping[str, Any], *, at_terminal: bool) -> list[tuple[s
     if status.get("holding_back"):
         how = "short of CPU time, so it sends less and may notice failures late"
         rows.append(("Holding back:", how))
-    if status["undecryptable_streams"] and "findings" not in status:
-        rows.append(
-            (
-                "Warning:",
-                f"{status['undecryptable_streams']} connections from members could not be "
-                "decrypted: see the log, and compare serfctl keys -list there and here",
-            )
-        )
     return rows
 
 

@@ -97,19 +97,14 @@ def service_rows(status: Mapping[str, Any]) -> list[tuple[str, str]]:
     maintenance = status["maintenance"]
     withdrawals = maintenance.get("withdrawals", ())
     here = [_withdrawal_text(withdrawal) for withdrawal in withdrawals]
-    # `maintenance["here"]` mostly repeats the withdrawals. An entry gets a row only if the agent
-    # reports no withdrawals, as an older one does, or if it is about the whole node and no
-    # withdrawal is, as when the tag `health` was set by hand.
+    is_node_in_maintenance = any(not entry["id"] for entry in maintenance["here"])
     has_node = any(
         not (withdrawal["instance"] or withdrawal["service"]) for withdrawal in withdrawals
     )
-    here += [
-        _withdrawal_text({"instance": entry["id"], "service": "", "reason": entry["reason"]})
-        for entry in maintenance["here"]
-        if not (withdrawals and (entry["id"] or has_node))
-    ]
+    if is_node_in_maintenance and not has_node:  # the tag `health` was set by hand
+        here.append("this node: no reason given")
     # If this node has a row with its reason, the list of nodes in maintenance leaves it out.
-    explained = [status["node"]] if any(not entry["id"] for entry in maintenance["here"]) else []
+    explained = [status["node"]] if is_node_in_maintenance else []
     nodes = [name for name in maintenance["nodes"] if name not in explained]
     rows = _rows_under_heading("Maintenance:", [some_names(nodes), *here] if nodes else here)
     return rows + health_rows(status["services"])

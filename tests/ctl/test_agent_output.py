@@ -21,36 +21,18 @@ FAILED = [member_map(f"n{i}", Status="failed") for i in range(10, 23)]
         (stats(health_score="2"), [HERE, THERE, *FAILED], []),
         (stats(), [HERE], []),
         (stats(health_score="7"), [HERE, THERE | {"Status": "left"}], []),
-        (stats(isolated="false"), [HERE], []),
-        (stats(isolated="false"), [HERE, THERE | {"Status": "left"}], []),
-        (
-            stats(isolated="true"),
-            [HERE, *FAILED],
-            ["isolated, no other member is alive: 13 failed"],
-        ),
-        (stats(isolated="true"), [HERE], ["isolated, no other member is alive"]),
-        # A real agent does not report whether it is isolated.
         (stats(), [HERE, *FAILED], ["isolated, no other member is alive: 13 failed"]),
         (stats(), [HERE, THERE | {"Status": "left"}], []),
-        (stats(undecryptable_streams="2"), [HERE, THERE], []),
         (stats(), [HERE | {"Status": "leaving"}, THERE], ["it is leaving"]),
         (stats(), [], ["it is not a member"]),
         (
-            stats(health_score="3", internal_errors="2"),
+            stats(health_score="3"),
             [HERE, THERE],
-            [
-                "health score 3: it is slow, or its network loses packets",
-                "2 internal errors: see its log",
-            ],
-        ),
-        (
-            {**stats(), "plugins": {"a": "running: 1 call", "b": "failing: 9 calls"}},
-            [HERE, THERE],
-            ["plugin b is failing: see serfctl plugins"],
+            ["health score 3: it is slow, or its network loses packets"],
         ),
     ],
 )
-def test_a_status_lists_the_problems(stats, members, problems):
+def test_a_status_deduces_the_problems_of_a_serf_agent(stats, members, problems):
     status = agent_output.status_of(stats, members)
     assert status["problems"] == problems
     assert ("healthy" in agent_output.status_text(status)) is not bool(problems)
@@ -103,18 +85,14 @@ def test_a_status_fits_on_a_screen():
     assert len(lines) == 17
 
 
-def test_a_status_shows_the_version_the_start_time_and_undecryptable_streams():
-    known = stats(undecryptable_streams="3")
-    known["agent"] |= {"version": "0.2.0", "started": "2026-11-30T18:00:00Z"}
+def test_a_status_shows_the_version_and_the_start_time():
+    known = stats()
+    known["agent"] |= {"version": "0.16.0", "started": "2026-11-30T18:00:00Z"}
     status = agent_output.status_of(known, [HERE, THERE])
-    assert (status["version"], status["started"]) == ("0.2.0", "2026-11-30T18:00:00Z")
+    assert (status["version"], status["started"]) == ("0.16.0", "2026-11-30T18:00:00Z")
     lines = agent_output.status_text(status).splitlines()
-    assert lines[1] == "Version:       0.2.0, since 2026-11-30 18:00:00 UTC"
+    assert lines[1] == "Version:       0.16.0, since 2026-11-30 18:00:00 UTC"
     assert lines[2] == "State:         healthy"
-    assert lines[-1] == (
-        "Warning:       3 connections from members could not be decrypted: see the log, and "
-        "compare serfctl keys -list there and here"
-    )
 
 
 PLUGIN = {

@@ -33,6 +33,7 @@ REPORT = {
         {"kind": "file", "cause": CAUSE, "remedy": "mend", "severity": "warning", "nodes": ["n1"]}
     ],
     "Maintenance": {"web": "new\x1b[2Jversion"},
+    "Withdrawals": [{"instance": "web", "reason": "new\x1b[2Jversion"}],
 }
 ROWS = [
     "Maintenance: n2",
@@ -59,6 +60,15 @@ def test_status_shows_maintenance_and_the_least_healthy_service_first(run):
         found = json.loads(run("status", "-format=json", "-rpc-addr", agent.address)[1])
     assert found["maintenance"]["nodes"] == ["n2"]
     assert found["services"]["web"]["critical"] == [{"node": "n1", "id": "b"}]
+
+
+def test_a_node_whose_health_was_set_by_hand_has_a_row_beside_its_instances():
+    maintenance = maintenance_of([], REPORT | {"Maintenance": {"": "", "web": "new"}})
+    rows = service_rows({"node": "n1", "maintenance": maintenance, "services": {}})
+    assert [text for _, text in rows] == [
+        "web on this node: new\\x1b[2Jversion",
+        "this node: no reason given",
+    ]
 
 
 def test_top_shows_them_too_with_the_end_of_a_warning_and_hides_the_tag_of_services():

@@ -226,9 +226,8 @@ class Follower(Thread):
 
 
 def _knows_resources(stats: Mapping[str, Mapping[str, str]]) -> bool:
-    """Whether the agent knows the command `resources`; an older one would hang up on it."""
-    version = stats["agent"].get("version", "")  # Serf's agents report none
-    return bool(version) and not version.startswith(("0.1.", "0.2.", "0.3."))
+    """Whether the agent knows the command `resources`; Serf would hang up on it."""
+    return "version" in stats["agent"]  # Serf's agents report none
 
 
 def _owner_rows(found: Mapping[str, Any]) -> list[tuple[str, str]]:
