@@ -7,7 +7,7 @@ import pytest
 
 from serfd import client
 from serfd.agent.outages.rules import MEETING_TIME
-from tests.releases.sources import ROOT, code_of
+from tests.releases.sources import ROOT, last_release_in
 from tests.system.processes import agents, until, until_is
 
 __all__ = ["agents"]
@@ -73,7 +73,7 @@ def test_a_rolling_upgrade_repeats_no_event_and_pages_nobody(agents, tmp_path, h
 
     (tmp_path / "drop_ins").mkdir()
     (tmp_path / "drop_ins/pager.py").write_text(PLUGIN)
-    old_code = code_of("0.16.0", tmp_path / "0.16.0")
+    old_code = last_release_in(tmp_path / "0.16.0")
     running, expected = {}, ["n4"]
     for name in [*NAMES, "n4"]:
         (tmp_path / name).mkdir()
