@@ -43,7 +43,7 @@ def vanished_events(record):
             holders = [life for life in lives if event in life.accepted]
             if not all(_is_unsynced(life, event) for life in holders):
                 yield f"{last} has accepted {event}, and neither ends nor lists it"
-            elif not holders and event in record.kept and _is_missed(lives, event):
+            elif not holders and event in record.kept and _is_missed(record, lives, event):
                 yield f"{last} has missed {event}, and neither runs nor lists it"
 
 
@@ -75,8 +75,16 @@ def _is_unsynced(life, event):
     return life.has_lost_power and life.ended - life.accepted[event] <= SYNC_WITHIN
 
 
-def _is_missed(lives, event):
-    """Whether the member was in the cluster when an event was sent, and has not left since."""
+def _is_missed(record, lives, event):
+    """An event that a host sends before it has joined is history to the others."""
+    senders = [
+        life for life in record.lives if life.member == event.sender and life.began <= event.sent_at
+    ]
+    return _was_member(lives, event) and _was_member(senders, event)
+
+
+def _was_member(lives, event):
+    """Whether a member was in the cluster when an event was sent, and has not left since."""
     met_at = min(life.met_at for life in lives)
     has_left = any(life.has_left and event.sent_at < _return_of(lives, life) for life in lives)
     return met_at + SYNC_WITHIN < event.sent_at and not has_left

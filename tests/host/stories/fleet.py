@@ -9,6 +9,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
+from unittest import mock
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
@@ -19,6 +20,7 @@ from serfd.errors import CommandError, JoinFailed, NodeStopped
 from serfd.events import Trust, UserEvent
 from serfd.features import rpc_commands
 from serfd.features.overview.event_wait import EventWait
+from serfd.host.once.deliveries import OnceDeliveries
 from serfd.sim.cluster import Cluster
 from serfd.testing.plugin_files import PluginFiles
 from serfd.testing.virtual_child import as_built
@@ -86,6 +88,7 @@ class Fleet(ExitStack):
         logger, handler = logging.getLogger("serfd.hooks"), Warnings(self.record)
         logger.addHandler(handler)
         self.callback(logger.removeHandler, handler)
+        self._observe_superseded()
         self.sim = Cluster(
             setup.size, seed, config=self._config("n1"), first=1, snapshots=setup.has_snapshots
         )
@@ -327,6 +330,15 @@ class Fleet(ExitStack):
         coalescer = process.node.layer.event_receiver._coalescer
         take, coalescer.take = coalescer.take, accept
         process.listeners.append(emitted)
+
+    def _observe_superseded(self):
+        def listed(deliveries):
+            event = self.record.events[int(deliveries.under_way.pending.payload)]
+            self.record.note_superseded(event, deliveries._plugin.agent.name)
+            list_superseded(deliveries)
+
+        list_superseded = OnceDeliveries._list_superseded
+        self.enter_context(mock.patch.object(OnceDeliveries, "_list_superseded", listed))
 
     def _read_statuses(self):
         self.sim.after(STATUS_INTERVAL, self._read_statuses)

@@ -17,6 +17,7 @@ def lost_events(record):
         failed = {
             it.event for it in record.calls if it.has_failed and it.life.member == life.member
         }
+        failed |= {event for event, member in record.superseded if member == life.member}
         for event in life.accepted:
             has_worked = record.handled_at(event, None if setup.once else life.member) < inf
             if not has_worked and not any(it is event or it.may_replace(event) for it in failed):

@@ -173,6 +173,8 @@ class Record:
         self.events, self.lives, self.calls, self.cuts = [], [], [], []
         self.retries, self.skips = [], []
         self.waits_of_clients = []
+        self.superseded = {}
+        """By event and member, when `once` has listed the event there instead of calling the hook."""
         self.full_disks = []
         self.kept = set()
         """The events that some member still has for a replay when the story ends."""
@@ -214,9 +216,16 @@ class Record:
         return min([*ends, *skipped], default=inf)
 
     def failed_at(self, event, member):
-        """Return when a member's hook first failed for an event."""
+        """Return when a member's hook first failed for an event, or it gave that up untried."""
         ends = (it.ended for it in event.calls if it.has_failed and it.life.member == member)
-        return min(ends, default=inf)
+        return min([*ends, self.superseded.get((event, member), inf)])
+
+    def note_superseded(self, event, member):
+        """That is right only for an event that has failed, if another of its name has worked."""
+        has_failed = any(call.end is not End.WORKED for call in event.calls)
+        namesakes = (call for call in self.calls if call.event.name == event.name)
+        if has_failed and any(call.has_worked for call in namesakes):
+            self.superseded.setdefault((event, member), self.now())
 
     def waits(self, life):
         """Return, by event, from when to when a daemon certainly had it waiting for a call."""

@@ -11,7 +11,7 @@ MEMBERS = ("n1", "n2", "n3")
 
 
 def session_on(agent):
-    return SimpleNamespace(agent=agent, author=succeed)
+    return SimpleNamespace(agent=agent, author=succeed, sees_payloads=True)
 
 
 class Operator:
