@@ -11,8 +11,8 @@ from serfd.serf.handled import link_to
 from serfd.serf.recent_ring import RING_SIZE
 from serfd.serf.user_events import STATE_WAIT, event_digest
 from serfd.wire.push_pull_state import PushPullState
-from serfd.wire.serf_messages import UserEventMessage
-from tests.one_node import OneNode
+from serfd.wire.serf_messages import UserEventMessage, encode
+from tests.one_node import OneNode, address
 from tests.sim.clusters import make
 
 MEMBER = ["alive: n1 10.0.0.1:7946", "alive: n2 10.0.0.2:7946", "event-clock: 6"]
@@ -105,6 +105,28 @@ def test_gossip_from_serf_waits_for_the_whole_replay():
     assert names(one) == []
     one.merge(state((7, "a7", "b7", "c7"), (8, "a8", "c8")), asked=True)
     assert names(one) == ["a7", "b7", "c7", "b8", "a8", "c8", "c9"]
+
+
+def test_gossip_waits_for_a_replay_that_is_merged_slowly():
+    one = OneNode("n2", remembered=MEMBER, replay_on_join="restart")
+    one.hear_serf(message("live", 500))
+    replay = encode(state(*((ltime, "old", "too") for ltime in range(7, 500))))
+    steps = one.node.layer.merge_remote_state(replay, address("n2"), join=True, asked=True)
+    got = []
+    for _ in steps:  # a busy machine
+        one.run_until(one.now + 0.4, answering=["n2"])
+        got += names(one)
+    one.collect()
+    assert (got + names(one)).index("live") == 2 * 493
+
+
+def test_a_members_own_state_is_no_replay():
+    one = OneNode("n2", remembered=MEMBER, replay_on_join="restart")
+    one.hear_serf(message("live", 9))
+    one.merge(state((9, "live")), asked=True, join=True, source="n1")
+    one.run_until(2.0, answering=["n2"])
+    one.merge(state((7, "a"), (8, "b")), asked=True)
+    assert names(one) == ["a", "b", "live"]
 
 
 def test_gossip_does_not_wait_long_for_a_state_that_never_comes():

@@ -82,7 +82,7 @@ def test_a_snapshot_tells_what_was_handled(appended, new):
     one.learn_clocks(asked=False)
     for ltime in (3, 7, 8):
         one.hear_serf(user_event(ltime), query(ltime=ltime))
-    one.run_until(1.0)
+    one.run_until(6.0)
     events = [getattr(effect, "event", None) for effect in one.effects]
     for kind in (UserEvent, Query):
         assert [event.ltime for event in events if isinstance(event, kind)] == new
